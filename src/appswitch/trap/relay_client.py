@@ -17,6 +17,7 @@ from appswitch.trap.events import Events
 #: Address, port, and a number that nobody can guess, for anybody on the host may send to an abstract name.
 _QUESTION = struct.Struct("!16sH8s")
 _ANNOUNCE = struct.Struct("!QH8s")  # as relay.bound_ports has it
+_BOUND, _OVER = struct.Struct("!QQ"), struct.Struct("!QH")
 _ANSWER = struct.Struct("!8s?")
 _MOST = 1024
 _DATAGRAM = 64
@@ -27,7 +28,7 @@ Heard = Callable[[bool], None]
 class RelayClient:
     """`path`: of the relay's socket, below the current directory."""
 
-    def __init__(self, events: Events, path: str) -> None:
+    def __init__(self, events: Events, path: str = "udp.sock") -> None:
         self._events, self._poke = events, Poke(path, answered=True)
         self._heard: dict[bytes, Heard] = {}
         self._watched = False
@@ -41,6 +42,13 @@ class RelayClient:
         """Tell the relay of a bind(2) of UDP that is about to be made; `heard` is called when it is ready, or never."""
         number = os.urandom(8)
         self._send(_ANNOUNCE.pack(program, port, number), number, heard)
+
+    def udp_bound(self, program: int, cookie: int, announced: int = 0) -> None:
+        """Have the relay look what the program has bound; `announced`: the port, if `announce` told of it."""
+        told = [_BOUND.pack(program, cookie)]
+        if announced:
+            told.append(_OVER.pack(program, announced))
+        self._poke(told)
 
     def _send(self, question: bytes, number: bytes, heard: Heard) -> None:
         self._poke([question])

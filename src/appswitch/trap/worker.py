@@ -13,7 +13,6 @@ import os
 import random
 import resource
 import socket
-import struct
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -26,7 +25,6 @@ from appswitch.model.egress import Virtual
 from appswitch.model.resolve import Decision, resolve, where
 from appswitch.model.service import Service, instance_number
 from appswitch.table.counters import Counters
-from appswitch.table.poke import Poke
 from appswitch.table.store import Table
 from appswitch.trap import handoff, real_port
 from appswitch.trap.backlog_waiters import BacklogWaiters
@@ -51,7 +49,6 @@ log = logging.getLogger("appswitch.worker")
 _TABLE_ABOVE = 1000
 _TCP_CLOSE, _TCP_LISTEN = 7, 10
 _DECISIONS_KEPT = 10_000
-_UDP_BIND, _UDP_OVER = struct.Struct("!QQ"), struct.Struct("!QH")  # as relay.bound_ports has it
 _PORTS_KEPT = 65_536
 #: Seconds that must have been well before another shortage is told.
 _SHORT_TOLD_EVERY = 60.0
@@ -97,8 +94,7 @@ class Worker:
         self.ends = Ends(settings.ends, self._live_ends)
         self._others = settings.others_ends
         self.alone = not self._others
-        self._udp_bound = Poke("udp.sock")
-        self.relay = RelayClient(self.events, "udp.sock")
+        self.relay = RelayClient(self.events)
 
         def at_real_port(listener: Listener) -> None:
             try:
@@ -234,13 +230,6 @@ class Worker:
 
     def new_instance(self, program: Program) -> int:
         return instance_number(program.number, next(self._instances))
-
-    def udp_bound(self, program: Program, cookie: int, announced: int = 0) -> None:
-        """Tell the relay, which looks what is bound (relay.bound_ports); `announced`: the port, if it was told."""
-        told = [_UDP_BIND.pack(program.number, cookie)]
-        if announced:
-            told.append(_UDP_OVER.pack(program.number, announced))
-        self._udp_bound(told)
 
     def forget_program(self, program: Program) -> None:
         """Its last process has ended."""

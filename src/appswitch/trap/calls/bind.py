@@ -99,7 +99,7 @@ def _bind_udp(worker: Worker, program: Program, call: Call, sock: Borrowed) -> N
     port = int.from_bytes(raw[2:4], "big")
     if _is_done(worker, program, sock, cookie):
         if port:
-            worker.udp_bound(program, cookie, port)  # a worker that died may not have told
+            worker.relay.udp_bound(program.number, cookie, port)  # a worker that died may not have told
     else:
         announced = cookie in program.announced
         if port and not announced and _is_shared(program.identity.vip):
@@ -110,7 +110,7 @@ def _bind_udp(worker: Worker, program: Program, call: Call, sock: Borrowed) -> N
         with _noted(worker, sock, cookie):
             code = raw_bind(sock.fileno(), raw)
             if port and (announced or not code):
-                worker.udp_bound(program, cookie, port if announced else 0)
+                worker.relay.udp_bound(program.number, cookie, port if announced else 0)
             if code:
                 raise Failure(code)
     _reply(worker, program, call, cookie)
@@ -134,7 +134,7 @@ def _announce(worker: Worker, program: Program, call: Call, cookie: int, port: i
                 program.announced.add(cookie)
                 worker.handle(bind, program, call)
             else:
-                worker.udp_bound(program, cookie, port)  # interrupted
+                worker.relay.udp_bound(program.number, cookie, port)  # interrupted
 
     if len(program.announcing) >= _KEPT:
         program.announcing.clear()
