@@ -34,11 +34,10 @@ from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.table import counters
 from appswitch.table.store import Table
-from appswitch.trap.arrivals import Arrivals
-from appswitch.trap.calls import HANDLERS, accept
+from appswitch.trap.calls import HANDLERS
 from appswitch.trap.options import DENY, ProgramOptions, WorkerSettings
 from appswitch.trap.program import Program
-from appswitch.trap.published_arrivals import PublishedPorts
+from appswitch.trap.reactions import ListenerReactions
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Worker
 from support.program import DEADLINE
@@ -359,8 +358,7 @@ class Bench:
         self._switch.setblocking(False)
         self._line = line
         settings = WorkerSettings(self.run_dir, 0, 1)
-        arrived, changed = Arrivals().admit, PublishedPorts().changed
-        self.worker = Worker(SupervisorLink(line), settings, accept.resume, arrived, changed, accept.announced_late)
+        self.worker = Worker(SupervisorLink(line), settings, ListenerReactions())
         self._awake = os.eventfd(1, os.EFD_CLOEXEC)  # always something to tell: `wait` never does
         self.worker.events.watch(self._awake, lambda _: None)
         self._ids = 0

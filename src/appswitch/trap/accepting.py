@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import errno
+import math
 import os
 from collections.abc import Callable, Iterable
 
-from appswitch.linux import seccomp
+from appswitch.linux.seccomp import Call
 from appswitch.trap.events import Events
 from appswitch.trap.program import Program
 from appswitch.trap.sockets import Listener
-from appswitch.trap.waiting_calls import Pending, Waiter
+from appswitch.trap.waiting_calls import Pending, WaitingCall
 
 
 class Accepting:
@@ -46,21 +47,28 @@ class Accepting:
     def end_all(self, listener: Listener) -> None:
         """It is closed: answer the calls on it as the kernel does."""
         while (waiter := self.next_waiter(listener)) is not None:
-            waiter.program.fail(waiter.call, errno.EINVAL)
-            self._pending.unpark(waiter)
+            waiter.answer(errno.EINVAL)
 
     def forget_program(self, program: Program) -> None:
         """It has ended; its threads may have waited on others' listeners."""
         for listener in self._listeners():
             for tid in [tid for tid, waiter in listener.waiting.items() if waiter.program is program]:
-                self._pending.unpark(listener.waiting.pop(tid))
+                listener.waiting.pop(tid).cancel()
             self.let_go(listener)
 
-    def wait(self, listener: Listener, waiter: Waiter, fd: int) -> None:
+    def wait(self, listener: Listener, program: Program, call: Call, fd: int, deadline: float) -> None:
         """Park an accept() until something arrives; `fd` is a copy of the listener."""
-        listener.waiting[waiter.call.tid] = self._pending.park(waiter)
+        waiter = listener.waiting[call.tid] = self._pending.park(program, call)
+        if deadline < math.inf:
+            waiter.until(deadline, errno.EAGAIN)
+            waiter.at_end(lambda: self._leave(listener, waiter))
         self.arm(listener, fd)
-        self._watch_life(waiter.program, waiter.call.tid)
+        self._watch_life(program, call.tid)
+
+    def _leave(self, listener: Listener, waiter: WaitingCall) -> None:
+        if listener.waiting.get(waiter.call.tid) is waiter:
+            del listener.waiting[waiter.call.tid]
+            self.let_go(listener)
 
     def arm(self, listener: Listener, fd: int) -> None:
         """Report the next arrival, once, and hold the listener open until nobody waits for it (`let_go`)."""
@@ -83,18 +91,17 @@ class Accepting:
         """Whether a call on this listener is still being made; those that are not are forgotten."""
         while listener.waiting:
             waiter = next(iter(listener.waiting.values()))
-            if seccomp.valid(waiter.program.listener, waiter.call.id):
+            if waiter.is_made():
                 return True
-            del listener.waiting[waiter.call.tid]
-            self._pending.unpark(waiter)
+            listener.waiting.pop(waiter.call.tid, None)
         self.let_go(listener)
         return False
 
-    def next_waiter(self, listener: Listener) -> Waiter | None:
-        """The longest parked call on this listener that is still being made; to be unparked when it is answered."""
+    def next_waiter(self, listener: Listener) -> WaitingCall | None:
+        """The longest parked call on this listener that is still being made; the caller answers it."""
         if not self.still_waited_for(listener):
             return None
-        _, waiter = listener.waiting.popitem(last=False)
+        waiter = listener.waiting.pop(next(iter(listener.waiting)))
         self.let_go(listener)
         return waiter
 
@@ -102,7 +109,7 @@ class Accepting:
         """A thread that calls again does not make its parked call any more."""
         waiter = listener.waiting.pop(tid, None)
         if waiter is not None:
-            self._pending.unpark(waiter)
+            waiter.cancel()
 
     def forget_cancelled(self) -> None:
         """Calls that are not being made any more hold no listener."""

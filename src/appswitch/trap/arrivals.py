@@ -54,6 +54,15 @@ class Arrivals:
         self._of: dict[int, dict[Arrival, None]] = {}
         self._queued: dict[int, int] = {}
 
+    def take(self, worker: Worker, listener: Listener) -> None:
+        """Admit those that wait at a listener's real port."""
+        try:
+            for sock, address in real_port.arrivals(listener):
+                self.admit(worker, listener, sock, address)
+        except OSError as error:
+            worker.is_short(error)
+            worker.listeners.real_ports.pause(listener)
+
     def admit(self, worker: Worker, listener: Listener, sock: _socket.socket, address: tuple[str, int]) -> None:
         """Begin with a connection; it is ours from now on."""
         if worker.hosts.ring is None:

@@ -28,11 +28,10 @@ from appswitch.model.identity import Identity
 from appswitch.model.node import Node
 from appswitch.table.counters import Counters
 from appswitch.trap import sockets, waiting_calls
-from appswitch.trap.arrivals import Arrivals
-from appswitch.trap.calls import HANDLERS, accept
+from appswitch.trap.calls import HANDLERS
 from appswitch.trap.options import ProgramOptions, WorkerSettings
 from appswitch.trap.program import Program
-from appswitch.trap.published_arrivals import PublishedPorts
+from appswitch.trap.reactions import ListenerReactions
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.tracing.program import TracedProgram
 from appswitch.trap.tracing.sink import Sink
@@ -56,10 +55,9 @@ class Loop:
 
     def __init__(self, control: socket.socket, settings: WorkerSettings) -> None:
         self._supervisor = SupervisorLink(control)
-        self._ingress = PublishedPorts()
-        self._worker = Worker(
-            self._supervisor, settings, accept.resume, Arrivals().admit, self._ingress.changed, accept.announced_late
-        )
+        reactions = ListenerReactions()
+        self._ingress = reactions.published
+        self._worker = Worker(self._supervisor, settings, reactions)
         self._events = self._worker.events
         self._by_fd: dict[int, Program] = {}
         #: Programs that have ended and have yet to go.

@@ -7,7 +7,6 @@ import fcntl
 import mmap
 import os
 from collections import OrderedDict
-from collections.abc import Callable
 from socket import SOL_SOCKET, socket
 
 from appswitch.linux import pidfd, procfs, procmem, seccomp, sock_diag
@@ -88,9 +87,8 @@ class Program:
         self.announced: set[int] = set()
         #: Sockets whose bind(2) the relay was told of first, and until when it has time (monotonic).
         self.announcing: dict[int, float] = {}
-        #: Calls that wait in namespaces of the program's own making, by thread: what ends the wait.
-        self.nested_waits: dict[int, Callable[[], None]] = {}
-        #: Connections accepted there for a call that was interrupted, and whose they are, by the listener's cookie.
+        #: Connections accepted in namespaces of the program's own making for a call that was interrupted, and whose
+        #: they are, by the listener's cookie.
         self.untaken: dict[int, tuple[int, bytes]] = {}
         self._port_range = -1
         self._pidfds: OrderedDict[int, int] = OrderedDict()
@@ -100,8 +98,6 @@ class Program:
 
     def close(self) -> None:
         self.forget_threads()
-        for end_wait in self.nested_waits.values():
-            end_wait()
         for fd, _ in self.untaken.values():
             os.close(fd)
         self.epolls.close()

@@ -21,7 +21,6 @@ from socket import SO_REUSEADDR, SOL_SOCKET
 
 from appswitch.linux.sockopt import SO_ACCEPTCONN
 from appswitch.linux.view import View, release, view
-from appswitch.model import balance
 from appswitch.model.address import is_any, pack
 from appswitch.model.exposure import PATIENCE, Place, unanswered
 from appswitch.model.identity import Identity
@@ -189,8 +188,9 @@ class PublishedPorts:
         client = pack(host)
         full: Service | None = None
         takers = self._takers(worker, gate)
-        turn = worker.turn(gate.vip, gate.place.port)
-        for row in balance.order(takers, turn, worker.random) if takers else ():
+        ordered = worker.decisions.order(takers) if takers else ()
+        worker.decisions.count(ordered)
+        for row in ordered:
             note = Note(INGRESS, client, port, _seen_as(row, client), row.port)
             try:
                 _bring(worker, row, sock, note)

@@ -16,7 +16,6 @@ import struct
 import time
 from collections.abc import Callable, Sequence
 from socket import AF_INET6, IPPROTO_TCP, SOL_SOCKET
-from typing import Protocol
 
 from appswitch.linux import libc
 from appswitch.model.identity import Tags
@@ -24,6 +23,7 @@ from appswitch.model.service import Service
 from appswitch.table.counters import Counters
 from appswitch.trap.events import Events
 from appswitch.trap.hosts import Hosts, Peer
+from appswitch.trap.waiting_calls import WaitingCall
 
 #: Seconds after which an instance that does not answer is given up while others are left: a SYN that the network lost
 #: has been sent again by then (after 1 s: RFC 6298, 2.1), and answered.
@@ -40,18 +40,6 @@ _AT_ONCE = int(socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 _UNSPEC = bytes(16)
 
 Address = tuple[bytes, int]
-
-
-class Waiting(Protocol):
-    """A call that waits for a trial's outcome."""
-
-    def is_made(self) -> bool:
-        """Still: it was not cancelled."""
-        ...
-
-    def leave(self) -> None:
-        """Let the trial go on without it."""
-        ...
 
 
 class RemoteConnect:
@@ -86,7 +74,7 @@ class RemoteConnect:
         self.set_nonblocking = False
         #: All have failed, and the socket itself does not tell the error any more.
         self.spent = False
-        self.waiting: Waiting | None = None
+        self.waiting: WaitingCall | None = None
         self._rest = b""
         self._early = False
         self._peer: Peer | None = None
@@ -108,11 +96,7 @@ class RemoteConnect:
 
     def is_free(self) -> bool:
         """Does no call wait for it? One that was cancelled waits no more."""
-        if self.waiting is not None:
-            if self.waiting.is_made():
-                return False
-            self.waiting.leave()
-        return True
+        return self.waiting is None or not self.waiting.is_made()
 
     def to_be_looked_at(self) -> bool:
         """Is it worth knowing how this fares, though nobody waits for it?"""
@@ -268,7 +252,7 @@ class RemoteConnects:
     def _look(self, cookie: int, trial: RemoteConnect, looks: int) -> None:
         if self.get(cookie) is not trial:
             return
-        if trial.waiting is not None and trial.waiting.is_made():
+        if not trial.is_free():
             self._look_later(cookie, trial, looks)
             return
         fd = self._by_cookie[cookie][1]()

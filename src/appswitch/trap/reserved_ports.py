@@ -7,14 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from appswitch.linux import seccomp
 from appswitch.linux.seccomp import Call
 from appswitch.trap.events import Events
 from appswitch.trap.program import Program
 from appswitch.trap.replay_memory import LastingWindows
 from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
-from appswitch.trap.waiting_calls import Pending, Waiter
+from appswitch.trap.waiting_calls import Pending
 
 
 class ReservedPorts:
@@ -64,14 +63,8 @@ class ReservedPorts:
         if not holding:
             resume()
             return
-        waiter = self._pending.park(Waiter(program, call, -1, 0))
-
-        def once() -> None:
-            if seccomp.valid(program.listener, call.id):
-                resume()
-            self._pending.unpark(waiter)
-
-        holding[-1][2].append(once)
+        waiting = self._pending.park(program, call)
+        holding[-1][2].append(lambda: waiting.resume(resume))
 
     def _at(self, program: Program, port: int) -> list[tuple[int, int, list[Callable[[], None]]]]:
         return [leaving for leaving in self._leaving.values() if leaving[:2] == (program.number, port)]

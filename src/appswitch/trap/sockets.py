@@ -11,7 +11,7 @@ import _socket
 import mmap
 import os
 import struct
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
@@ -31,7 +31,7 @@ from appswitch.linux.sockopt import (
 )
 from appswitch.linux.storage import reserve
 from appswitch.model.service import Service
-from appswitch.trap.waiting_calls import Waiter
+from appswitch.trap.waiting_calls import WaitingCall
 
 UNIX, TCP, EGRESS, REMOTE, INGRESS = 1, 2, 3, 4, 5
 KINDS = {UNIX: "unix", TCP: "tcp", EGRESS: "egress", REMOTE: "remote", INGRESS: "ingress"}
@@ -114,7 +114,7 @@ class Listener:
     holder: tuple[int, int] = (0, -1)
     options: Options = field(default_factory=dict)
     inherited: list[tuple[int, int, bytes]] = field(default_factory=list)
-    waiting: OrderedDict[int, Waiter] = field(default_factory=OrderedDict)
+    waiting: dict[int, WaitingCall] = field(default_factory=dict)
     real_handle: int = 0
     handle: int = 0
     number: int = -1

@@ -6,13 +6,20 @@ dead worker makes exactly these threads repeat their calls, and who finds one st
 
 from __future__ import annotations
 
+import math
 import mmap
 import os
+import select
+import struct
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from socket import SOL_SOCKET
 
+from appswitch.linux import seccomp
 from appswitch.linux.seccomp import Call
 from appswitch.linux.storage import reserve
+from appswitch.linux.view import View
 from appswitch.trap.events import Events
 from appswitch.trap.program import Program
 
@@ -22,21 +29,90 @@ RESERVED = 1 << 14
 _TID = 0xFFFFFFFF
 #: Calls that were interrupted, or whose worker died, and that may never come again: the longest ago are forgotten.
 _BINDINGS = 64
+_TIMEVAL = struct.Struct("qq")
 
 
-@dataclass(slots=True)
-class Waiter:
-    """A parked call. `expire` is called when `deadline` (monotonic seconds) has passed."""
+def deadline_of(sock: View, option: int) -> float:
+    """When a call that begins now gives up by the socket's SO_SNDTIMEO or SO_RCVTIMEO (socket(7)); inf: never."""
+    seconds, micros = _TIMEVAL.unpack(sock.getsockopt(SOL_SOCKET, option, _TIMEVAL.size))
+    return float(time.monotonic() + seconds + micros / 1e6) if seconds or micros else math.inf
+
+
+@dataclass(slots=True, eq=False)
+class WaitingCall:
+    """A call that has no answer yet; `Pending.park` makes one.
+
+    It ends once: by `answer`, by `resume`, at its deadline, or `cancelled`. It is cancelled when a signal is found to
+    have interrupted it, when its thread waits in another call, and when its program ends. In each case its timer and
+    watches go and its clean-ups run, before the program hears anything.
+    """
 
     program: Program
     call: Call
-    number: int
-    flags: int
-    deadline: float | None = None
-    expire: Callable[[], None] | None = None
-    slot: int = 0
-    timer: int = -1
+    _pending: Pending
+    _slot: int
+    _timer: int | None = None
+    _clean_ups: tuple[Callable[[], object], ...] = ()
     done: bool = False
+    cancelled: bool = False
+
+    def until(self, deadline: float, late: int | Callable[[], object]) -> None:
+        """At this time of the monotonic clock fail with an errno, or resume; in place of an earlier deadline."""
+        self._stop_timer()
+        if deadline < math.inf:
+            self._timer = self._pending.events.after(
+                deadline, lambda: self.answer(late) if isinstance(late, int) else self.resume(late)
+            )
+
+    def watch(self, fd: int, ready: Callable[[], object], events: int = select.EPOLLIN) -> None:
+        """Call back whenever a descriptor is ready while the call is being made."""
+        handle = self._pending.events.watch(fd, lambda _: self.is_made() and ready(), events)
+        self.at_end(lambda: self._pending.events.unwatch(fd, handle))
+
+    def at_end(self, clean_up: Callable[[], object]) -> None:
+        """The last one given runs first."""
+        self._clean_ups = (clean_up, *self._clean_ups)
+
+    def is_made(self) -> bool:
+        """Does its thread still wait for the answer? If not, it is cancelled now."""
+        if not self.done and not seccomp.valid(self.program.listener, self.call.id):
+            self.cancel()
+        return not self.done
+
+    def answer(self, code: int = 0) -> bool:
+        """With an errno, or with 0; False when nobody hears it."""
+        if self.done:
+            return False
+        with self:
+            return self.program.fail(self.call, code) if code else self.program.reply(self.call)
+
+    def resume(self, go_on: Callable[[], object]) -> None:
+        """If the call is still being made, `go_on` answers it or parks it anew."""
+        if self.is_made():
+            with self:
+                go_on()
+
+    def cancel(self) -> None:
+        if not self.done:
+            self.cancelled = True
+            with self:
+                pass
+
+    def __enter__(self) -> None:
+        """The wait is over: the block answers. Until its end a worker after this one would have the call made again."""
+        self.done = True
+        del self._pending.by_thread[self.call.tid]
+        self._stop_timer()
+        clean_ups, self._clean_ups = self._clean_ups, ()
+        for clean_up in clean_ups:
+            self._pending.events.guard(clean_up)
+
+    def __exit__(self, *_: object) -> None:
+        self._pending.vacate(self._slot)
+
+    def _stop_timer(self) -> None:
+        if self._timer is not None:
+            self._pending.events.cancel(self._timer)
 
 
 class Pending:
@@ -46,7 +122,8 @@ class Pending:
     """
 
     def __init__(self, path: str, events: Events) -> None:
-        self._events = events
+        self.events = events
+        self.by_thread: dict[int, WaitingCall] = {}
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         os.ftruncate(fd, _SLOTS * 8)
         reserve(fd, RESERVED)
@@ -71,17 +148,24 @@ class Pending:
     def end(self) -> None:
         self._slots[0] = 0
 
-    def park(self, waiter: Waiter) -> Waiter:
+    def park(self, program: Program, call: Call) -> WaitingCall:
         """Leave the call unanswered until an event resumes it.
 
         When all 65,535 slots are taken, or the disk is full, it gets none, and is not recovered after a crash.
         """
+        if (before := self.by_thread.get(call.tid)) is not None:
+            before.cancel()
+        slot = 0
         if self._free and (self._free[-1] < self._room or self._grow()):
-            waiter.slot = self._free.pop()
-            self._slots[waiter.slot] = waiter.program.number << 32 | waiter.call.tid
-        if waiter.deadline is not None and waiter.expire is not None:
-            waiter.timer = self._events.after(waiter.deadline, waiter.expire)
-        return waiter
+            slot = self._free.pop()
+            self._slots[slot] = program.number << 32 | call.tid
+        waiting = self.by_thread[call.tid] = WaitingCall(program, call, self, slot)
+        return waiting
+
+    def forget_program(self, program: Program) -> None:
+        """It has ended."""
+        for waiting in [waiting for waiting in self.by_thread.values() if waiting.program is program]:
+            waiting.cancel()
 
     def _grow(self) -> bool:
         """Twice the room on disk; False when there is none."""
@@ -92,14 +176,11 @@ class Pending:
         self._room *= 2
         return True
 
-    def unpark(self, waiter: Waiter) -> None:
-        if not waiter.done:
-            waiter.done = True
-            if waiter.timer >= 0:
-                self._events.cancel(waiter.timer)
-            if waiter.slot:
-                self._slots[waiter.slot] = 0
-                self._free.append(waiter.slot)
+    def vacate(self, slot: int) -> None:
+        """The call that had this slot needs no answer any more."""
+        if slot:
+            self._slots[slot] = 0
+            self._free.append(slot)
 
 
 class Binding:

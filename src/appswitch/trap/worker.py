@@ -5,7 +5,6 @@ Nothing here may block: not on a program's descriptor, not on another process.
 
 from __future__ import annotations
 
-import _socket
 import errno
 import itertools
 import logging
@@ -16,18 +15,19 @@ import socket
 import time
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import Protocol
 
 from appswitch.linux import epoll, procfs, sock_diag
 from appswitch.linux.routes import is_routed
 from appswitch.linux.seccomp import Call
 from appswitch.model.egress import Virtual
-from appswitch.model.resolve import Decision, resolve, where
 from appswitch.model.service import Service, instance_number
 from appswitch.table.counters import Counters
 from appswitch.table.store import Table
-from appswitch.trap import handoff, real_port
+from appswitch.trap import handoff
 from appswitch.trap.backlog_waiters import BacklogWaiters
+from appswitch.trap.decisions import Decisions
 from appswitch.trap.events import Events
 from appswitch.trap.hosts import Hosts
 from appswitch.trap.listeners import Listeners
@@ -39,6 +39,7 @@ from appswitch.trap.program import Borrowed, Failure, Program
 from appswitch.trap.relay_client import RelayClient
 from appswitch.trap.remote_connect import RemoteConnects
 from appswitch.trap.sockets import OF_HOST, TCP, UNIX, End, Ends, Listener
+from appswitch.trap.source_ports import SourcePorts
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.table_waiters import TableWaiters
 from appswitch.trap.waiting_calls import Binding, Pending
@@ -48,8 +49,6 @@ log = logging.getLogger("appswitch.worker")
 #: The table's descriptors of ours come after this number.
 _TABLE_ABOVE = 1000
 _TCP_CLOSE, _TCP_LISTEN = 7, 10
-_DECISIONS_KEPT = 10_000
-_PORTS_KEPT = 65_536
 #: Seconds that must have been well before another shortage is told.
 _SHORT_TOLD_EVERY = 60.0
 
@@ -59,27 +58,29 @@ Handler = Callable[["Worker", Program, Call], None]
 class Connecting(Protocol):
     """A connect() under way whose outcome a further, blocking connect() waits for."""
 
-    def park(self, program: Program, call: Call, seconds: float) -> None: ...
+    def park(self, program: Program, call: Call, sock: Borrowed) -> None: ...
+
+
+class Reactions(Protocol):
+    """What the layers above do when something happens to a listener."""
+
+    def queue_ready(self, worker: Worker, listener: Listener, /) -> None:
+        """Calls that wait on it can go on."""
+
+    def real_port_ready(self, worker: Worker, listener: Listener, /) -> None:
+        """Somebody has connected to its real port."""
+
+    def row_changed(self, worker: Worker, row: Service, /) -> None:
+        """Its row was put into the table, or taken out."""
+
+    def note_late(self, worker: Worker, carrier: int, /) -> None:
+        """A connection was taken from its queue before the worker that made it had said what it is."""
 
 
 class Worker:
-    """State of one worker.
+    """The parts of one worker."""
 
-    `resume` is given every listener on which parked calls can go on, `arrived` every connection to a listener's real
-    port, with the address of its other end: from outside the switch. `changed` is given every row that was put into
-    the table, or taken out. `announced_late` gets connections taken from a queue before the worker that made them had
-    said what they are.
-    """
-
-    def __init__(
-        self,
-        supervisor: SupervisorLink,
-        settings: WorkerSettings,
-        resume: Callable[[Worker, Listener], None],
-        arrived: Callable[[Worker, Listener, _socket.socket, tuple[str, int]], None],
-        changed: Callable[[Worker, Service], None],
-        announced_late: Callable[[Worker, int], None],
-    ) -> None:
+    def __init__(self, supervisor: SupervisorLink, settings: WorkerSettings, reactions: Reactions) -> None:
         os.chdir(settings.run_dir)  # listeners are named by short relative paths: sun_path holds 108 bytes
         self.settings = settings
         self.table = _open_table(settings.table)
@@ -87,7 +88,7 @@ class Worker:
         self.events = Events(self.counters)
         self.pending = Pending(settings.pending, self.events)
         self.binding = Binding(settings.pending + ".bind")
-        self.park, self.unpark = self.pending.park, self.pending.unpark
+        self.park = self.pending.park
         self.diag = sock_diag.open_socket()
         self.programs: dict[int, Program] = {}
         self.hosts = Hosts()
@@ -95,15 +96,6 @@ class Worker:
         self._others = settings.others_ends
         self.alone = not self._others
         self.relay = RelayClient(self.events)
-
-        def at_real_port(listener: Listener) -> None:
-            try:
-                for arrival, address in real_port.arrivals(listener):
-                    arrived(self, listener, arrival, address)
-            except OSError as error:
-                self.is_short(error)
-                self.listeners.real_ports.pause(listener)
-
         self.listeners = Listeners(
             self.table,
             self.events,
@@ -113,9 +105,9 @@ class Worker:
             self.hosts,
             alone=self.alone,
             per_user=settings.listeners_per_user,
-            arrived=lambda listener: resume(self, listener),
-            at_real_port=at_real_port,
-            changed=lambda row: changed(self, row),
+            arrived=partial(reactions.queue_ready, self),
+            at_real_port=partial(reactions.real_port_ready, self),
+            changed=partial(reactions.row_changed, self),
         )
         self.listeners.at_rest = GivingBack(self.events, self.ends, supervisor).look
         self.backlog_waiters = BacklogWaiters(self.events)
@@ -126,27 +118,25 @@ class Worker:
         #: Connects to other hosts whose sockets the programs have not yet, by the cookie of the caller's own.
         self.held: dict[int, object] = {}
         self.random = random.Random()
-        self.turns: dict[tuple[bytes, int], int] = {}
+        self.decisions = Decisions(self.table)
+        self.decide = self.decisions.decide
+        self.source_ports = SourcePorts(settings.index, settings.workers)
         #: Ephemeral ports that were bound to lately, by virtual IP, in order.
         self.ephemeral: dict[tuple[bytes, int], None] = {}
         self.last_reference = epoll.LastReference()
         self.option_oracle = OptionOracle()
         self.peers = handoff.Peers(f"{settings.run_dir}/state/pids")
         self.buffers = handoff.Buffers.probe()
-        self.receiver = handoff.Receiver(
-            self.peers, self.buffers, self.counters, lambda carrier: announced_late(self, carrier)
-        )
-        self._ports: dict[bytes, int] = {}
+        self.receiver = handoff.Receiver(self.peers, self.buffers, self.counters, partial(reactions.note_late, self))
         self._instances = itertools.count(time.monotonic_ns() & 0xFFFFFF)
         self._short_at = self._table_failed_at = -_SHORT_TOLD_EVERY
-        #: With the number of the table's write as of which each holds.
-        self._decisions: dict[tuple[int, bytes, int], tuple[int, Decision]] = {}
         self.virtual = Virtual(settings.virtual_range, is_routed)
 
     def know_others(self, workers: int) -> None:
         """There are more workers now."""
         self.settings = replace(self.settings, workers=workers)
         self._others = self.settings.others_ends
+        self.source_ports = SourcePorts(self.settings.index, workers)
         self.alone = self.listeners.alone = not self._others
 
     def handle(self, handler: Handler, program: Program, call: Call) -> None:
@@ -188,46 +178,6 @@ class Worker:
             log.error("the service table cannot be written (%s): listen() fails until something is deleted", error)
         self._table_failed_at = now
 
-    # decisions --------------------------------------------------------------------------------------
-
-    def decide(self, program: Program, destination: bytes, port: int) -> Decision:
-        """resolve → policy from the table; remembered until something of that virtual IP changes."""
-        version = self.table.version()
-        key = (program.number, destination, port)
-        known = self._decisions.get(key)
-        if known is not None and known[0] == version:
-            return known[1]
-        vip, _ = where(program.identity, destination)
-        if known is not None and self.table.generation(vip) <= known[0]:
-            decision = known[1]
-        else:
-            rows, claimed = self.table.lookup(vip, port, client=program.identity)
-            decision = resolve(program.identity, destination, port, rows, known=claimed)
-            if len(self._decisions) >= _DECISIONS_KEPT:
-                self._decisions.clear()
-        self._decisions[key] = version, decision
-        return decision
-
-    def turn(self, vip: bytes, port: int) -> int:
-        turn = self.turns.get((vip, port), -1) + 1
-        self.turns[vip, port] = turn
-        return turn
-
-    def ephemeral_port(self, source: bytes) -> int:
-        """A virtual source port: counted, so that two connections of one address rarely share one (RFC 6056, 3.3)."""
-        step = self.settings.workers
-        port = self._ports.get(source)
-        if port is None:
-            if len(self._ports) >= _PORTS_KEPT:  # 127.0.0.0/8 alone has more addresses
-                self._ports.clear()
-            port = self.random.randrange(32768, 60999 - step, step) + self.settings.index
-        else:
-            port += step
-            if port > 60999:
-                port = 32768 + self.settings.index
-        self._ports[source] = port
-        return port
-
     def new_instance(self, program: Program) -> int:
         return instance_number(program.number, next(self._instances))
 
@@ -235,8 +185,9 @@ class Worker:
         """Its last process has ended."""
         del self.programs[program.number]
         self.listeners.drop_program(program)
+        self.pending.forget_program(program)
         self.ends.forget_program(program.number)
-        self._ports.pop(program.identity.vip, None)
+        self.source_ports.forget(program.identity.vip)
 
     # ends of connections ----------------------------------------------------------------------------
 

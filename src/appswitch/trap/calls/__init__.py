@@ -9,7 +9,7 @@ from appswitch.trap.worker import Handler
 HANDLERS: dict[str, Handler] = {
     "connect": or_nested(connect.connect, nested_connections.connect),
     "accept": or_nested(accept.accept, nested_connections.accept),
-    "accept4": or_nested(accept.accept4, nested_connections.accept4),
+    "accept4": or_nested(accept.accept, nested_connections.accept4),
     "getsockname": or_nested(names.getsockname, nested.getsockname),
     "getpeername": or_nested(names.getpeername, nested.getpeername),
     "bind": or_nested(bind.bind, nested.bind),

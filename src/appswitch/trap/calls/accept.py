@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import errno
 import fcntl
+import math
 import os
 import socket
-import struct
 import time
 from socket import SOL_SOCKET
 
 from appswitch.linux import sockaddr
+from appswitch.linux.arch import NR
 from appswitch.linux.seccomp import Call
 from appswitch.linux.view import release, view
 from appswitch.trap import handoff, sigpipe
@@ -20,11 +21,10 @@ from appswitch.trap.namespaces import NestedNamespace, is_nested
 from appswitch.trap.program import Borrowed, Failure, Program, as_int, cookie_of
 from appswitch.trap.sockets import INGRESS, TCP, UNIX, End, Listener, set_again
 from appswitch.trap.transports import full_queue
-from appswitch.trap.waiting_calls import Waiter
+from appswitch.trap.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.worker import Worker
 
 _FLAGS = int(socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
-_TIMEVAL = struct.Struct("qq")
 _DEFER_ACCEPT = (socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT)  # the one option that is not inherited
 
 
@@ -38,15 +38,12 @@ class ShutDown(Exception):
     """The listener was shut down: accept() gives EINVAL (accept(2))."""
 
 
+def _flags_of(call: Call) -> int:
+    return as_int(call.a3) if call.nr == NR.accept4 else 0
+
+
 def accept(worker: Worker, program: Program, call: Call) -> None:
-    _accept(worker, program, call, 0)
-
-
-def accept4(worker: Worker, program: Program, call: Call) -> None:
-    _accept(worker, program, call, as_int(call.a3))
-
-
-def _accept(worker: Worker, program: Program, call: Call, flags: int) -> None:
+    flags = _flags_of(call)
     sock = program.borrow(call, call.a0)
     try:
         cookie = cookie_of(sock)
@@ -77,7 +74,7 @@ def _accept(worker: Worker, program: Program, call: Call, flags: int) -> None:
         elif fcntl.fcntl(sock.fileno(), fcntl.F_GETFL) & os.O_NONBLOCK:
             raise Failure(errno.EAGAIN)
         else:
-            _wait(worker, listener, Waiter(program, call, as_int(call.a0), flags), sock)
+            worker.listeners.accepting.wait(listener, program, call, sock.fileno(), _deadline(sock))
         worker.listeners.accepting.let_go(listener)
     finally:
         release(sock)
@@ -131,16 +128,24 @@ def bring(worker: Worker, listener: Listener, end: int, note: Note) -> None:
     handoff.send(handoff.open_carrier(listener.row.listener), end, note)
 
 
-def give(worker: Worker, waiter: Waiter, listener: Listener, end: int, note: Note) -> bool:
+def to_waiting_call(worker: Worker, listener: Listener, end: int, note: Note) -> None:
+    """As `bring`, for a connection that stands already: it waits for room if it must."""
+    try:
+        bring(worker, listener, end, note)
+    except BlockingIOError:
+        full_queue.put(worker, listener.row, end, note)
+    except OSError:
+        pass  # closed in this very moment: the caller sees a connection that ends at once
+
+
+def give(worker: Worker, waiter: WaitingCall, listener: Listener, end: int, note: Note) -> bool:
     """Put an end into the caller of a parked accept(); False when the call is gone: the end is still ours.
 
     Anything else that goes wrong is the caller's own (EMFILE, EFAULT): it is told, and the connection is lost
     only where the kernel loses it too.
     """
-    try:
-        return _give(worker, waiter.program, waiter.call, waiter.flags, listener, end, note)
-    finally:
-        worker.unpark(waiter)
+    with waiter:
+        return _give(worker, waiter.program, waiter.call, _flags_of(waiter.call), listener, end, note)
 
 
 def _give(worker: Worker, program: Program, call: Call, flags: int, listener: Listener, end: int, note: Note) -> bool:
@@ -190,21 +195,9 @@ def put_back(worker: Worker, listener: Listener, end: int, note: Note) -> None:
     os.close(end)
 
 
-def _wait(worker: Worker, listener: Listener, waiter: Waiter, sock: Borrowed) -> None:
-    timeout: bytes = sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, 16)
-    seconds, micros = _TIMEVAL.unpack(timeout)
-    if (seconds or micros) and timeout != SHORTEST:
-        waiter.deadline = time.monotonic() + seconds + micros / 1e6
-        waiter.expire = lambda: _time_out(worker, listener, waiter)
-    worker.listeners.accepting.wait(listener, waiter, sock.fileno())
-
-
-def _time_out(worker: Worker, listener: Listener, waiter: Waiter) -> None:
-    if not waiter.done:
-        del listener.waiting[waiter.call.tid]
-        worker.listeners.accepting.let_go(listener)
-        waiter.program.fail(waiter.call, errno.EAGAIN)
-        worker.unpark(waiter)
+def _deadline(sock: Borrowed) -> float:
+    untimed = sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, len(SHORTEST)) == SHORTEST
+    return math.inf if untimed else deadline_of(sock, socket.SO_RCVTIMEO)
 
 
 def resume(worker: Worker, listener: Listener) -> None:
@@ -222,8 +215,7 @@ def resume(worker: Worker, listener: Listener) -> None:
             return
         except ShutDown:
             if (waiter := listeners.accepting.next_waiter(listener)) is not None:
-                waiter.program.fail(waiter.call, errno.EINVAL)
-                worker.unpark(waiter)
+                waiter.answer(errno.EINVAL)
             continue
         if taken is None:
             listeners.accepting.arm(listener, listener.number)
@@ -247,12 +239,7 @@ def announced_late(worker: Worker, carrier: int) -> None:
         end, note = taken
         listener = worker.listeners.at_path(path)
         if listener is not None:
-            try:
-                bring(worker, listener, end, note)
-            except BlockingIOError:
-                full_queue.put(worker, listener.row, end, note)
-            except OSError:
-                pass  # closed meanwhile: the caller sees a connection that ends at once
+            to_waiting_call(worker, listener, end, note)
         os.close(end)
 
     handle = worker.events.watch(carrier, announced)

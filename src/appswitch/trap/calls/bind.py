@@ -13,14 +13,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from socket import AF_INET, AF_INET6, AF_UNIX, IPPROTO_UDP, SO_DOMAIN, SO_TYPE, SOCK_STREAM, SOL_SOCKET
 
-from appswitch.linux import libc, seccomp, sockaddr
+from appswitch.linux import libc, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_PROTOCOL
 from appswitch.linux.view import release
 from appswitch.trap import port_range
 from appswitch.trap.namespaces import is_of_host
 from appswitch.trap.program import Borrowed, Failure, Program, as_int, cookie_of
-from appswitch.trap.waiting_calls import Waiter
 from appswitch.trap.worker import Worker
 
 #: relay.loopback's directory, below the current one.
@@ -123,26 +122,24 @@ def _is_shared(vip: bytes) -> bool:
 
 def _announce(worker: Worker, program: Program, call: Call, cookie: int, port: int) -> None:
     """Hold the call until the relay has led the others' datagrams to this port."""
-    waiter = Waiter(program, call, 0, 0)
+    waiting = worker.park(program, call)
 
-    def go_on(_: bool = True) -> None:
-        if not waiter.done:
-            worker.unpark(waiter)
-            if worker.programs.get(program.number) is program and seccomp.valid(program.listener, call.id):
-                if len(program.announced) >= _KEPT:  # of sockets that were replaced meanwhile
-                    program.announced.clear()
-                program.announced.add(cookie)
-                worker.handle(bind, program, call)
-            else:
-                worker.relay.udp_bound(program.number, cookie, port)  # interrupted
+    def go_on() -> None:
+        if len(program.announced) >= _KEPT:  # of sockets that were replaced meanwhile
+            program.announced.clear()
+        program.announced.add(cookie)
+        worker.handle(bind, program, call)
+
+    def take_back() -> None:
+        if waiting.cancelled:
+            worker.relay.udp_bound(program.number, cookie, port)
 
     if len(program.announcing) >= _KEPT:
         program.announcing.clear()
     # A call that signals interrupt again and again waits no longer than any other.
-    waiter.deadline = program.announcing.setdefault(cookie, time.monotonic() + _PATIENCE)
-    waiter.expire = go_on
-    worker.park(waiter)
-    worker.relay.announce(program.number, port, go_on)
+    waiting.until(program.announcing.setdefault(cookie, time.monotonic() + _PATIENCE), go_on)
+    waiting.at_end(take_back)
+    worker.relay.announce(program.number, port, lambda _: waiting.resume(go_on))
 
 
 def _is_done(worker: Worker, program: Program, sock: Borrowed, cookie: int) -> bool:

@@ -18,19 +18,16 @@ from socket import AF_INET, AF_INET6, IPPROTO_TCP, SOL_SOCKET
 
 from appswitch.linux import sockaddr
 from appswitch.linux.seccomp import Call
-from appswitch.linux.sockopt import SO_ERROR, SO_PROTOCOL, SO_RCVBUF
-from appswitch.linux.view import release
-from appswitch.model import balance
+from appswitch.linux.sockopt import SO_ERROR, SO_RCVBUF
 from appswitch.model.address import is_loopback, is_v4, unpack
 from appswitch.model.egress import Nobody, leave
 from appswitch.model.resolve import Deny, Reach, Refuse
 from appswitch.model.service import Service
 from appswitch.trap import handoff, memory, options
 from appswitch.trap.calls import waiting
-from appswitch.trap.calls.accept import bring
-from appswitch.trap.epolls import release_items
+from appswitch.trap.calls.accept import to_waiting_call
 from appswitch.trap.handoff import Note
-from appswitch.trap.program import Borrowed, Failure, Program, as_int, cookie_of
+from appswitch.trap.program import Borrowed, Failure, Program, as_int
 from appswitch.trap.sockets import TCP, UNIX, End, Listener
 from appswitch.trap.transports import egress, full_queue, remote, tcp, unix
 from appswitch.trap.transports.attempt import Attempt, inside, raw_connect
@@ -55,28 +52,11 @@ def connect(worker: Worker, program: Program, call: Call) -> None:
 
 def connect_to(worker: Worker, program: Program, call: Call, raw: bytes | None, again: Handler) -> None:
     """Connect the socket of a call's first argument to these bytes of an address; `again` does so anew."""
-    number = as_int(call.a0)
-    sock = program.borrow(call, number)
-    closed = False
-    try:
-        cookie = cookie_of(sock)
-        end = worker.end_of(cookie, sock)
-        bound, bound_to = 0, ""
-        if end is not None:
-            family = end.family
-        elif sock.getsockopt(SOL_SOCKET, SO_PROTOCOL) == IPPROTO_TCP:
-            name = sock.getsockname()
-            family, bound = (_INET if len(name) == 2 else _INET6), name[1]
-            if bound:
-                bound_to = name[0]
-        elif worker.listeners.of(cookie, sock) is not None:
-            _names_family(raw)
-            raise Failure(errno.EISCONN)
-        elif raw and raw[2:].rstrip(b"\0") in _SIDE_DOORS:
-            raise Failure(errno.ENOENT)
-        else:
-            program.proceed(call)
+    with Attempt(worker, program, call, program.borrow(call, call.a0)) as attempt:
+        if not attempt.examine():
+            _not_tcp(attempt, raw)
             return
+        sock, cookie, family, end = attempt.sock, attempt.cookie, attempt.family, attempt.used
         connects = _names_family(raw)
         if end is None and cookie in program.refused:
             program.refused.discard(cookie)
@@ -92,21 +72,20 @@ def connect_to(worker: Worker, program: Program, call: Call, raw: bytes | None, 
             raise Failure(errno.ENETUNREACH)
         if memory.own.short():
             raise Failure(errno.ENOBUFS)
-        attempt = Attempt(worker, program, call, sock, number, cookie, family, bound, end)
-        attempt.bound_to = bound_to
-        try:
-            if program.options.wait_for or worker.hosts.ring is not None:
-                destination = waiting.meant(attempt, destination, port)
-                if waiting.hold(attempt, destination, port, raw or b"", again):
-                    return
-            _go(attempt, destination, port)
-        finally:
-            sock, closed = attempt.sock, attempt.closed
-            if attempt.registered:
-                release_items(attempt.registered)
-    finally:
-        if not closed:
-            release(sock)
+        if program.options.wait_for or worker.hosts.ring is not None:
+            destination = waiting.meant(attempt, destination, port)
+            if waiting.hold(attempt, destination, port, raw or b"", again):
+                return
+        _go(attempt, destination, port)
+
+
+def _not_tcp(attempt: Attempt, raw: bytes | None) -> None:
+    if attempt.worker.listeners.of(attempt.cookie, attempt.sock) is not None:
+        _names_family(raw)
+        raise Failure(errno.EISCONN)
+    if raw and raw[2:].rstrip(b"\0") in _SIDE_DOORS:
+        raise Failure(errno.ENOENT)
+    attempt.program.proceed(attempt.call)
 
 
 def _read_address(program: Program, call: Call, length: int) -> bytes | None:
@@ -160,7 +139,7 @@ def _connected_before(worker: Worker, program: Program, call: Call, sock: Borrow
         if waiting is not None:
             if fcntl.fcntl(sock.fileno(), fcntl.F_GETFL) & os.O_NONBLOCK:
                 raise Failure(errno.EALREADY)
-            waiting.park(program, call, full_queue.timeout(sock))
+            waiting.park(program, call, sock)
             return True
         code = sock.getsockopt(SOL_SOCKET, SO_ERROR)
         if code:  # reset meanwhile, and not asked for: TCP tells of it here, and may then be connected anew
@@ -274,8 +253,8 @@ def _reach(attempt: Attempt, reach: Reach, port: int) -> None:
     worker = attempt.worker
     ordered = reach.instances
     if len(ordered) > 1:
-        turn = worker.turn(ordered[0].vip, port)
-        ordered = balance.order(ordered, turn, worker.random, worker.hosts.silent())
+        ordered = worker.decisions.order(ordered, worker.hosts.silent())
+        worker.decisions.count(ordered)
     source = attempt.bound_source(reach.destination) if attempt.bound_to else reach.source
     note = Note(UNIX, *attempt.source_name(source or reach.source), reach.destination, port)
     full: Service | None = None
@@ -288,7 +267,7 @@ def _reach(attempt: Attempt, reach: Reach, port: int) -> None:
             break
         listener = _note_server(attempt, row)
         if listener is not None and listener.waiting and worker.listeners.accepting.still_waited_for(listener):
-            _join(attempt, row.transport, _Parked(worker, listener), note)
+            _join(attempt, row.transport, partial(to_waiting_call, worker, listener), note)
             return
         try:
             carrier = handoff.open_carrier(row.listener)
@@ -351,22 +330,6 @@ def _by_carrier(carrier: _socket.socket, end: int, note: Note) -> None:
         handoff.send(carrier, end, note)
     except OSError:
         pass  # closed in this very moment: the caller sees a connection that ends at once
-
-
-class _Parked:
-    """Deliver straight to a thread parked in accept()."""
-
-    def __init__(self, worker: Worker, listener: Listener) -> None:
-        self._worker = worker
-        self._listener = listener
-
-    def __call__(self, end: int, note: Note) -> None:
-        try:
-            bring(self._worker, self._listener, end, note)
-        except BlockingIOError:
-            full_queue.put(self._worker, self._listener.row, end, note)
-        except OSError:
-            pass  # closed in this very moment: the caller sees a connection that ends at once
 
 
 def _ask_switch(attempt: Attempt, destination: bytes, port: int) -> None:

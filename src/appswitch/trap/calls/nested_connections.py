@@ -9,19 +9,16 @@ import contextlib
 import ctypes
 import errno
 import fcntl
-import math
 import os
 import select
 import socket
-import struct
-import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from socket import IPPROTO_TCP, SOL_SOCKET
 from typing import NamedTuple
 
 from appswitch.launch.filter import MSG_FASTOPEN
-from appswitch.linux import libc, pidfd, seccomp, sockaddr
+from appswitch.linux import libc, pidfd, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_ACCEPTCONN, SO_PROTOCOL
 from appswitch.trap import handoff
@@ -29,11 +26,10 @@ from appswitch.trap.calls.listen import SHORTEST
 from appswitch.trap.calls.nested import answer, given_address, int_of, make, value_of
 from appswitch.trap.program import Borrowed, Failure, Program, as_int, cookie_of
 from appswitch.trap.transports.attempt import raw_connect
-from appswitch.trap.waiting_calls import Waiter
+from appswitch.trap.waiting_calls import deadline_of
 from appswitch.trap.worker import Worker
 
 _ACCEPT_FLAGS = int(socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
-_TIMEVAL = struct.Struct("qq")
 _UNSPEC = bytes(2)
 _GONE = (errno.ENOENT, errno.ESRCH, errno.EINPROGRESS)
 _UNDER_WAY = (errno.EINPROGRESS, errno.EALREADY)
@@ -150,36 +146,19 @@ def _wait(
 
     An epoll holds no file open: should the program close the socket, it is closed.
     """
-    before = program.nested_waits.pop(call.tid, None)
-    if before is not None:
-        before()  # of a call that was interrupted
     if deadline is None:
-        seconds, micros = _TIMEVAL.unpack(sock.getsockopt(SOL_SOCKET, until.option, _TIMEVAL.size))
-        deadline = time.monotonic() + seconds + micros / 1e6 if seconds or micros else math.inf
-    waiter = Waiter(program, call, -1, 0)
-
-    def resume(_: int) -> None:
-        program.nested_waits.pop(call.tid)()
-        if seccomp.valid(program.listener, call.id):
-            worker.handle(partial(answer, partial(native, deadline=deadline)), program, call)
-
-    def expire() -> None:
-        program.nested_waits.pop(call.tid)()
-        program.fail(call, until.late)
-
-    if deadline < math.inf:
-        waiter.deadline, waiter.expire = deadline, expire
+        deadline = deadline_of(sock, until.option)
+    again = partial(worker.handle, partial(answer, partial(native, deadline=deadline)), program, call)
     with contextlib.ExitStack() as made:
         ready = made.enter_context(select.epoll())
         ready.register(sock.fileno(), until.events)
         thread = pidfd.open_thread(call.tid)
         made.callback(os.close, thread)
         ready.register(thread, select.EPOLLIN)
-        handle = worker.events.watch(ready.fileno(), resume)
-        made.callback(worker.events.unwatch, ready.fileno(), handle)
-        worker.park(waiter)
-        made.callback(worker.unpark, waiter)
-        program.nested_waits[call.tid] = made.pop_all().close
+        waiting = worker.park(program, call)
+        waiting.at_end(made.pop_all().close)
+    waiting.until(deadline, until.late)
+    waiting.watch(ready.fileno(), lambda: waiting.resume(again))
 
 
 def _is_nonblocking(sock: Borrowed) -> bool:
@@ -189,7 +168,7 @@ def _is_nonblocking(sock: Borrowed) -> bool:
 @contextlib.contextmanager
 def _briefly(sock: Borrowed, option: int) -> Iterator[None]:
     """Have what could wait on the socket wait for no longer than a tick."""
-    before: bytes = sock.getsockopt(SOL_SOCKET, option, _TIMEVAL.size)
+    before: bytes = sock.getsockopt(SOL_SOCKET, option, len(SHORTEST))
     sock.setsockopt(SOL_SOCKET, option, SHORTEST)
     try:
         yield

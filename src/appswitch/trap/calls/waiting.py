@@ -9,17 +9,15 @@ Meanwhile the hosts where the virtual IP has programs are asked: if none has a l
 from __future__ import annotations
 
 import errno
-import math
 import time
+from socket import SO_SNDTIMEO
 from typing import TYPE_CHECKING
 
-from appswitch.linux import seccomp
 from appswitch.linux.view import release
 from appswitch.model.address import is_v4
 from appswitch.model.resolve import Egress, Refuse, where
 from appswitch.trap.program import cookie_of
-from appswitch.trap.transports.full_queue import timeout
-from appswitch.trap.waiting_calls import Waiter
+from appswitch.trap.waiting_calls import deadline_of
 
 if TYPE_CHECKING:
     from appswitch.linux.seccomp import Call
@@ -68,39 +66,29 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, again: Han
     else:
         return False
     code = errno.ECONNREFUSED if isinstance(decision, Refuse) else errno.EHOSTUNREACH
-    seconds = timeout(attempt.sock)
-    latest = now + seconds if seconds else math.inf
+    latest = deadline_of(attempt.sock, SO_SNDTIMEO)
     if latest < deadline:
         deadline, code = latest, errno.EINPROGRESS  # socket(7), SO_SNDTIMEO
-    waiter = Waiter(program, call, attempt.number, 0)
+    waiting = worker.park(program, call)
     cookie = attempt.cookie
 
-    def gone() -> bool:
-        """Answered, interrupted, or its program has ended."""
-        there = worker.programs.get(program.number) is program and seccomp.valid(program.listener, call.id)
-        if not waiter.done and not there:
-            worker.unpark(waiter)
-        return waiter.done
-
-    def end() -> None:
-        worker.unpark(waiter)
-        worker.table_waiters.forget(cookie, key)
-
     def look() -> bool:
-        if gone():
-            return False
-        if isinstance(worker.decide(program, meant(attempt, destination, port), port), Refuse | Egress):
-            return True
-        end()
+        """Does it go on waiting?"""
+        if waiting.is_made():
+            decision = worker.decide(program, meant(attempt, destination, port), port)
+            if not isinstance(decision, Refuse | Egress):
+                waiting.resume(go_on)
+        return not waiting.done
+
+    def go_on() -> None:
+        worker.table_waiters.forget(cookie, key)
         worker.table_waiters.somebody_came(destination, port)
         worker.handle(again, program, call)
-        return False
 
-    def expire() -> None:
-        if not gone():
-            end()
-            worker.counters.add("refused")
-            program.fail(call, code)
+    def give_up() -> None:
+        worker.table_waiters.forget(cookie, key)
+        worker.counters.add("refused")
+        program.fail(call, code)
 
     def heard(there: bool) -> None:
         """Other hosts have said whether anybody listens there."""
@@ -108,17 +96,15 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, again: Han
         if not there:
             worker.table_waiters.somebody_came(destination, port)  # they can be asked again
             if look():  # the news may have come since
-                expire()
-        elif not gone():
+                waiting.resume(give_up)
+        elif waiting.is_made():
             until = time.monotonic() + _SURE_NEWS
             worker.table_waiters.somebody_is_there(destination, port, until)
             if latest < until:
                 until, code = latest, errno.EINPROGRESS
-            worker.events.cancel(waiter.timer)
-            waiter.timer = worker.events.after(until, expire)
+            waiting.until(until, give_up)
 
-    waiter.deadline, waiter.expire = deadline, expire
-    worker.park(waiter)
+    waiting.until(deadline, give_up)
     worker.table_waiters.add(look, cookie, raw)
     if asks:
         worker.relay.ask(destination, port, heard)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import _socket
+import copy
 import errno
 import fcntl
 import os
@@ -10,14 +11,16 @@ import socket
 from socket import IPPROTO_TCP, SOL_SOCKET, TCP_INFO
 
 from appswitch.launch.namespace_setup import MAPPED_LOOPBACK
-from appswitch.linux import epoll, libc, pidfd, procfs, sockaddr
+from appswitch.linux import epoll, libc, procfs, sockaddr
 from appswitch.linux.seccomp import Call
-from appswitch.linux.view import view
+from appswitch.linux.sockopt import SO_PROTOCOL
+from appswitch.linux.view import release, view
 from appswitch.model.address import LOOPBACK4, LOOPBACK6, is_any, is_loopback, pack
 from appswitch.trap.epolls import release_items
 from appswitch.trap.handoff import Note
-from appswitch.trap.program import Borrowed, Program
+from appswitch.trap.program import Borrowed, Program, as_int, cookie_of
 from appswitch.trap.sockets import TCP, End, Options
+from appswitch.trap.transports import dups
 from appswitch.trap.worker import Worker
 
 #: SOL_SOCKET options that a replacement gets when they are not zero; the kernel keeps and answers them there.
@@ -32,49 +35,68 @@ _CARRIED = tuple(
 )
 
 _TCP_CLOSE, _TCP_LISTEN = 7, 10
+_INET, _INET6 = int(socket.AF_INET), int(socket.AF_INET6)
 _DISCONNECT = bytes(16)  # AF_UNSPEC
 _MAPPED_LOOPBACK = pack(MAPPED_LOOPBACK)
 
 
 class Attempt:
-    """`sock` is our copy of the caller's socket, `closed` when it is not there any more; `cookie` names it.
+    """Owns `sock`, our copy of the caller's socket, until the end of a `with` block.
 
+    After `examine`: `cookie` names the socket, `family` is what the program made.
     `bound`, `bound_to`: the port and address that the program bound it to, or 0 and "". `used`: the end it was, when an
     earlier connect() put it in and it is disconnected or failed. `dual`: the server listens on IPv6, and may be reached
     by IPv4. `to`: its program. `window`: the SO_RCVBUF that was set on its listener, as getsockopt() tells it, if that
     is known here. `flags` are known after `describe`, `registered` after `find_registrations`.
     """
 
-    def __init__(
-        self,
-        worker: Worker,
-        program: Program,
-        call: Call,
-        sock: Borrowed,
-        number: int,
-        cookie: int,
-        family: int,
-        bound: int,
-        used: End | None,
-    ) -> None:
+    def __init__(self, worker: Worker, program: Program, call: Call, sock: Borrowed) -> None:
         self.worker = worker
         self.program = program
         self.call = call
         self.sock = sock
-        self.closed = False
-        self.dual = False
-        self.to = 0
-        self.window: bytes | None = None
-        self.number = number
-        self.cookie = cookie
-        self.family = family
-        self.bound = bound
+        self._owns = True
+        self.number = as_int(call.a0)
+        self.cookie = self.family = self.bound = self.to = 0
         self.bound_to = ""
-        self.used = used
+        self.used: End | None = None
+        self.dual = False
+        self.window: bytes | None = None
         self.flags = -1
         self._description = b""
         self.registered: list[tuple[int, epoll.Item]] = []
         self._carried: list[tuple[int, bytes]] | None = None
+
+    def __enter__(self) -> Attempt:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self.registered:
+            release_items(self.registered)
+        if self._owns:
+            release(self.sock)
+
+    def detach(self) -> Attempt:
+        """The same attempt for a later `with` block; this one owns nothing any more."""
+        later = copy.copy(self)
+        self._owns, self.registered = False, []
+        return later
+
+    def examine(self) -> bool:
+        """Find out what the socket is; False unless the program takes it for TCP that can connect. NestedNamespace."""
+        sock = self.sock
+        self.cookie = cookie_of(sock)
+        self.used = self.worker.end_of(self.cookie, sock)
+        if self.used is not None:
+            self.family = self.used.family
+            return True
+        if sock.getsockopt(SOL_SOCKET, SO_PROTOCOL) != IPPROTO_TCP:
+            return False
+        name = sock.getsockname()
+        self.family, self.bound = (_INET if len(name) == 2 else _INET6), name[1]
+        if self.bound:
+            self.bound_to = name[0]
+        return True
 
     @property
     def is_native(self) -> bool:
@@ -96,7 +118,7 @@ class Attempt:
 
     def source_name(self, source: bytes) -> tuple[bytes, int]:
         """The client's address as both sides see it: with the port it bound, else a virtual one."""
-        return source, self.bound or self.worker.ephemeral_port(source)
+        return source, self.bound or self.worker.source_ports.next(source)
 
     def carried(self) -> list[tuple[int, bytes]]:
         """The SOL_SOCKET options that a replacement is to get: (name, value)."""
@@ -185,50 +207,17 @@ class Attempt:
             raise
         if not self.is_native:
             return True
-        self.closed = True
-        return self.worker.last_reference.close_and_tell(self.sock.fileno()) or self._swap_dups(ours)
+        if self._close_last():
+            return True
+        old = dups.swap(self.program, self.call, self._description, ours.fileno(), self.registered)
+        if old >= 0:
+            self.sock, self._owns = view(old), True
+        return old < 0
 
-    def _swap_dups(self, ours: _socket.socket) -> bool:
-        program, call = self.program, self.call
-        holders = program.holders(call, procfs.inode(self._description))
-        here = program.group(call.tid)
-        copies: list[int] = []
-        try:
-            for pid, number in holders:
-                if (pid != here or program.epolls.any) and (old := pidfd.copy_of(pid, number)) >= 0:
-                    copies.append(old)
-                    if pid != here or not self._register_dup(number, old, ours):
-                        self.sock, self.closed = view(copies.pop()), False
-                        program.replace(call, old, self.number, bool(self.flags & os.O_CLOEXEC))
-                        return False
-            for pid, number in holders:
-                if pid == here:
-                    cloexec = bool(program.status_flags(call, number) & os.O_CLOEXEC)
-                    program.replace(call, ours.fileno(), number, cloexec)
-            for place, item in self.registered if copies else ():
-                epoll.take(place, item.number, copies[0])  # should it live on, in a queue, it must not report
-        except OSError as error:
-            # cancelled: what the caller has now cannot be undone, so let that be connected
-            if error.errno not in (errno.ENOENT, errno.ESRCH):
-                raise
-        finally:
-            for old in copies:
-                os.close(old)
-        return True
-
-    def _register_dup(self, number: int, old: int, ours: _socket.socket) -> bool:
-        """Have `ours` in the epolls that have the caller's socket under a dup's number; False if that cannot be."""
-        found = self.program.epolls.movable(self.call, number, old)
-        if found is None:
-            return False
-        there = {item.number for _, item in self.registered}
-        for place, item in found:
-            if item.number in there:
-                os.close(place)
-            else:
-                epoll.put(place, item, ours.fileno())
-                self.registered.append((place, item))
-        return True
+    def _close_last(self) -> bool:
+        """Close our copy of the old socket; True if nobody else has it."""
+        self._owns = False
+        return self.worker.last_reference.close_and_tell(self.sock.fileno())
 
     def exchange(self, new: _socket.socket) -> None:
         """Put `new`, which is TCP too, at the caller's number and at every other of its process that has the old
@@ -240,24 +229,8 @@ class Attempt:
             return
         program.replace(call, ours, self.number, bool(self.describe() & os.O_CLOEXEC))
         program.epolls.move(call, self.number, self.sock.fileno(), ours)
-        self.closed = True
-        if not self.worker.last_reference.close_and_tell(self.sock.fileno()):
-            self._exchange_dups(ours)
-
-    def _exchange_dups(self, ours: int) -> None:
-        program, call = self.program, self.call
-        try:
-            for number in procfs.descriptors_of_kind(call.tid, f"socket:[{procfs.inode(self._description)}]"):
-                old = program.copy(call, number)
-                try:
-                    program.replace(call, ours, number, bool(program.status_flags(call, number) & os.O_CLOEXEC))
-                    program.epolls.move(call, number, old, ours)
-                finally:
-                    os.close(old)
-        except OSError as error:
-            # cancelled: what the caller has now cannot be undone
-            if error.errno not in (errno.ENOENT, errno.ESRCH):
-                raise
+        if not self._close_last():
+            dups.exchange(program, call, self._description, ours)
 
     def connect_native(self, port: int, *, v4: bool, to_v6: bool = False) -> int:
         """connect() the caller's own socket to a loopback port of its own namespace; returns the errno.

@@ -8,21 +8,20 @@ import fcntl
 import os
 import select
 import socket
-import struct
 import sys
-import time
 from socket import SOCK_STREAM, SOL_SOCKET
 
-from appswitch.linux import links, seccomp, sockaddr
+from appswitch.linux import links, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.trap.handoff import Note
 from appswitch.trap.program import Failure, Program, cookie_of
 from appswitch.trap.sockets import EGRESS, set_again
 from appswitch.trap.transports.attempt import Attempt, inside, raw_connect
-from appswitch.trap.waiting_calls import Waiter
+from appswitch.trap.waiting_calls import deadline_of
 from appswitch.trap.worker import Worker
 
-_TIMEVAL = struct.Struct("qq")
+#: The events of a socket whose connect() has come to an end.
+CONNECTED = select.EPOLLOUT | select.EPOLLERR
 _NOBODY_PORT = 0
 _SCOPE_AT = 24  # in a struct sockaddr_in6
 
@@ -70,34 +69,13 @@ def _address(family: int, destination: bytes, port: int) -> bytes:
 def wait_established(worker: Worker, program: Program, call: Call, fd: int) -> None:
     """Park a blocking connect() until the host's socket `fd` (ours to close) is connected or has failed."""
     sock = socket.socket(fileno=fd)
-    seconds, micros = _TIMEVAL.unpack(sock.getsockopt(SOL_SOCKET, socket.SO_SNDTIMEO, 16))
-    waiter = Waiter(program, call, -1, 0)
+    waiting = worker.park(program, call)
+    waiting.at_end(sock.close)
+    waiting.until(deadline_of(sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)
+    # When the call is interrupted, the error, if any, is for whoever asks next.
+    waiting.watch(fd, lambda: waiting.answer(sock.getsockopt(SOL_SOCKET, socket.SO_ERROR) or confirm(sock)), CONNECTED)
 
-    def end() -> None:
-        worker.unpark(waiter)
-        worker.events.unwatch(sock, handle)
-        sock.close()
 
-    def finish(_: int) -> None:
-        if not seccomp.valid(program.listener, call.id):
-            end()  # interrupted: the error, if any, is for whoever asks next
-            return
-        code = sock.getsockopt(SOL_SOCKET, socket.SO_ERROR)
-        if code == 0:
-            # the second connect() that tells the kernel that the first has been waited for
-            code = raw_connect(sock.fileno(), inside(sock.family, _NOBODY_PORT, v4=sock.family == socket.AF_INET))
-        end()
-        if code:
-            program.fail(call, code)
-        else:
-            program.reply(call)
-
-    def expire() -> None:
-        if not waiter.done:
-            end()
-            program.fail(call, errno.EINPROGRESS)  # socket(7), SO_SNDTIMEO
-
-    if seconds or micros:
-        waiter.deadline, waiter.expire = time.monotonic() + seconds + micros / 1e6, expire
-    worker.park(waiter)
-    handle = worker.events.watch(sock.fileno(), finish, select.EPOLLOUT | select.EPOLLERR)
+def confirm(sock: _socket.socket) -> int:
+    """The second connect() that tells the kernel that the first has been waited for; the errno."""
+    return raw_connect(sock.fileno(), inside(sock.family, _NOBODY_PORT, v4=sock.family == socket.AF_INET))

@@ -6,8 +6,6 @@ import _socket
 import errno
 import os
 import socket
-import struct
-import time
 from collections.abc import Callable
 from socket import SOL_SOCKET
 
@@ -17,14 +15,12 @@ from appswitch.linux.view import view
 from appswitch.model.service import Service
 from appswitch.trap import handoff
 from appswitch.trap.handoff import Note
-from appswitch.trap.program import Borrowed, Program, cookie_of
+from appswitch.trap.program import Borrowed, Program, as_int, cookie_of
 from appswitch.trap.sockets import UNIX, End
 from appswitch.trap.transports import tcp, unix
 from appswitch.trap.transports.attempt import Attempt
-from appswitch.trap.waiting_calls import Waiter
+from appswitch.trap.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.worker import Worker
-
-_TIMEVAL = struct.Struct("qq")
 
 
 def wait(attempt: Attempt, row: Service, note: Note, again: Callable[[], None]) -> None:
@@ -43,11 +39,11 @@ def wait(attempt: Attempt, row: Service, note: Note, again: Callable[[], None]) 
             options = attempt.options()
             if attempt.swap(ours):
                 end = attempt.remember(cookie_of(ours), UNIX, note, options, in_progress=True, connected=False)
-                waiting = InProgress(worker, row, note, end, theirs, Holder(attempt, ours))
+                waiting = InProgress(worker, row, note, end, theirs, Holder(attempt.program, attempt.call, ours))
                 if nonblocking:
                     attempt.program.fail(attempt.call, errno.EINPROGRESS)
                 else:
-                    waiting.park(attempt.program, attempt.call, timeout(ours))
+                    waiting.park(attempt.program, attempt.call, ours)
                 return
         except BaseException:
             theirs.close()
@@ -62,31 +58,9 @@ def wait(attempt: Attempt, row: Service, note: Note, again: Callable[[], None]) 
 
 
 def _begin_again(attempt: Attempt, row: Service, again: Callable[[], None]) -> None:
-    worker, program, call = attempt.worker, attempt.program, attempt.call
-    waiter = Waiter(program, call, attempt.number, 0)
-    seconds = timeout(attempt.sock)
-
-    def resume() -> None:
-        if not waiter.done:
-            worker.unpark(waiter)
-            if seccomp.valid(program.listener, call.id):
-                again()
-
-    def expire() -> None:
-        if not waiter.done:
-            worker.unpark(waiter)
-            program.fail(call, errno.EINPROGRESS)
-
-    if seconds:
-        waiter.deadline, waiter.expire = time.monotonic() + seconds, expire
-    worker.park(waiter)
-    worker.backlog_waiters.when(row.cookie, resume)
-
-
-def timeout(sock: socket.socket | Borrowed) -> float:
-    """SO_SNDTIMEO, by which a blocking connect() gives up waiting (socket(7)); 0: it does not."""
-    seconds, micros = _TIMEVAL.unpack(sock.getsockopt(SOL_SOCKET, socket.SO_SNDTIMEO, _TIMEVAL.size))
-    return float(seconds + micros / 1e6)
+    waiting = attempt.worker.park(attempt.program, attempt.call)
+    waiting.until(deadline_of(attempt.sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)
+    attempt.worker.backlog_waiters.when(row.cookie, lambda: waiting.resume(again))
 
 
 def _connecting_pair() -> tuple[socket.socket, socket.socket]:
@@ -103,9 +77,9 @@ def _connecting_pair() -> tuple[socket.socket, socket.socket]:
 class Holder:
     """Where the program has its end: we keep none, or the server would meet clients that have long given up."""
 
-    def __init__(self, attempt: Attempt, ours: _socket.socket) -> None:
-        self._pid = attempt.program.group(attempt.call.tid)
-        self._number = attempt.number
+    def __init__(self, program: Program, call: Call, ours: _socket.socket) -> None:
+        self._pid = program.group(call.tid)
+        self._number = as_int(call.a0)
         self._inode = os.fstat(ours.fileno()).st_ino
         self._namespace = procfs.network_namespace(self._pid)
 
@@ -145,32 +119,17 @@ class InProgress:
         self._end = end
         self._theirs = theirs
         self._holder = holder
-        self._waiter: Waiter | None = None
+        self._waiting: list[WaitingCall] = []
         worker.connecting[end.cookie] = self
         worker.ends.note_closed(end.cookie)  # our death would be its end
         worker.backlog_waiters.when(row.cookie, self._retry)
 
-    def park(self, program: Program, call: Call, seconds: float) -> None:
-        """Have a blocking connect() wait for the outcome; another one that waited was interrupted."""
-        if self._waiter is not None:
-            self._worker.unpark(self._waiter)
-        waiter = self._waiter = Waiter(program, call, -1, 0)
-
-        def expire() -> None:
-            if not waiter.done:
-                self._answer(errno.EINPROGRESS)
-
-        if seconds:
-            waiter.deadline, waiter.expire = time.monotonic() + seconds, expire
-        self._worker.park(waiter)
-
-    def _answer(self, code: int) -> bool:
-        """Answer the parked call; False when there is none (any more)."""
-        waiter, self._waiter = self._waiter, None
-        if waiter is None:
-            return False
-        self._worker.unpark(waiter)
-        return waiter.program.fail(waiter.call, code) if code else waiter.program.reply(waiter.call)
+    def park(self, program: Program, call: Call, sock: Borrowed) -> None:
+        """Have a blocking connect() on this socket wait for the outcome."""
+        waiting = self._worker.park(program, call)
+        waiting.until(deadline_of(sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)
+        waiting.at_end(lambda: self._waiting.remove(waiting))
+        self._waiting.append(waiting)
 
     def _retry(self) -> None:
         ours = self._holder.copy()
@@ -202,8 +161,9 @@ class InProgress:
         self._theirs.close()
         self._end.closed = bool(code)
         self._worker.ends.note_closed(self._end.cookie, bool(code))
-        if self._answer(code):
-            self._end.in_progress = False
+        for waiting in self._waiting.copy():
+            if waiting.answer(code):
+                self._end.in_progress = False
 
 
 def put(worker: Worker, row: Service, end: int, note: Note) -> None:

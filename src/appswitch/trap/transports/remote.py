@@ -7,14 +7,14 @@ from __future__ import annotations
 import _socket
 import errno
 import fcntl
+import math
 import os
-import select
 import socket
 import time
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from socket import IPPROTO_IPV6, IPPROTO_TCP, SOCK_STREAM
 
-from appswitch.linux import seccomp
 from appswitch.linux.seccomp import Call
 from appswitch.linux.view import release
 from appswitch.model.service import Service
@@ -22,9 +22,10 @@ from appswitch.trap.handoff import Note
 from appswitch.trap.program import Borrowed, Failure, Program, cookie_of
 from appswitch.trap.remote_connect import PATIENCE, RemoteConnect, has_failed, is_under_way
 from appswitch.trap.sockets import REMOTE, End, set_again
-from appswitch.trap.transports.attempt import Attempt, inside, raw_connect
-from appswitch.trap.transports.full_queue import Holder, timeout
-from appswitch.trap.waiting_calls import Waiter
+from appswitch.trap.transports.attempt import Attempt
+from appswitch.trap.transports.egress import CONNECTED, confirm
+from appswitch.trap.transports.full_queue import Holder
+from appswitch.trap.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.worker import Worker
 
 _FASTOPEN_NO_COOKIE = 34
@@ -60,7 +61,7 @@ def join(attempt: Attempt, rows: Sequence[Service], note: Note) -> None:
             return
         end = _give(attempt, trial, new, note, nonblocking)
         if (trial.more or (nonblocking and trial.to_be_looked_at())) and is_under_way(new):
-            worker.remote_connects.add(end.cookie, trial, Holder(attempt, new).copy)
+            worker.remote_connects.add(end.cookie, trial, Holder(program, call, new).copy)
         if nonblocking:
             program.fail(call, errno.EINPROGRESS)
         else:
@@ -89,60 +90,6 @@ def _wait_or_answer(
     worker: Worker, program: Program, call: Call, trial: RemoteConnect, sock: _socket.socket, end: End
 ) -> None:
     if is_under_way(sock):
-        _Parked.for_connect(worker, program, call, trial, sock, end)
-    else:
-        worker.remote_connects.forget(end.cookie)
-        _answer(program, call, sock, end)
-
-
-def _answer(program: Program, call: Call, sock: _socket.socket, end: End) -> None:
-    """The connect() has succeeded, unless its other end has reset it again; `sock` is not needed any more."""
-    # the second connect() that tells the kernel that the first has been waited for
-    code = raw_connect(sock.fileno(), inside(sock.family, 0, v4=sock.family == socket.AF_INET))
-    sock.close()  # while the program still waits
-    if code:
-        program.fail(call, code)
-    elif not program.reply(call):
-        end.in_progress = True  # the call was cancelled; when it is made again it gets its 0
-
-
-class _Parked:
-    """A call that waits for the outcome of a trial, on a socket that the program has. `sock` is a copy of ours."""
-
-    def __init__(
-        self,
-        worker: Worker,
-        trial: RemoteConnect,
-        sock: _socket.socket,
-        waiter: Waiter,
-        done: Callable[[int, _socket.socket], None],
-        *,
-        bounded: bool,
-    ) -> None:
-        """`done` is told the outcome, unless the call is cancelled; `bounded`: as in Trial.look."""
-        self._worker = worker
-        self._trial = trial
-        self._sock = sock
-        self._waiter = waiter
-        self._done = done
-        self._bounded = bounded
-        trial.waiting = self
-        worker.park(waiter)
-        self._handle = worker.events.watch(sock.fileno(), lambda _: self._look(), select.EPOLLOUT | select.EPOLLERR)
-        self._look_later()
-
-    @classmethod
-    def for_connect(
-        cls,
-        worker: Worker,
-        program: Program,
-        call: Call,
-        trial: RemoteConnect,
-        sock: _socket.socket,
-        end: End,
-    ) -> None:
-        """Park a blocking connect()."""
-        waiter = Waiter(program, call, -1, 0)
 
         def done(code: int, ours: _socket.socket) -> None:
             if code:
@@ -150,53 +97,66 @@ class _Parked:
             else:
                 _answer(program, call, ours, end)
 
-        ours = _socket.socket(sock.family, SOCK_STREAM, 0, os.dup(sock.fileno()))
-        seconds = timeout(ours)
-        parked: _Parked
-        if seconds:
-            waiter.deadline, waiter.expire = time.monotonic() + seconds, lambda: parked.expire()
-        parked = cls(worker, trial, ours, waiter, done, bounded=False)
+        waiting = _wait(worker, program, call, trial, sock, done, bounded=False)
+        waiting.until(deadline_of(sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)  # the connection goes on without it
+    else:
+        worker.remote_connects.forget(end.cookie)
+        _answer(program, call, sock, end)
 
-    def _look_later(self) -> None:
-        if self._trial.more or self._bounded:
-            self._worker.events.after(self._trial.began + PATIENCE, self._tick)
 
-    def _tick(self) -> None:
-        if not self._waiter.done:
-            self._look()
-            if not self._waiter.done:
-                self._look_later()
+def _answer(program: Program, call: Call, sock: _socket.socket, end: End) -> None:
+    """The connect() has succeeded, unless its other end has reset it again; `sock` is not needed any more."""
+    code = confirm(sock)
+    sock.close()  # while the program still waits
+    if code:
+        program.fail(call, code)
+    elif not program.reply(call):
+        end.in_progress = True  # the call was cancelled; when it is made again it gets its 0
 
-    def _look(self) -> None:
-        if not self.is_made():
-            self.leave()  # interrupted: the outcome is for whoever asks next
-            return
-        outcome = self._trial.look(self._sock, bounded=self._bounded)
+
+def _wait(
+    worker: Worker,
+    program: Program,
+    call: Call,
+    trial: RemoteConnect,
+    sock: _socket.socket,
+    done: Callable[[int, _socket.socket], None],
+    *,
+    bounded: bool,
+) -> WaitingCall:
+    """Park a call until a connect on a socket that the program has comes to an end. `done` gets the errno and a copy
+    of the socket. When the call is interrupted, the outcome is for whoever asks next. `bounded`: RemoteConnect.look.
+    """
+    ours = _copy(trial, sock)
+    waiting = trial.waiting = worker.park(program, call)
+    outcome: int | None = None
+
+    def look() -> None:
+        nonlocal outcome
+        outcome = trial.look(ours, bounded=bounded)
         if outcome is not None:
-            self._worker.remote_connects.forget(cookie_of(self._sock))
-            self._unwatch()
-            try:
-                self._done(outcome, self._sock)
-            finally:
-                self._sock.close()
+            worker.remote_connects.forget(cookie_of(ours))
+            with closing(ours), waiting:
+                done(outcome, ours)
 
-    def is_made(self) -> bool:
-        return seccomp.valid(self._waiter.program.listener, self._waiter.call.id)
+    waiting.at_end(lambda: ours.close() if outcome is None else None)
+    waiting.watch(ours.fileno(), look, CONNECTED)
+    _look_when_silent(worker, trial, look, lambda: (trial.more or bounded) and waiting.is_made())
+    return waiting
 
-    def expire(self) -> None:
-        """SO_SNDTIMEO is over (socket(7)): the connection goes on without the call."""
-        if not self._waiter.done:
-            self.leave()
-            self._waiter.program.fail(self._waiter.call, errno.EINPROGRESS)
 
-    def leave(self) -> None:
-        self._unwatch()
-        self._sock.close()
+def _look_when_silent(
+    worker: Worker, trial: RemoteConnect, look: Callable[[], None], wanted: Callable[[], bool]
+) -> None:
+    """Look whenever an instance has had its time, for as long as that is wanted."""
 
-    def _unwatch(self) -> None:
-        self._trial.waiting = None
-        self._worker.unpark(self._waiter)
-        self._worker.events.unwatch(self._sock, self._handle)
+    def tick() -> None:
+        if wanted():
+            look()
+            _look_when_silent(worker, trial, look, wanted)
+
+    if wanted():
+        worker.events.after(trial.began + PATIENCE, tick)
 
 
 class _Held:
@@ -209,71 +169,50 @@ class _Held:
     def __init__(
         self, attempt: Attempt, trial: RemoteConnect, new: _socket.socket, note: Note, nonblocking: bool
     ) -> None:
-        self._attempt = attempt
         self._trial = trial
         self._note = note
         self._nonblocking = nonblocking
-        self._worker = attempt.worker
-        self._sock = _socket.socket(trial.family, SOCK_STREAM, 0, os.dup(new.fileno()))
-        attempt.closed = True  # not by connect(): the copy of the caller's socket is ours from now on
-        self._has_copy = True
-        seconds = _HELD_MOST if nonblocking else timeout(self._sock)
-        self._deadline = time.monotonic() + seconds if seconds else None
-        self._worker.held[attempt.cookie] = self
+        worker = self._worker = attempt.worker
+        self._sock = _copy(trial, new)
+        self._attempt = attempt.detach()
+        worker.held[attempt.cookie] = self
+        self._handle = worker.events.watch(self._sock.fileno(), lambda _: self._look(), CONNECTED)
+        # The connection's deadline: it holds for all calls that ask for it, and when none does any more.
+        deadline = time.monotonic() + _HELD_MOST if nonblocking else deadline_of(new, socket.SO_SNDTIMEO)
+        self._timer = worker.events.after(deadline, self._expire) if deadline < math.inf else -1
         self._park()
-        self._handle = self._worker.events.watch(
-            self._sock.fileno(), lambda _: self._look(), select.EPOLLOUT | select.EPOLLERR
-        )
-        self._look_later()
 
     def _park(self) -> None:
-        waiter = self._waiter = Waiter(self._attempt.program, self._attempt.call, -1, 0)
-        if self._deadline is not None:
-            waiter.deadline, waiter.expire = self._deadline, lambda: self._expire(waiter)
-        self._worker.park(waiter)
+        waiting = self._waiting = self._worker.park(self._attempt.program, self._attempt.call)
+        _look_when_silent(self._worker, self._trial, self._look, lambda: self._trial.more and waiting.is_made())
 
     def again(self, attempt: Attempt, note: Note) -> bool:
         """The call was cancelled and is made again: it goes on waiting. False when it goes elsewhere.
 
         Failure EALREADY when it was not cancelled: another thread makes it.
         """
-        if not self._waiter.done and seccomp.valid(self._waiter.program.listener, self._waiter.call.id):
+        if self._waiting.is_made():
             raise Failure(errno.EALREADY)
         if (note.server, note.server_port) != self._trial.target:
             self._end()
             return False
-        self._worker.unpark(self._waiter)
         self._attempt.call, self._attempt.number = attempt.call, attempt.number
         self._park()
         return True
 
-    def _look_later(self) -> None:
-        if self._trial.more:
-            self._worker.events.after(self._trial.began + PATIENCE, self._tick)
-
-    def _tick(self) -> None:
-        if self._sock.fileno() >= 0:
-            self._look()
-            if self._sock.fileno() >= 0:
-                self._look_later()
-
     def _look(self) -> None:
-        attempt = self._attempt
-        if not seccomp.valid(attempt.program.listener, attempt.call.id):
-            if has_failed(self._sock) or not is_under_way(self._sock):
+        if not self._waiting.is_made():
+            if not is_under_way(self._sock):
                 self._end()  # nobody to give it to
             return
         outcome = self._trial.look(self._sock)
-        if outcome is None:
-            return
-        self._stop()
-        try:
-            if outcome:
-                attempt.program.fail(attempt.call, outcome)
-            else:
+        if outcome:
+            self._end()
+            self._waiting.answer(outcome)
+        elif outcome == 0:
+            self._stop()
+            with self._attempt as attempt, closing(self._sock), self._waiting:
                 self._worker.handle(lambda *_: self._hand_over(), attempt.program, attempt.call)
-        finally:
-            self._close()
 
     def _hand_over(self) -> None:
         attempt = self._attempt
@@ -283,32 +222,22 @@ class _Held:
                 raise Failure(errno.EBADF)  # another thread has put something else there
         finally:
             release(there)
-        attempt.closed = False
-        try:
-            end = _give(attempt, self._trial, self._sock, self._note, self._nonblocking)
-        finally:
-            self._has_copy = not attempt.closed
+        end = _give(attempt, self._trial, self._sock, self._note, self._nonblocking)
         _answer(attempt.program, attempt.call, self._sock, end)
 
-    def _expire(self, waiter: Waiter) -> None:
-        if not waiter.done:
-            self._end()
-            self._attempt.program.fail(waiter.call, errno.ETIMEDOUT if self._nonblocking else errno.EINPROGRESS)
+    def _expire(self) -> None:
+        self._end()
+        self._waiting.answer(errno.ETIMEDOUT if self._nonblocking else errno.EINPROGRESS)
 
     def _end(self) -> None:
         """Give it up."""
-        self._stop()
-        self._close()
+        with self._attempt, closing(self._sock):
+            self._stop()
 
     def _stop(self) -> None:
-        self._worker.unpark(self._waiter)
         del self._worker.held[self._attempt.cookie]
+        self._worker.events.cancel(self._timer)
         self._worker.events.unwatch(self._sock, self._handle)
-
-    def _close(self) -> None:
-        self._sock.close()
-        if self._has_copy:
-            release(self._attempt.sock)
 
 
 # what a program asks of a socket that it has --------------------------------------------------------------
@@ -323,6 +252,10 @@ def answer_error(worker: Worker, program: Program, call: Call, sock: Borrowed, a
     trial = worker.remote_connects.get(cookie)
     if trial is None or not trial.is_free():
         return False
+
+    def done(code: int, _: _socket.socket) -> None:
+        worker.handle(lambda *_: answer(code), program, call)
+
     ours = _copy(trial, sock)
     code = trial.code
     try:
@@ -332,7 +265,7 @@ def answer_error(worker: Worker, program: Program, call: Call, sock: Borrowed, a
                 return False
             outcome = trial.look(ours)
             if outcome is None:
-                _park_question(worker, Waiter(program, call, -1, 0), trial, _copy(trial, ours), answer)
+                _wait(worker, program, call, trial, ours, done, bounded=True)
                 return True
             code = outcome
     finally:
@@ -340,15 +273,6 @@ def answer_error(worker: Worker, program: Program, call: Call, sock: Borrowed, a
     worker.remote_connects.forget(cookie)
     answer(code)
     return True
-
-
-def _park_question(
-    worker: Worker, waiter: Waiter, trial: RemoteConnect, ours: _socket.socket, answer: Callable[[int], None]
-) -> None:
-    def done(code: int, _: _socket.socket) -> None:
-        worker.handle(lambda *_: answer(code), waiter.program, waiter.call)
-
-    _Parked(worker, trial, ours, waiter, done, bounded=True)
 
 
 def _copy(trial: RemoteConnect, sock: _socket.socket) -> _socket.socket:
