@@ -27,7 +27,8 @@ help: ## Show this list
 
 # What Python has compiled is kept by who may write here alone; all others who run it would compile it at each start.
 # Who may not write goes on without.
-venv: $(INSTALLED) ## Make .venv with .venv/bin/appswitch
+venv: $(INSTALLED) ## Make .venv with .venv/bin/appswitch, and the compiled core where a C compiler is there
+	@$(VENV_PYTHON) tools/build_core.py
 	@$(VENV_PYTHON) -m compileall -q src >/dev/null || true
 
 # PYTHON=/path/to/python3 chooses another interpreter than the one that .venv was made with.
@@ -109,5 +110,5 @@ sim: venv ## Simulate up to 5,000 hosts (about 2 minutes on 2 cores); writes doc
 	@$(VENV_PYTHON) -m bench.scale $(SIM_ARGS)
 
 clean: ## Remove .venv and everything that was generated
-	rm -rf $(VENV) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache src/*.egg-info
+	rm -rf $(VENV) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache src/*.egg-info src/appswitch/trap/*.so
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -27,6 +27,7 @@ nftables        nft
 iptables        iptables
 gcc             gcc
 libc6-dev       -
+python3-dev     -
 strace          strace
 haproxy         haproxy
 memcached       memcached

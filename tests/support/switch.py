@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from appswitch.linux.features import ENVIRONMENT as WITHOUT
 from appswitch.switch.client import TIMEOUT, Connection
 from appswitch.switch.paths import RunDir, SwitchError
 
@@ -123,13 +124,15 @@ class Switch:
     # Programs.
 
     def environment(self) -> dict[str, str]:
-        """The whole environment of everything that is started here: nothing of the caller's own gets in."""
-        return {
+        """The whole environment of everything that is started here; of the caller's own only APPSWITCH_WITHOUT."""
+        found = {
             "PATH": PATH,
             "HOME": str(self.work),
             "LANG": "C.UTF-8",
             "APPSWITCH_RUN_DIR": str(self.run_dir),
         } | self._extra_env
+        without = ",".join(filter(None, (os.environ.get(WITHOUT), found.get(WITHOUT))))
+        return found | {WITHOUT: without} if without else found
 
     def command_line(
         self,

@@ -10,12 +10,14 @@ from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Values
 from appswitch.cli.output import age, report
 from appswitch.switch.unserved_programs import REMEDY
 from appswitch.table import counters
+from appswitch.trap import core
 
 
 def main(values: Values) -> int:
     found = ask(values, {"op": "status"})
     rows: list[tuple[str, object]] = [
         ("version", found["version"]),
+        *([("core", core.in_words(found["core"]["reason"]))] if "core" in found else []),
         ("run dir", found["run_dir"]),
         ("log", found.get("log", f"{found['run_dir']}/switch.log") or "standard error, for it is in the foreground"),
         ("up for", age(found["uptime_s"])),
@@ -66,7 +68,7 @@ The log is a file of 1 MiB at most; then it becomes switch.log.old, and another 
 run directory, as RUN_DIR.log.
 
 JSON: {version, run_dir, log (null: standard error), uptime_s, programs, services, traps, denied, strangers, workers,
-restarts, processes: [{role, pid}], counters: {name: number},
+restarts, processes: [{role, pid}], counters: {name: number}, core: {compiled, reason (why not, or null)},
 cluster: {label, name, address, key: {name, worn (from 0 to 1)}, serf: {port, encrypted} or null} or null,
 missing: [{feature (of the kernel), since (when there is such), without (what follows)}],
 unserved (they have outlived their switch and must be started again): [{pid, uid, name, command}],

@@ -81,6 +81,13 @@ def encode(header: Header, ring: KeyRing) -> bytes:
     return data + key.mac(data)
 
 
+def pattern(
+    ring: KeyRing, client: bytes, server: bytes, port: int, tags: Tags, instance: int, epoch: bytes, sender: bytes
+) -> bytes:
+    """What a sender's headers of one client to one instance share: no MAC, and 0 as client's port and as counter."""
+    return encode(Header(client, 0, server, port, tags, instance, epoch, sender, 0), ring)[:-MAC_SIZE]
+
+
 def verify(data: bytes, ring: KeyRing, row: Service, windows: Windows) -> Header:
     """The header, if `data` begins with a whole one which lets its writer in to this instance, now.
 

@@ -16,6 +16,7 @@ _BUSY = struct.pack("=i", -errno.EBUSY)
 _TRIES = 5
 _ALL = 0xFFFFFFFF
 LISTEN = 1 << 10
+_TIME_WAIT = 1 << 6
 _RECEIVE_SHUT = 1
 _DIAG_SHUTDOWN = 6  # UNIX_DIAG_SHUTDOWN
 
@@ -59,7 +60,7 @@ def tcp_cookies(netlink: socket.socket, states: int = _ALL) -> set[int]:
     """
     found: set[int] = set()
     for family in (socket.AF_INET, socket.AF_INET6):
-        request = _INET_REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, states, bytes(40) + b"\xff" * 8)
+        request = _INET_REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, states & ~_TIME_WAIT, bytes(40) + b"\xff" * 8)
         # struct inet_diag_msg: 4 bytes, then the socket id, whose cookie is at 4 + 40; last the inode
         found.update(_cookie(body, 44) for body in _dump(netlink, request) if any(body[68:72]))
     return found

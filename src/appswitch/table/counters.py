@@ -82,8 +82,10 @@ MEANING = {
     "offloaded": "conversations over UDP that the kernel carried on past the relay",
     "datagrams_offloaded": "datagrams of those that have ended",
     "udp_incomplete": "long datagrams of other hosts lost: one of their two parts did not come",
+    "core_calls": "trapped calls that the compiled core took",
+    "core_arrivals": "headers of other hosts that the compiled core checked",
 }
-_PLACE = {name: index for index, name in enumerate(MEANING)}
+PLACE = {name: index for index, name in enumerate(MEANING)}
 _SIZE = 4096
 _U64 = struct.Struct("=Q")
 
@@ -98,10 +100,10 @@ class Counters:
         os.close(fd)
 
     def add(self, name: str, n: int = 1) -> None:
-        self._values[_PLACE[name]] += n
+        self._values[PLACE[name]] += n
 
 
 def read(path: str) -> dict[str, int]:
     with open(path, "rb") as file:
-        data = file.read(8 * len(_PLACE))
-    return {name: _U64.unpack_from(data, 8 * place)[0] for name, place in _PLACE.items()}
+        data = file.read(8 * len(PLACE))
+    return {name: _U64.unpack_from(data, 8 * place)[0] for name, place in PLACE.items()}

@@ -16,15 +16,16 @@ import socket
 import time
 
 from appswitch.header import proxy2
-from appswitch.header.connection import Header, verify
+from appswitch.header.connection import Header, pattern, verify
+from appswitch.header.keys import KeyRing
 from appswitch.header.refused import Refused, Truncated
 from appswitch.model.address import show, unpack
 from appswitch.model.identity import behind
 from appswitch.model.policy import check
-from appswitch.trap import memory, real_port
+from appswitch.trap import core, memory, real_port
 from appswitch.trap.calls import accept
 from appswitch.trap.handoff import Note
-from appswitch.trap.sockets import REMOTE, Listener
+from appswitch.trap.sockets import REMOTE, Admitted, Listener
 from appswitch.trap.worker import Worker
 
 log = logging.getLogger("appswitch.worker")
@@ -40,7 +41,7 @@ ALL_WAITING = 1024
 #: Connections that wait for room in one listener's queue; the next is reset.
 QUEUED = 128
 
-
+_ADMITTED_KEPT = 1024
 _AT_ONCE = int(socket.MSG_DONTWAIT)
 
 
@@ -188,6 +189,8 @@ class Arrival:
             _deny(worker, listener, header, verdict.rule)
             real_port.reset(sock)
             return
+        if core.why_not() is None:
+            _remember(listener, header, ring)
         if listener.row.uid != os.geteuid():
             os.fchown(sock.fileno(), listener.row.uid, -1)  # for rules that go by a socket's user
         note = Note(REMOTE, header.client, header.client_port, header.server, header.server_port)
@@ -211,6 +214,17 @@ class Arrival:
             self._worker.events.unwatch(self._sock, self._handle)
             self._handle = 0
             self._arrivals.forget(self, self._listener.cookie)
+
+
+def _remember(listener: Listener, header: Header, ring: KeyRing) -> None:
+    """Let the compiled core admit the next headers of this client."""
+    client, _, server, port, tags, instance, epoch, sender, _ = header
+    if epoch != listener.row.epoch:
+        return  # it was the last of its epoch
+    if len(listener.admitted) >= _ADMITTED_KEPT:
+        listener.admitted.clear()
+    key = pattern(ring, client, server, port, tags, instance, epoch, sender)
+    listener.admitted[key] = Admitted(header, listener.row, ring)
 
 
 def _bring(worker: Worker, listener: Listener, sock: _socket.socket, note: Note) -> bool:

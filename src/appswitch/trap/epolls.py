@@ -19,7 +19,7 @@ _KNOWN = 512
 EPOLLS_SEARCHED, _SEARCHED_ONCE, _ANY_NUMBER = 16, 256, 1 << 30
 #: An epoll's list is asked for at each connect() only while it is shorter (bytes, some 200 registrations): the kernel
 #: takes 2 µs for each item, and the program's own threads wait meanwhile. A large one is asked again after so many.
-_EPOLL_LARGE, _LARGE_SPARED = 16_000, 256
+EPOLL_LARGE, _LARGE_SPARED = 16_000, 256
 
 
 class Epolls:
@@ -118,16 +118,21 @@ class Epolls:
     def _items(self, place: tuple[int, int], inode: int) -> list[epoll.Item] | None:
         """None, and the kernel is not asked, for an epoll that had many when it was last asked about."""
         key = self._group(place[0]), place[1]
-        spare = self._large.get(key, 0)
-        if spare:
-            self._large[key] = spare - 1
+        if self.spares(key):
             return None
         items, length = epoll.items(*place, inode)
-        if length > _EPOLL_LARGE:
+        if length > EPOLL_LARGE:
             if len(self._large) > _KNOWN:
                 self._large.clear()
             self._large[key] = _LARGE_SPARED
         return items
+
+    def spares(self, place: tuple[int, int]) -> bool:
+        """Is this epoll of a process too large to be asked this time?"""
+        left = self._large.get(place, 0)
+        if left:
+            self._large[place] = left - 1
+        return left > 0
 
     def registrations(self, call: Call, number: int, ours: int) -> list[tuple[int, int, int]]:
         """(a copy of the epoll's descriptor, events, data) wherever the caller's socket is registered.

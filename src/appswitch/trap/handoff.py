@@ -185,16 +185,21 @@ class Receiver:
                 if note.word:
                     view(end).recv(1, _AT_ONCE)
                     note = note._replace(word=0)
-            else:  # made by version 0.1.0, before an upgrade: the carrier is the connection itself
-                self._buffers.apply(carrier)
-                if self._buffers.pass_rights and _brings_descriptors(carrier):
-                    self._refuse("a program sent descriptors over a connection that nobody had accepted yet; closed")
-                else:
-                    end = fd
+            elif self.is_connection(fd):
+                end = fd
             return (end, note) if end >= 0 else None
         finally:
             if end != fd:
                 os.close(fd)
+
+    def is_connection(self, fd: int) -> bool:
+        """Version 0.1.0 sends a note and no end: its carrier is the connection. Make it ready; False if it is unfit."""
+        carrier = view(fd)
+        self._buffers.apply(carrier)
+        if self._buffers.pass_rights and _brings_descriptors(carrier):
+            self._refuse("a program sent descriptors over a connection that nobody had accepted yet; closed")
+            return False
+        return True
 
     def _refuse(self, why: str) -> None:
         self._counters.add("strangers")

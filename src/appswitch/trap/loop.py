@@ -1,7 +1,7 @@
 """A trap worker's process: one thread, one loop, nothing but traps.
 
 It receives the trapped calls of its programs and has them answered by the handlers in `calls`. What must wait is
-parked and resumed by an event.
+parked and resumed by an event. Where the compiled core is there, it runs the loop, and passes on what it declines.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from appswitch.model.exposure import Place
 from appswitch.model.identity import Identity
 from appswitch.model.node import Node
 from appswitch.table.counters import Counters
-from appswitch.trap import sockets, waiting_calls
+from appswitch.trap import core, core_support, sockets, waiting_calls
 from appswitch.trap.calls import HANDLERS
 from appswitch.trap.options import ProgramOptions, WorkerSettings
 from appswitch.trap.program import Program
@@ -47,7 +47,7 @@ _BY_NUMBER = {NUMBERS[name]: handler for name, handler in HANDLERS.items() if na
 
 
 def _unknown(_: Worker, program: Program, call: Call) -> None:
-    program.fail(call, errno.ENOSYS)
+    program.fail(call, errno.ENOSYS)  # the filter is not ours: somebody else's client of the control socket
 
 
 class Loop:
@@ -57,6 +57,10 @@ class Loop:
         self._supervisor = SupervisorLink(control)
         reactions = ListenerReactions()
         self._ingress = reactions.published
+        if core.why_not() is None:
+            from appswitch.trap import _core
+
+            reactions.real_port_ready = partial(_core.arrive, reactions.arrivals)
         self._worker = Worker(self._supervisor, settings, reactions)
         self._events = self._worker.events
         self._by_fd: dict[int, Program] = {}
@@ -71,6 +75,11 @@ class Loop:
         self._events.watch(fd, lambda _: os._exit(0))
 
     def run(self) -> NoReturn:
+        if core.why_not() is None:
+            from appswitch.trap import _core
+
+            _core.attach(self._worker, core_support)
+            _core.run(self._by_fd, self._answer, self._end)
         wait = self._events.wait
         by_fd = self._by_fd
         while True:
@@ -95,12 +104,11 @@ class Loop:
         worker.pending.begin(call.tid, program.number)
         worker.counters.add("traps")
         worker.listeners.sweep_soon()
-        handler = _BY_NUMBER.get(call.nr)
-        if handler is not None:
-            worker.handle(handler, program, call)
-        else:
-            program.fail(call, errno.ENOSYS)  # the filter is not ours: somebody else's client of the control socket
+        self._answer(program, call)
         worker.pending.end()
+
+    def _answer(self, program: Program, call: Call) -> None:
+        self._worker.handle(_BY_NUMBER.get(call.nr, _unknown), program, call)
 
     # programs come and go ---------------------------------------------------------------------------
 
@@ -205,7 +213,7 @@ class Loop:
                 self._worker.counters.add("traps")
                 self._worker.listeners.sweep_soon()
                 program.begin(call)
-                self._worker.handle(_BY_NUMBER.get(call.nr, _unknown), program, call)
+                self._answer(program, call)
                 self._worker.pending.end()
         elif events & select.EPOLLHUP:
             self._end(program)
@@ -235,6 +243,7 @@ class Loop:
 
 def reserve_files(settings: WorkerSettings) -> None:
     """Make the files that a worker maps, with room on disk, before there is one. OSError."""
+    core.why_not()  # loads it now: all workers have the same one, whatever is installed later
     Counters(settings.counters)
     reserve(settings.pending, waiting_calls.RESERVED)
     reserve(settings.ends, sockets.RESERVED)

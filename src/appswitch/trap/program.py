@@ -7,6 +7,7 @@ import fcntl
 import mmap
 import os
 from collections import OrderedDict
+from collections.abc import Iterable
 from socket import SOL_SOCKET, socket
 
 from appswitch.linux import pidfd, procfs, procmem, seccomp, sock_diag
@@ -43,6 +44,17 @@ def namespace_of(sock: View | socket) -> bytes:
     return found
 
 
+def read_options(sock: View, options: Iterable[tuple[int, int]]) -> dict[tuple[int, int], bytes]:
+    """The values of those that the socket has, by level and name."""
+    found = {}
+    for level, name in options:
+        try:
+            found[level, name] = sock.getsockopt(level, name, 64)
+        except OSError:
+            continue  # setting it was refused, too
+    return found
+
+
 class Failure(Exception):
     """The call is to be answered with this errno."""
 
@@ -74,7 +86,7 @@ class Program:
         for fd in acceptors:
             sock = socket(fileno=fd)
             sock.setblocking(False)
-            self.acceptors[sock.family, "." in sock.getsockname()[0]] = sock
+            self.acceptors[int(sock.family), "." in sock.getsockname()[0]] = sock
         self._namespace = namespace_of(next(iter(self.acceptors.values())))
         made_by_programs[self._namespace] = False
         #: Options set at trapped levels on sockets not yet connected, by cookie: to be copied by connect().
@@ -267,13 +279,7 @@ class Program:
 
     def touched_options(self, cookie: int, sock: Borrowed) -> dict[tuple[int, int], bytes]:
         """What was set at trapped levels on a native socket, and took."""
-        found = {}
-        for level, name in self.touched.pop(cookie, ()):
-            try:
-                found[level, name] = sock.getsockopt(level, name, 64)
-            except OSError:
-                continue  # it was refused then, too
-        return found
+        return read_options(sock, self.touched.pop(cookie, ()))
 
     # answers ----------------------------------------------------------------------------------------
 

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from appswitch.trap.arrivals import Arrivals
 from appswitch.trap.calls import accept
 from appswitch.trap.published_arrivals import PublishedPorts
+from appswitch.trap.sockets import Listener
+from appswitch.trap.worker import Worker
 
 
 class ListenerReactions:
@@ -13,6 +17,6 @@ class ListenerReactions:
     def __init__(self) -> None:
         self.arrivals, self.published = Arrivals(), PublishedPorts()
         self.queue_ready = accept.resume
-        self.real_port_ready = self.arrivals.take
+        self.real_port_ready: Callable[[Worker, Listener], None] = self.arrivals.take
         self.row_changed = self.published.changed
         self.note_late = accept.announced_late

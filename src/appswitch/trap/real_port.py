@@ -222,7 +222,12 @@ def arrivals(listener: Listener) -> Iterator[tuple[_socket.socket, tuple[str, in
             if error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM):
                 raise
             continue
-        yield _socket.socket(_INET, _STREAM, 0, fd), address[:2]
+        yield socket_of(fd), address[:2]
+
+
+def socket_of(fd: int) -> _socket.socket:
+    """The object that owns a connection which was accepted at a real port."""
+    return _socket.socket(_INET, _STREAM, 0, fd)
 
 
 def turn_away(counters: Counters, listener: Listener, arrival: _socket.socket, address: tuple[str, int]) -> None:

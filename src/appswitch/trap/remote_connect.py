@@ -42,6 +42,11 @@ _UNSPEC = bytes(16)
 Address = tuple[bytes, int]
 
 
+def host_family(family: int, rows: Sequence[Service]) -> int:
+    """What the host's socket is to be: of the program's family unless an instance can only be reached otherwise."""
+    return AF_INET6 if any(":" in row.real[0] for row in rows) else family
+
+
 class RemoteConnect:
     """One connect(): `client` and `server` are the virtual addresses, `rows` the instances in their order.
 
@@ -62,8 +67,7 @@ class RemoteConnect:
         self._counters = counters
         self._rows = [row for row in rows if hosts.reaches(row)]
         self._client, self._server, self._tags = client, server, tags
-        #: What the host's socket is to be: of the program's family unless an instance can only be reached otherwise.
-        self.family = AF_INET6 if any(":" in row.real[0] for row in self._rows) else family
+        self.family = host_family(family, rows)
         self.code = errno.ECONNREFUSED
         self.began = 0.0
         #: The program has the socket: whatever goes out next may be its own.
@@ -111,11 +115,8 @@ class RemoteConnect:
             if self._peer is not None:
                 self._counters.add("passed_over")
                 self.passed = True
-            self.began = time.monotonic()
-            self._address = row.real[0]
-            self._peer = self._hosts.peer(self._address)
             try:
-                self._begin(sock, row, self._peer)
+                self._begin(sock, row, self._turn_to(row))
                 state = state_of(sock)
                 if state == _CLOSE:
                     raise _pending_error(sock)
@@ -127,6 +128,17 @@ class RemoteConnect:
                 continue
             return True
         return False
+
+    def take_over(self, unsent: bytes) -> None:
+        """The compiled core has begun with the first instance: the SYN took the header, but for this rest."""
+        self._turn_to(self._rows.pop(0))
+        self._early, self._rest = True, unsent
+
+    def _turn_to(self, row: Service) -> Peer:
+        self.began = time.monotonic()
+        self._address = row.real[0]
+        self._peer = self._hosts.peer(self._address)
+        return self._peer
 
     def _begin(self, sock: _socket.socket, row: Service, peer: Peer) -> None:
         host, port = row.real

@@ -39,9 +39,10 @@ def _of(tid: int, _place: int) -> Dispositions:
         return _UNKNOWN
 
 
-def kills(call: Call) -> bool:
+@lru_cache(maxsize=4096)
+def kills(tid: int, place: int) -> bool:
     """Does the signal end the caller? As of its first call: asking again costs next to nothing."""
-    return _of(call.tid, call.ip).are_default(signal.SIGPIPE)
+    return _of(tid, place).are_default(signal.SIGPIPE)
 
 
 def at_listen(call: Call, asked: str) -> str:

@@ -16,7 +16,10 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 from socket import SOL_SOCKET
+from typing import NamedTuple
 
+from appswitch.header.connection import Header
+from appswitch.header.keys import KeyRing
 from appswitch.header.window import Windows
 from appswitch.linux.sockopt import (
     SO_BINDTODEVICE,
@@ -46,6 +49,7 @@ _OF_PLACE = {(SOL_SOCKET, SO_BINDTODEVICE), (SOL_SOCKET, SO_BINDTOIFINDEX)}
 _SERVER, _CLOSED = 1, 2
 _FLAGS_AT = 14
 _RECORD = struct.Struct("=QIBBHHH16s16s12x")
+_COOKIE = struct.Struct("=Q")
 _FIRST_SLOTS = 4096
 #: Bytes of the file of ends at the beginning.
 RESERVED = _FIRST_SLOTS * _RECORD.size
@@ -73,7 +77,7 @@ class End:
     `family` is what the program made (AF_INET, AF_INET6). `in_progress`: a non-blocking connect() was answered
     EINPROGRESS and not yet asked for again. `closed`: disconnected by connect(AF_UNSPEC). `options`: what was
     set at levels that the Unix socket does not know. `to`: the program of this host that a client was connected to, as
-    long as its worker lives; else 0.
+    long as its worker lives; else 0. `slot`: its place in the file of ends, if it has one.
     """
 
     cookie: int
@@ -87,6 +91,15 @@ class End:
     closed: bool = False
     options: Options = field(default_factory=dict)
     to: int = 0
+    slot: int = -1
+
+
+class Admitted(NamedTuple):
+    """A header that has passed all checks, and all that these rested on."""
+
+    header: Header
+    row: Service
+    ring: KeyRing
 
 
 @dataclass(slots=True)
@@ -100,6 +113,7 @@ class Listener:
     to them, once.
     `held`: while they wait, `number` is a copy of the Unix listener: as natively, a call that waits keeps it open.
     `windows`: which headers of other hosts have come to it since its epoch was chosen.
+    `admitted`: by their patterns. Of a header like these the compiled core checks the MAC and the counter alone.
     `accepted_by`, `kills`: who called accept() last, and whether a Unix pair could kill one who did (sigpipe.py).
     """
 
@@ -124,6 +138,7 @@ class Listener:
     windows: Windows = field(default_factory=Windows)
     accepted_by: tuple[int, int] = (0, 0)
     kills: bool = False
+    admitted: dict[bytes, Admitted] = field(default_factory=dict)
 
 
 class Ends:
@@ -133,7 +148,6 @@ class Ends:
         """`live` tells the cookies of all ends that still exist; asked only when the file is full."""
         self._live = live
         self._by_cookie: dict[int, End] = {}
-        self._slots: dict[int, int] = {}
         self._of_others: dict[int, End] = {}
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         self._count = max(_FIRST_SLOTS, os.fstat(self._fd).st_size // _RECORD.size)
@@ -144,7 +158,7 @@ class Ends:
         for slot in range(self._count - 1, -1, -1):
             if cookies[slot] and (end := _unpack(self._map, slot * _RECORD.size)) is not None:
                 self._by_cookie[end.cookie] = end
-                self._slots[end.cookie] = slot
+                end.slot = slot
             else:
                 self._free.append(slot)
         self.get = self._by_cookie.get
@@ -157,7 +171,7 @@ class Ends:
         if not self._free:
             return  # the disk is full: a worker after this one will not know it
         slot = self._free.pop()
-        self._slots[end.cookie] = slot
+        end.slot = slot
         _RECORD.pack_into(
             self._map,
             slot * _RECORD.size,
@@ -201,21 +215,20 @@ class Ends:
 
     def note_closed(self, cookie: int, closed: bool = True) -> None:
         """In the file: whether the next worker is to take this end for one that is not connected (any more)."""
-        slot = self._slots.get(cookie)
-        if slot is not None:
-            at = slot * _RECORD.size + _FLAGS_AT
+        end = self._by_cookie.get(cookie)
+        if end is not None and end.slot >= 0:
+            at = end.slot * _RECORD.size + _FLAGS_AT
             self._map[at] = self._map[at] | _CLOSED if closed else self._map[at] & ~_CLOSED
 
-    def forget(self, cookie: int) -> None:
-        if self._by_cookie.pop(cookie, None) is not None:
-            slot = self._slots.pop(cookie, None)
-            if slot is not None:
-                struct.pack_into("=Q", self._map, slot * _RECORD.size, 0)
-                self._free.append(slot)
+    def forget(self, *cookies: int) -> None:
+        pop, size = self._by_cookie.pop, _RECORD.size
+        slots = [end.slot for cookie in cookies if (end := pop(cookie, None)) is not None and end.slot >= 0]
+        for slot in slots:
+            _COOKIE.pack_into(self._map, slot * size, 0)
+        self._free += slots
 
     def forget_program(self, program: int) -> None:
-        for cookie in [end.cookie for end in self._by_cookie.values() if end.program == program]:
-            self.forget(cookie)
+        self.forget(*[end.cookie for end in self._by_cookie.values() if end.program == program])
 
     def __len__(self) -> int:
         return len(self._by_cookie)
@@ -223,8 +236,7 @@ class Ends:
     def forget_closed(self) -> None:
         """Those that do not exist any more."""
         live = self._live()
-        for cookie in [cookie for cookie in self._by_cookie if cookie not in live]:
-            self.forget(cookie)
+        self.forget(*[cookie for cookie in self._by_cookie if cookie not in live])
 
     def _make_room(self) -> None:
         self.forget_closed()

@@ -143,9 +143,14 @@ class Worker:
         """Have a call answered; whatever goes wrong, it is answered."""
         try:
             handler(self, program, call)
-        except Failure as failure:
-            program.fail(call, failure.errno)
-        except OSError as error:
+        except Exception as error:
+            self.failed(program, call, error)
+
+    def failed(self, program: Program, call: Call, error: Exception) -> None:
+        """Answer a call whose handler has raised this."""
+        if isinstance(error, Failure):
+            program.fail(call, error.errno)
+        elif isinstance(error, OSError):
             # the thread has gone, or lied about its memory or descriptors
             if error.errno in (errno.ENOSPC, errno.EIO):
                 self.table_failed(error)
@@ -153,9 +158,9 @@ class Worker:
                 log.warning("call %s of %s failed: %s", call.nr, program.identity.label, error)
                 self.counters.add("faults")
             program.fail(call, error.errno if error.errno in _ERRNOS else errno.ENOBUFS)
-        except Exception:
+        else:
             self.counters.add("faults")
-            log.exception("error in the trap handler for call %s", call.nr)
+            log.error("error in the trap handler for call %s", call.nr, exc_info=error)
             program.fail(call, errno.ENOBUFS)
 
     def is_short(self, error: OSError) -> bool:

@@ -25,7 +25,7 @@ from appswitch.switch.queries.view import View, ask_programs
 from appswitch.switch.registry import Entry
 from appswitch.table import counters
 from appswitch.table.store import Table
-from appswitch.trap import sigpipe
+from appswitch.trap import core, sigpipe
 from appswitch.trap.sockets import KINDS, OF_HOST, UNIX, End, read_ends
 
 Row = dict[str, Any]
@@ -58,6 +58,7 @@ def status(view: View, table: Table) -> Row:
     total = summed(_each_counter(view.run_dir.stats))
     return {
         "version": __version__,
+        "core": {"compiled": core.why_not() is None, "reason": core.why_not()},
         "run_dir": view.run_dir.path,
         "log": view.run_dir.log if logfile.is_ours(view.run_dir.log) else None,
         "uptime_s": round(time.monotonic() - view.started, 1),

@@ -19,7 +19,7 @@ from appswitch.trap.calls.listen import SHORTEST, adopt
 from appswitch.trap.handoff import Note
 from appswitch.trap.namespaces import NestedNamespace, is_nested
 from appswitch.trap.program import Borrowed, Failure, Program, as_int, cookie_of
-from appswitch.trap.sockets import INGRESS, TCP, UNIX, End, Listener, set_again
+from appswitch.trap.sockets import INGRESS, TCP, UNIX, End, Listener, Options, set_again
 from appswitch.trap.transports import full_queue
 from appswitch.trap.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.worker import Worker
@@ -74,7 +74,7 @@ def accept(worker: Worker, program: Program, call: Call) -> None:
         elif fcntl.fcntl(sock.fileno(), fcntl.F_GETFL) & os.O_NONBLOCK:
             raise Failure(errno.EAGAIN)
         else:
-            worker.listeners.accepting.wait(listener, program, call, sock.fileno(), _deadline(sock))
+            wait(worker, listener, program, call, sock.fileno())
         worker.listeners.accepting.let_go(listener)
     finally:
         release(sock)
@@ -150,9 +150,7 @@ def give(worker: Worker, waiter: WaitingCall, listener: Listener, end: int, note
 
 def _give(worker: Worker, program: Program, call: Call, flags: int, listener: Listener, end: int, note: Note) -> bool:
     client, server = (note.client, note.client_port), (note.server, note.server_port)
-    sock = view(end)
-    if note.kind == TCP:
-        sock.setsockopt(SOL_SOCKET, socket.SO_LINGER, handoff.END_AT_CLOSE)
+    cookie, options = cookie_of(view(end)), inherit(listener, end, note.kind)
     if call.a1:
         try:
             program.write_sized(call, call.a1, call.a2, sockaddr.encode(listener.family, *client))
@@ -162,16 +160,6 @@ def _give(worker: Worker, program: Program, call: Call, flags: int, listener: Li
             os.close(end)
             program.fail(call, errno.EINVAL if error.errno == errno.EINVAL else errno.EFAULT)
             return True
-    for level, name, value in listener.inherited:
-        sock.setsockopt(level, name, value)
-    cookie = cookie_of(sock)
-    options = listener.options.copy()
-    if options:
-        options.pop(_DEFER_ACCEPT, None)
-    if note.kind != UNIX:
-        set_again(sock, options)
-        if note.kind == INGRESS and not any(name == socket.SO_LINGER for _, name, _ in listener.inherited):
-            sock.setsockopt(SOL_SOCKET, socket.SO_LINGER, bytes(8))  # see real_port.reset_when_lost
     worker.ends.add(End(cookie, program.number, note.kind, listener.family, True, server, client, options=options))
     if flags & socket.SOCK_NONBLOCK:
         fcntl.fcntl(end, fcntl.F_SETFL, os.O_NONBLOCK)
@@ -179,6 +167,7 @@ def _give(worker: Worker, program: Program, call: Call, flags: int, listener: Li
         program.hand_over(call, end, bool(flags & socket.SOCK_CLOEXEC))
     except OSError as error:
         worker.ends.forget(cookie)
+        fcntl.fcntl(end, fcntl.F_SETFL, 0)  # the next call may want one that blocks
         if error.errno in (errno.ENOENT, errno.ESRCH, errno.EINPROGRESS):
             return False
         program.fail(call, errno.EMFILE)
@@ -189,15 +178,33 @@ def _give(worker: Worker, program: Program, call: Call, flags: int, listener: Li
     return True
 
 
+def inherit(listener: Listener, end: int, kind: int) -> Options:
+    """Give an end its listener's options; returns those that the worker must remember with it."""
+    sock = view(end)
+    if kind in (TCP, INGRESS):  # in the queue they reset when they are closed
+        sock.setsockopt(SOL_SOCKET, socket.SO_LINGER, handoff.END_AT_CLOSE)
+    for level, name, value in listener.inherited:
+        sock.setsockopt(level, name, value)
+    options = listener.options.copy()
+    if options:
+        options.pop(_DEFER_ACCEPT, None)
+        if kind != UNIX:
+            set_again(sock, options)
+    return options
+
+
 def put_back(worker: Worker, listener: Listener, end: int, note: Note) -> None:
     """Nobody took it: back into the kernel's queue, at its end; reset if the listener has gone meanwhile."""
     full_queue.put(worker, listener.row, end, note)
     os.close(end)
 
 
-def _deadline(sock: Borrowed) -> float:
+def wait(worker: Worker, listener: Listener, program: Program, call: Call, fd: int) -> None:
+    """Park a call; `fd` is a copy of the listener."""
+    sock = view(fd)
     untimed = sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, len(SHORTEST)) == SHORTEST
-    return math.inf if untimed else deadline_of(sock, socket.SO_RCVTIMEO)
+    deadline = math.inf if untimed else deadline_of(sock, socket.SO_RCVTIMEO)
+    worker.listeners.accepting.wait(listener, program, call, fd, deadline)
 
 
 def resume(worker: Worker, listener: Listener) -> None:

@@ -73,7 +73,7 @@ def connect_to(worker: Worker, program: Program, call: Call, raw: bytes | None, 
         if memory.own.short():
             raise Failure(errno.ENOBUFS)
         if program.options.wait_for or worker.hosts.ring is not None:
-            destination = waiting.meant(attempt, destination, port)
+            destination = waiting.meant(worker, program, destination, port)
             if waiting.hold(attempt, destination, port, raw or b"", again):
                 return
         _go(attempt, destination, port)
@@ -224,7 +224,8 @@ def _leave(attempt: Attempt, destination: bytes, port: int) -> None:
 
 def _refuse(attempt: Attempt, destination: bytes) -> None:
     attempt.worker.counters.add("refused")
-    code = attempt.connect_native(_NOBODY_PORT, v4=is_v4(destination)) if attempt.is_native else errno.ECONNREFUSED
+    nobody = inside(attempt.family, _NOBODY_PORT, v4=is_v4(destination))
+    code = attempt.connect_native(nobody) if attempt.is_native else errno.ECONNREFUSED
     if code == errno.EINPROGRESS:
         attempt.program.note_refused(attempt.cookie)
     raise Failure(code if code in _ITS_OWN_STATE else errno.ECONNREFUSED)
@@ -249,7 +250,6 @@ def _deny(attempt: Attempt, service: str, destination: bytes, port: int, rule: s
 
 
 def _reach(attempt: Attempt, reach: Reach, port: int) -> None:
-    """The picked instance, or the next one when it refuses; the error only when all have failed."""
     worker = attempt.worker
     ordered = reach.instances
     if len(ordered) > 1:
@@ -257,6 +257,12 @@ def _reach(attempt: Attempt, reach: Reach, port: int) -> None:
         worker.decisions.count(ordered)
     source = attempt.bound_source(reach.destination) if attempt.bound_to else reach.source
     note = Note(UNIX, *attempt.source_name(source or reach.source), reach.destination, port)
+    try_instances(attempt, reach, ordered, note)
+
+
+def try_instances(attempt: Attempt, reach: Reach, ordered: Sequence[Service], note: Note) -> None:
+    """The picked instance, or the next one when it refuses; the error only when all have failed."""
+    worker, port = attempt.worker, note.server_port
     full: Service | None = None
     code = errno.ECONNREFUSED
     for index, row in enumerate(ordered):

@@ -33,11 +33,11 @@ _SURE_NEWS = 5.0
 _DNS = 53
 
 
-def meant(attempt: Attempt, destination: bytes, port: int) -> bytes:
+def meant(worker: Worker, program: Program, destination: bytes, port: int) -> bytes:
     """The address to decide on: where the name that is waited for lives, if that is not where it was expected."""
-    for name, wanted, vip in attempt.program.options.wait_for:
+    for name, wanted, vip in program.options.wait_for:
         if destination == vip and wanted in (0, port):
-            there = attempt.worker.table.vip_of(name)
+            there = worker.table.vip_of(name)
             if there is not None and is_v4(there) == is_v4(destination):
                 return there
     return destination
@@ -75,7 +75,7 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, again: Han
     def look() -> bool:
         """Does it go on waiting?"""
         if waiting.is_made():
-            decision = worker.decide(program, meant(attempt, destination, port), port)
+            decision = worker.decide(program, meant(worker, program, destination, port), port)
             if not isinstance(decision, Refuse | Egress):
                 waiting.resume(go_on)
         return not waiting.done

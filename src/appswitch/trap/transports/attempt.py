@@ -62,6 +62,8 @@ class Attempt:
         self.used: End | None = None
         self.dual = False
         self.window: bytes | None = None
+        #: The socket on which the compiled core has begun to connect to another host, and the rest of the header.
+        self.begun: tuple[_socket.socket, bytes] | None = None
         self.flags = -1
         self._description = b""
         self.registered: list[tuple[int, epoll.Item]] = []
@@ -232,22 +234,22 @@ class Attempt:
         if not self._close_last():
             dups.exchange(program, call, self._description, ours)
 
-    def connect_native(self, port: int, *, v4: bool, to_v6: bool = False) -> int:
-        """connect() the caller's own socket to a loopback port of its own namespace; returns the errno.
-
-        `to_v6`: by IPv4, but to where IPv6 sockets are accepted.
-        """
+    def connect_native(self, address: bytes) -> int:
+        """connect() the caller's own socket to an address `inside` its own namespace; returns the errno."""
         # elsewhere it would reach somebody else's port, or nothing for minutes
         if not self.program.owns(self.sock):
             return errno.ENETUNREACH
         if self.sock.getsockopt(IPPROTO_TCP, TCP_INFO, 1)[0] not in (_TCP_CLOSE, _TCP_LISTEN):
             # connected by a worker that died before it could say so, and nobody has the other end
             raw_connect(self.sock.fileno(), _DISCONNECT)
-        return raw_connect(self.sock.fileno(), inside(self.family, port, v4=v4, to_v6=to_v6))
+        return raw_connect(self.sock.fileno(), address)
 
 
 def inside(family: int, port: int, *, v4: bool, to_v6: bool = False) -> bytes:
-    """A loopback address in the program's own namespace, for its native socket."""
+    """A loopback address in the program's own namespace, for its native socket.
+
+    `to_v6`: by IPv4, but to where IPv6 sockets are accepted.
+    """
     return sockaddr.encode(family, _MAPPED_LOOPBACK if to_v6 else LOOPBACK4 if v4 else LOOPBACK6, port)
 
 

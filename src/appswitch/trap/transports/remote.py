@@ -21,7 +21,7 @@ from appswitch.model.service import Service
 from appswitch.trap.handoff import Note
 from appswitch.trap.program import Borrowed, Failure, Program, cookie_of
 from appswitch.trap.remote_connect import PATIENCE, RemoteConnect, has_failed, is_under_way
-from appswitch.trap.sockets import REMOTE, End, set_again
+from appswitch.trap.sockets import REMOTE, End, Options, set_again
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.egress import CONNECTED, confirm
 from appswitch.trap.transports.full_queue import Holder
@@ -44,15 +44,20 @@ def join(attempt: Attempt, rows: Sequence[Service], note: Note) -> None:
         return
     client, server = (note.client, note.client_port), (note.server, note.server_port)
     trial = RemoteConnect(worker.hosts, worker.counters, attempt.family, rows, client, server, program.identity.tags)
-    new = _socket.socket(trial.family, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)
-    try:
-        if program.identity.uid != os.geteuid():
-            os.fchown(new.fileno(), program.identity.uid, -1)  # for rules that go by a socket's user
+    begun, attempt.begun = attempt.begun, None
+    with closing(begun[0] if begun else _socket.socket(trial.family, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)) as new:
         nonblocking = attempt.dress(new)
         options = attempt.options()
-        set_again(new, {key: value for key, value in options.items() if key not in _NOT_SET})
-        new.setsockopt(IPPROTO_TCP, _FASTOPEN_NO_COOKIE, 1)
-        if not trial.next(new):
+        if begun:
+            trial.take_over(begun[1])
+            failed = bool(trial.look(new))
+        else:
+            if program.identity.uid != os.geteuid():
+                os.fchown(new.fileno(), program.identity.uid, -1)  # for rules that go by a socket's user
+            carry(options, new)
+            new.setsockopt(IPPROTO_TCP, _FASTOPEN_NO_COOKIE, 1)
+            failed = not trial.next(new)
+        if failed:
             attempt.keep_options(options)
             raise Failure(trial.code)
         if trial.header_waits:
@@ -60,14 +65,31 @@ def join(attempt: Attempt, rows: Sequence[Service], note: Note) -> None:
             _Held(attempt, trial, new, note, nonblocking)
             return
         end = _give(attempt, trial, new, note, nonblocking)
-        if (trial.more or (nonblocking and trial.to_be_looked_at())) and is_under_way(new):
-            worker.remote_connects.add(end.cookie, trial, Holder(program, call, new).copy)
-        if nonblocking:
-            program.fail(call, errno.EINPROGRESS)
-        else:
-            _wait_or_answer(worker, program, call, trial, new, end)
-    finally:
-        new.close()
+        follow(worker, program, call, trial, new, end, nonblocking=nonblocking)
+
+
+def carry(options: Options, new: _socket.socket) -> None:
+    """Set a program's options on the host's socket."""
+    set_again(new, {key: value for key, value in options.items() if key not in _NOT_SET})
+
+
+def follow(
+    worker: Worker,
+    program: Program,
+    call: Call,
+    trial: RemoteConnect,
+    sock: _socket.socket,
+    end: End,
+    *,
+    nonblocking: bool,
+) -> None:
+    """The program has the socket: answer the call or park it, and keep an eye on the connection if need be."""
+    if (trial.more or (nonblocking and trial.to_be_looked_at())) and is_under_way(sock):
+        worker.remote_connects.add(end.cookie, trial, Holder(program, call, sock).copy)
+    if nonblocking:
+        program.fail(call, errno.EINPROGRESS)
+    else:
+        _wait_or_answer(worker, program, call, trial, sock, end)
 
 
 def _give(attempt: Attempt, trial: RemoteConnect, new: _socket.socket, note: Note, nonblocking: bool) -> End:

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import functools
 import socket
 from collections.abc import Callable, Iterator
 from socket import AF_INET, AF_INET6, IPPROTO_TCP, SO_RCVBUF, SOL_SOCKET, TCP_DEFER_ACCEPT, TCP_QUICKACK
@@ -17,27 +18,36 @@ from appswitch.trap import handoff
 from appswitch.trap.handoff import Note
 from appswitch.trap.program import Borrowed, Failure
 from appswitch.trap.sockets import TCP
-from appswitch.trap.transports.attempt import Attempt
+from appswitch.trap.transports.attempt import Attempt, inside
 
 _LOOPBACK_MS = 50
 #: With these the client may hold back the last step of the handshake for 200 ms (tcp(7)).
-_DELAYING = {(IPPROTO_TCP, TCP_QUICKACK), (IPPROTO_TCP, TCP_DEFER_ACCEPT)}
+DELAYING = {(IPPROTO_TCP, TCP_QUICKACK), (IPPROTO_TCP, TCP_DEFER_ACCEPT)}
+
+
+@functools.cache
+def acceptor_for(family: int, v4: bool, dual: bool) -> tuple[tuple[int, bool], bytes]:
+    """Its key in Program.acceptors, and its address for a socket of this family.
+
+    `v4`: the destination is of IPv4. `dual`: the server listens on IPv6, and is to get a socket of that family.
+    """
+    to_v6 = v4 and dual
+    return (int(AF_INET6 if to_v6 or not v4 else AF_INET), v4), inside(family, ACCEPTOR_PORT, v4=v4, to_v6=to_v6)
 
 
 def join(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) -> None:
     """Connect the caller's socket inside its namespace, have the accepted end delivered, answer as the kernel did."""
     program, call = attempt.program, attempt.call
-    v4 = is_v4(note.server)
-    to_v6 = v4 and attempt.dual
-    acceptor = program.acceptors.get((AF_INET6 if to_v6 or not v4 else AF_INET, v4))
+    kind, address = acceptor_for(attempt.family, is_v4(note.server), attempt.dual)
+    acceptor = program.acceptors.get(kind)
     if acceptor is None:
         raise Failure(errno.EADDRNOTAVAIL)
     _drain(acceptor)
     with _window_of(acceptor, attempt.window):
-        code = attempt.connect_native(ACCEPTOR_PORT, v4=v4, to_v6=to_v6)
+        code = attempt.connect_native(address)
     if code not in (0, errno.EINPROGRESS):
         raise Failure(code)
-    if not _DELAYING.isdisjoint(program.touched.get(attempt.cookie, ())):
+    if not DELAYING.isdisjoint(program.touched.get(attempt.cookie, ())):
         _acknowledge(attempt.sock)
     theirs = _accept_from(acceptor, attempt.sock)
     if theirs is None:

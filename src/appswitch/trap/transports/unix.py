@@ -12,7 +12,7 @@ from appswitch.linux.sockopt import SO_RCVLOWAT, SO_TIMESTAMPS, SO_ZEROCOPY, TCP
 from appswitch.trap import handoff, options, sigpipe
 from appswitch.trap.handoff import Note
 from appswitch.trap.program import cookie_of
-from appswitch.trap.sockets import KEPT_BY_UNIX, UNIX, End, set_again
+from appswitch.trap.sockets import KEPT_BY_UNIX, UNIX, End, Options, set_again
 from appswitch.trap.transports import tcp
 from appswitch.trap.transports.attempt import Attempt
 
@@ -20,7 +20,7 @@ from appswitch.trap.transports.attempt import Attempt
 Deliver = Callable[[int, Note], None]
 
 #: Options that only TCP can honour: a program that sets one before connect() keeps TCP.
-_TCP_ONLY = {
+TCP_ONLY = {
     (SOL_SOCKET, SO_ZEROCOPY),
     (SOL_SOCKET, SO_RCVLOWAT),
     (IPPROTO_TCP, TCP_ULP),
@@ -37,11 +37,13 @@ def fits(attempt: Attempt, asked_by_service: str) -> bool:
     if not attempt.is_native:
         attempt.find_registrations()
         return True  # there is no TCP socket of its own any more
-    program = attempt.program
-    as_good = attempt.worker.buffers.enough and asked_by_service != sigpipe.AUTO_TCP and not sigpipe.kills(attempt.call)
+    program, call = attempt.program, attempt.call
+    as_good = (
+        attempt.worker.buffers.enough and asked_by_service != sigpipe.AUTO_TCP and not sigpipe.kills(call.tid, call.ip)
+    )
     if not options.unix_is_wanted(program.options.transport, asked_by_service, as_good):
         return False
-    if not _TCP_ONLY.isdisjoint(program.touched.get(attempt.cookie, ())):
+    if not TCP_ONLY.isdisjoint(program.touched.get(attempt.cookie, ())):
         return False
     if _RESET_AT_CLOSE in attempt.carried():
         return False
@@ -74,14 +76,19 @@ def join(attempt: Attempt, deliver: Deliver, note: Note, *, queued: bool = False
     _answer(attempt, end, nonblocking)
 
 
+def carry(options: Options, ours: _socket.socket) -> Options:
+    """Set those of a program's options that a Unix socket keeps; returns those that the worker must remember."""
+    if options:
+        options.pop(_QUICKACK, None)
+        set_again(ours, {key: options.pop(key) for key in KEPT_BY_UNIX.intersection(options)})
+    return options
+
+
 def _put_in(attempt: Attempt, ours: _socket.socket, note: Note) -> End | None:
     """Put the client's end into the caller; None, and nothing is changed, when it stays TCP."""
     worker = attempt.worker
     worker.buffers.apply(ours)
-    remembered = attempt.options()
-    if remembered:
-        remembered.pop(_QUICKACK, None)
-        set_again(ours, {key: remembered.pop(key) for key in KEPT_BY_UNIX.intersection(remembered)})
+    remembered = carry(attempt.options(), ours)
     # known before the program has it
     end = attempt.remember(cookie_of(ours), UNIX, note, remembered, in_progress=True, connected=False)
     swapped = False

@@ -1,0 +1,77 @@
+/* What all transports need to put another socket in the place of the caller's. */
+#include "core.h"
+
+#define FIELD(name) offsetof(struct carried, name), sizeof((struct carried){0}.name)
+
+/* Setting these is not trapped, so each connect() asks for them. */
+static const struct {
+    int name;
+    size_t at;
+    socklen_t size;
+} CARRIED[] = {
+    {SO_KEEPALIVE, FIELD(keep_alive)},
+    {SO_LINGER, FIELD(linger)},
+    {SO_RCVTIMEO, FIELD(receive_timeout)},
+    {SO_SNDTIMEO, FIELD(send_timeout)},
+};
+enum { CARRIED_COUNT = sizeof CARRIED / sizeof *CARRIED };
+
+/* Learn the flags and options of the caller's socket. */
+void attempt_describe(struct attempt *attempt)
+{
+    caller_describe(attempt->call, attempt->number, attempt->description, sizeof attempt->description);
+    const char *line = strstr(attempt->description, "flags:");
+    long flags = line ? strtol(line + strlen("flags:"), NULL, 8) : 0;
+    attempt->nonblocking = flags & O_NONBLOCK;
+    attempt->cloexec = flags & O_CLOEXEC;
+    for (int n = 0; n < CARRIED_COUNT; n++) {
+        char *value = (char *)&attempt->carried + CARRIED[n].at;
+        checked(getsockopt(attempt->sock, SOL_SOCKET, CARRIED[n].name, value, &(socklen_t){CARRIED[n].size}));
+    }
+}
+
+/* Give them to its replacement. */
+void attempt_dress(const struct attempt *attempt, int ours)
+{
+    static const struct carried unset;
+    for (int n = 0; n < CARRIED_COUNT; n++) {
+        const char *value = (const char *)&attempt->carried + CARRIED[n].at;
+        if (memcmp(value, &unset, CARRIED[n].size))
+            checked(setsockopt(ours, SOL_SOCKET, CARRIED[n].name, value, CARRIED[n].size));
+    }
+    if (attempt->nonblocking)
+        checked(fcntl(ours, F_SETFL, O_NONBLOCK));
+}
+
+/* Fill in the note: the addresses that both sides will see. */
+void attempt_name_ends(struct attempt *attempt, enum kind kind)
+{
+    Object source = GET(attempt->reach, source), source_ports = GET(core.worker, source_ports);
+    Object ports = lookup(GET(source_ports, _of), source);
+    struct note *note = &attempt->note;
+    note->kind = (uint8_t)kind;
+    note->client = name_from(source, ports ? keep(PyIter_Next(ports)) : METHOD(source_ports, next, source));
+    copy_bytes(note->server.address, sizeof note->server.address, GET(attempt->reach, destination));
+}
+
+/* From here on the call is not declined: Python would give it to the next instance. */
+void attempt_count_turn(const struct attempt *attempt)
+{
+    if (length(attempt->rows) > 1)
+        METHOD(GET(core.worker, decisions), count, attempt->rows);
+}
+
+/* Close our copy of the caller's old socket; true if nobody else has it. As linux.epoll.LastReference. */
+bool attempt_close_last(struct attempt *attempt)
+{
+    Object last_reference = GET(core.worker, last_reference);
+    int epoll = (int)as_int(METHOD(GET(last_reference, _epoll), fileno));
+    struct epoll_event event = {.events = EPOLLOUT | EPOLLHUP};
+    checked(epoll_ctl(epoll, EPOLL_CTL_ADD, attempt->sock, &event));
+    close_now(attempt->sock);
+    attempt->sock = -1;
+    if (!checked(epoll_wait(epoll, &event, 1, 0)))
+        return true;
+    METHOD(last_reference, _begin);
+    return false;
+}

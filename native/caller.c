@@ -1,0 +1,110 @@
+/* The caller's memory and descriptors, as in trap/program.py. Every pointer and length of a call may be a lie. */
+#include "core.h"
+
+#include <sys/uio.h>
+
+/* The fields of linux.seccomp.Call. */
+enum { ID, THREAD, FLAGS, NUMBER, ARCH, PLACE, ARGUMENTS, FIELDS = ARGUMENTS + 6 };
+
+Object call_object(const struct call *call)
+{
+    const struct seccomp_data *data = &call->raw.data;
+    Object fields[FIELDS] = {
+        [ID] = unsigned_integer(call->raw.id), [THREAD] = caller_thread(call),
+        [FLAGS] = integer(call->raw.flags),    [NUMBER] = integer(data->nr),
+        [ARCH] = integer(data->arch),          [PLACE] = unsigned_integer(data->instruction_pointer),
+    };
+    for (int at = ARGUMENTS; at < FIELDS; at++)
+        fields[at] = unsigned_integer(data->args[at - ARGUMENTS]);
+    return named_tuple(GET(core.support, Call), tuple_of(fields, FIELDS));
+}
+
+struct call call_from(Object program, Object object)
+{
+    uint64_t fields[FIELDS];
+    for (int at = 0; at < FIELDS; at++)
+        fields[at] = as_unsigned(keep(Py_XNewRef(PyTuple_GetItem(object, at))));
+    struct call call = {
+        .program = program,
+        .listener = (int)GET_INT(program, listener),
+        .raw = {fields[ID], (uint32_t)fields[THREAD], (uint32_t)fields[FLAGS],
+                {(int)fields[NUMBER], (uint32_t)fields[ARCH], fields[PLACE], {0}}},
+    };
+    memcpy(call.raw.data.args, fields + ARGUMENTS, sizeof call.raw.data.args);
+    return call;
+}
+
+Object caller_thread(const struct call *call) { return integer(call->raw.pid); }
+
+Object caller_process(const struct call *call)
+{
+    Object thread = caller_thread(call), known = lookup(GET(call->program, _groups), thread);
+    return known ? known : METHOD(call->program, group, thread);
+}
+
+/* Our own descriptor for one of the caller's. Python opens the thread at its first call, and raises the errors. */
+int caller_copy(const struct call *call, int number)
+{
+    Object pidfd = lookup(GET(call->program, _pidfds), caller_thread(call));
+    long copy = pidfd ? syscall(SYS_pidfd_getfd, as_int(pidfd), number, 0) : -1;
+    return own(copy >= 0 ? copy : as_int(METHOD(call->program, copy, call_object(call), integer(number))));
+}
+
+/* What /proc tells of one of the caller's descriptors, as a string; returns its length. */
+size_t caller_describe(const struct call *call, int number, char *text, size_t room)
+{
+    Object files = GET(call->program, _fdinfo), key = TUPLE(caller_thread(call), integer(number));
+    Object file = lookup(files, key);
+    ssize_t size = file ? pread((int)as_int(file), text, room - 1, 0) : -1;
+    if (size < 0) {
+        METHOD(call->program, description, call_object(call), integer(number)); /* opens the file */
+        size = checked(pread((int)as_int(keep(PyObject_GetItem(files, key))), text, room - 1, 0));
+    }
+    text[size] = 0;
+    return (size_t)size;
+}
+
+static bool read_memory(const struct call *call, uint64_t address, void *to, size_t size)
+{
+    struct iovec ours = {to, size}, theirs = {(void *)address, size};
+    return process_vm_readv((pid_t)call->raw.pid, &ours, 1, &theirs, 1, 0) == (ssize_t)size;
+}
+
+/* An interrupted thread uses that memory for something else: so the call must still be made afterwards. */
+bool caller_read(const struct call *call, uint64_t address, void *to, size_t size)
+{
+    return read_memory(call, address, to, size) && call_is_made(call);
+}
+
+/* Into the buffer of argument `at`, whose size the next argument points to. `whole`: the true size is written back
+ * even when the buffer is too short. Returns the errno: ENOENT when the call is gone.
+ */
+static int write_sized(const struct call *call, int at, const void *data, size_t size, bool whole)
+{
+    int room;
+    if (!read_memory(call, ARGUMENT(call, at + 1), &room, sizeof room))
+        return call_is_made(call) ? EFAULT : ENOENT;
+    if (!call_is_made(call))
+        return ENOENT;
+    if (room < 0)
+        return EINVAL;
+    size_t part = size < (size_t)room ? size : (size_t)room;
+    int told = (int)(whole ? size : part);
+    struct iovec ours[] = {{(void *)data, part}, {&told, sizeof told}};
+    struct iovec theirs[] = {{(void *)ARGUMENT(call, at), part}, {(void *)ARGUMENT(call, at + 1), sizeof told}};
+    return process_vm_writev((pid_t)call->raw.pid, ours, 2, theirs, 2, 0) == (ssize_t)(part + sizeof told) ? 0 : EFAULT;
+}
+
+/* As getsockopt() returns one. */
+int caller_write_value(const struct call *call, const void *value, size_t size)
+{
+    return write_sized(call, 3, value, size, false);
+}
+
+/* As accept(), getsockname() and getpeername() return one. */
+int caller_write_name(const struct call *call, int family, struct name name)
+{
+    union address address;
+    socklen_t size = name_encode(&address, family, name);
+    return write_sized(call, 1, &address, size, true);
+}

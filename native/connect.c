@@ -1,0 +1,91 @@
+/* connect(2) of a new, unbound TCP socket to a service that lets it in. trap/calls/connect.py has all other cases. */
+#include "core.h"
+
+enum { DNS_PORT = 53 };
+
+bool memory_is_short(void)
+{
+    Object memory = GET(core.support, memory);
+    return now() < as_float(GET(memory, _until)) ? IS(memory, _short) : is_true(METHOD(memory, short));
+}
+
+/* The only time that the address is read. */
+static bool read_address(const struct call *call, union address *address)
+{
+    size_t size = (size_t)INT_ARGUMENT(call, 2);
+    if (size < sizeof address->v4 || size > sizeof *address || !caller_read(call, ARGUMENT(call, 1), address, size))
+        return false;
+    return address->any.sa_family == AF_INET || (address->any.sa_family == AF_INET6 && size >= sizeof address->v6);
+}
+
+static bool is_new_socket(const struct attempt *attempt)
+{
+    union address own;
+    int sock = attempt->sock;
+    if (!is_own_socket(attempt->call->program, sock) || int_option(sock, SOL_SOCKET, SO_PROTOCOL) != IPPROTO_TCP)
+        return false;
+    checked(getsockname(sock, &own.any, &(socklen_t){sizeof own}));
+    if (own.any.sa_family != attempt->family || own.v4.sin_port)
+        return false;
+    if (attempt->family == AF_INET6 && is_v4(attempt->note.server) && int_option(sock, IPPROTO_IPV6, IPV6_V6ONLY))
+        return false;
+    return !contains(GET(attempt->call->program, refused), attempt->cookie) &&
+           !contains(GET(GET(core.worker, table_waiters), held), attempt->cookie);
+}
+
+/* Python's decision, if the table has not been written since; else Python decides now. */
+static Object decide(Object program, struct name to)
+{
+    Object destination = bytes_of(to.address, sizeof to.address), port = integer(ntohs(to.port));
+    if (IS(GET(program, options), wait_for))
+        destination = PYTHON(meant, core.worker, program, destination, port);
+    Object known = lookup(GET(GET(core.worker, decisions), _known), TUPLE(GET(program, number), destination, port));
+    if (known) {
+        Object reading = METHOD(GET(GET(core.worker, table), _env), begin), version = METHOD(reading, id);
+        METHOD(reading, abort);
+        if (as_int(version) == as_int(item(known, 0)))
+            return item(known, 1);
+    }
+    return METHOD(core.worker, decide, program, destination, port);
+}
+
+/* A second connect() on a Unix end that was in progress gets 0, once. */
+static bool confirm(const struct attempt *attempt, Object end)
+{
+    if (GET_INT(end, kind) != UNIX || IS(end, closed) || !IS(end, in_progress) ||
+        contains(GET(core.worker, connecting), attempt->cookie) || poll_readable(attempt->sock, 0) & POLLERR)
+        return false;
+    close_now(attempt->sock);
+    SET(end, in_progress, boolean(!call_answer(attempt->call, 0)));
+    return true;
+}
+
+bool handle_connect(struct call *call)
+{
+    union address address;
+    if (!read_address(call, &address) || ntohs(address.v4.sin_port) == DNS_PORT)
+        return false;
+    struct attempt attempt = {
+        .call = call,
+        .number = INT_ARGUMENT(call, 0),
+        .family = address.any.sa_family,
+        .note.server = name_decode(&address),
+        .epoll = -1,
+    };
+    attempt.sock = caller_copy(call, attempt.number);
+    attempt.cookie = cookie_of(attempt.sock);
+    Object end = lookup(core.ends_by_cookie, attempt.cookie);
+    if (end)
+        return confirm(&attempt, end);
+    if (!is_new_socket(&attempt) || memory_is_short())
+        return false;
+    attempt.reach = decide(call->program, attempt.note.server);
+    if ((Object)Py_TYPE(attempt.reach) != GET(core.support, Reach))
+        return false;
+    attempt.rows = GET(attempt.reach, instances);
+    if (length(attempt.rows) > 1)
+        attempt.rows = METHOD(GET(core.worker, decisions), order, attempt.rows, METHOD(core.hosts, silent));
+    attempt.row = item(attempt.rows, 0);
+    attempt.touched = lookup(GET(call->program, touched), attempt.cookie);
+    return IS(attempt.row, host) ? connect_remote(&attempt) : connect_local(&attempt);
+}

@@ -1,0 +1,73 @@
+/* New ends of connections, for Ends of trap/sockets.py and for its file that outlives the worker. */
+#include "core.h"
+
+enum { SERVER = 1, CLOSED = 2 };
+
+struct record {
+    uint64_t cookie;
+    uint32_t program;
+    uint8_t kind, family;
+    uint16_t flags, local_port, peer_port;
+    uint8_t local[16], peer[16], unused[12];
+};
+_Static_assert(sizeof(struct record) == 64, "as sockets._RECORD");
+
+/* Good until Python runs again, which may map the file anew. */
+static struct record *record_at(long slot)
+{
+    Py_buffer file;
+    no_exception(PyObject_GetBuffer(GET(core.ends, _map), &file, PyBUF_WRITABLE));
+    struct record *records = file.buf;
+    size_t slots = (size_t)file.len / sizeof *records;
+    PyBuffer_Release(&file);
+    if ((size_t)slot >= slots)
+        keep(PyErr_Format(PyExc_IndexError, "the file of ends has no slot %ld", slot));
+    return records + slot;
+}
+
+/* A client's Unix end is in progress, and the next worker takes it for closed, until end_connected(). */
+Object end_add(Object program, Object cookie, int family, bool server, const struct note *note, Object options)
+{
+    bool connected = server || note->kind != UNIX;
+    struct name local = server ? note->server : note->client, peer = server ? note->client : note->server;
+    Object end = instance_of(GET(core.support, End)), number = GET(program, number), free = GET(core.ends, _free);
+    SET(end, cookie, cookie);
+    SET(end, program, number);
+    SET(end, kind, integer(note->kind));
+    SET(end, family, integer(family));
+    SET(end, server, boolean(server));
+    SET(end, local, name_object(local));
+    SET(end, peer, name_object(peer));
+    SET(end, in_progress, boolean(!connected));
+    SET(end, closed, Py_False);
+    SET(end, options, options ? options : keep(PyDict_New()));
+    SET(end, to, integer(0)); /* for traces, which are Python's */
+    if (!length(free)) {
+        SET(end, slot, integer(-1));
+        METHOD(core.ends, add, end, boolean(connected)); /* makes room */
+        return end;
+    }
+    struct record record = {
+        .cookie = as_unsigned(cookie),
+        .program = (uint32_t)as_int(number),
+        .kind = note->kind,
+        .family = (uint8_t)family,
+        .flags = server ? SERVER : connected ? 0 : CLOSED,
+        .local_port = ntohs(local.port),
+        .peer_port = ntohs(peer.port),
+    };
+    memcpy(record.local, local.address, sizeof record.local);
+    memcpy(record.peer, peer.address, sizeof record.peer);
+    Object slot = pop_last(free);
+    SET(end, slot, slot);
+    store(core.ends_by_cookie, cookie, end);
+    *record_at(as_int(slot)) = record;
+    return end;
+}
+
+void end_connected(Object end)
+{
+    long slot = GET_INT(end, slot);
+    if (slot >= 0)
+        record_at(slot)->flags = 0;
+}

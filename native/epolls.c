@@ -1,0 +1,100 @@
+/* A socket that is in an epoll before connect(), as nginx has it: in one epoll of its own process, under its own number.
+ * trap/epolls.py finds the epolls, and takes all other cases.
+ */
+#include "core.h"
+
+#include <linux/kcmp.h>
+
+/* 1: the epoll has the socket. 0: it has not. -1: it is no epoll any more, or has another file under that number. */
+static int has_socket(const struct attempt *attempt, int epoll)
+{
+    struct kcmp_epoll_slot slot = {.efd = (uint32_t)epoll, .tfd = (uint32_t)attempt->number};
+    long order = syscall(SYS_kcmp, core.pid, (pid_t)attempt->call->raw.pid, KCMP_EPOLL_TFD, attempt->sock, &slot);
+    return order == 0 ? 1 : order < 0 && errno == ENOENT ? 0 : -1;
+}
+
+/* Find the socket's one line in the epoll's list (proc_pid_fdinfo(5)). */
+static bool read_registration(struct attempt *attempt, int epoll)
+{
+    static char list[1 << 15];
+    char wanted[32];
+    size_t size = caller_describe(attempt->call, epoll, list, sizeof list);
+    const char *inode = strstr(attempt->description, "ino:");
+    if (!inode || size == sizeof list - 1 || size > as_unsigned(GET(core.support, EPOLL_LARGE)))
+        return false;
+    snprintf(wanted, sizeof wanted, " ino:%lx ", strtoul(inode + strlen("ino:"), NULL, 10));
+    char *found = strstr(list, wanted);
+    if (!found || strstr(found + 1, wanted))
+        return false;
+    *found = 0;
+    const char *line = strrchr(list, '\n');
+    int number;
+    unsigned events;
+    unsigned long data;
+    if (!line || sscanf(line, " tfd: %d events: %x data: %lx", &number, &events, &data) != 3)
+        return false;
+    attempt->registration = (struct epoll_event){.events = events, .data.u64 = data};
+    return number == attempt->number && events & EPOLLHUP; /* else an EPOLLONESHOT that has fired */
+}
+
+/* After attempt_describe(). A socket that is in no epoll is MOVABLE, too. */
+enum registered epoll_find(struct attempt *attempt)
+{
+    Object epolls = GET(attempt->call->program, epolls), holder = NULL;
+    long round = GET_INT(epolls, _round);
+    if (!round)
+        return MOVABLE;
+    Object process = caller_process(attempt->call), known = lookup(GET(epolls, _known), process);
+    if (!known || as_int(item(known, 0)) != round)
+        return UNKNOWN;
+    Object places = item(known, 1);
+    if (length(places) > GET_INT(core.support, EPOLLS_SEARCHED))
+        return IMMOVABLE;
+    for (Py_ssize_t at = 0; at < length(places); at++) {
+        Object place = item(places, at);
+        int has = as_int(item(place, 0)) == as_int(process) ? has_socket(attempt, (int)as_int(item(place, 1))) : -1;
+        if (has < 0 || (has && holder))
+            return UNKNOWN;
+        if (has)
+            holder = place;
+    }
+    if (!holder)
+        return MOVABLE;
+    if (contains(GET(epolls, _large), holder) && is_true(METHOD(epolls, spares, holder)))
+        return IMMOVABLE;
+    int epoll = (int)as_int(item(holder, 1));
+    if (contains(GET(core.support, never_lent), integer(attempt->number)) || !read_registration(attempt, epoll))
+        return UNKNOWN;
+    attempt->epoll = caller_copy(attempt->call, epoll);
+    if (attempt->epoll == attempt->number)
+        attempt->epoll = own(fcntl(attempt->epoll, F_DUPFD_CLOEXEC, 0));
+    return MOVABLE;
+}
+
+/* Add a file of ours to that epoll, or delete it. An epoll knows an item by file and number, so for a moment our own
+ * table has the file at the caller's number.
+ */
+void epoll_change(const struct attempt *attempt, int operation, int fd)
+{
+    if (attempt->epoll < 0)
+        return;
+    int number = attempt->number;
+    struct epoll_event event = attempt->registration;
+    if (fd == number) {
+        checked(epoll_ctl(attempt->epoll, operation, number, &event));
+        return;
+    }
+    int saved = fcntl(number, F_DUPFD_CLOEXEC, 0);
+    if (saved >= 0 || errno != EBADF)
+        own(saved);
+    checked(dup3(fd, number, O_CLOEXEC));
+    int result = epoll_ctl(attempt->epoll, operation, number, &event), error = errno;
+    if (saved >= 0) {
+        dup3(saved, number, O_CLOEXEC);
+        close_now(saved);
+    } else {
+        close(number);
+    }
+    errno = error;
+    checked(result);
+}

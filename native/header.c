@@ -1,0 +1,83 @@
+/* Headers between hosts, by pattern. Those of one client to one instance differ in three fields only: the client's
+ * port, the counter and the MAC. header/connection.py makes the pattern, and alone parses what strangers send.
+ */
+#include "core.h"
+
+enum { FAMILY_AT = 13, LENGTH_AT = 14, FIXED = 16, TCP4 = 0x11, MAC_SIZE = 16 };
+/* From the client's port: both ports, the head of a field, instance, epoch and sender. */
+enum { COUNTER_AFTER_PORT = 4 + 3 + 3 * 8 };
+
+static size_t port_at(const uint8_t *header) { return FIXED + (header[FAMILY_AT] == TCP4 ? 2 * 4 : 2 * 16); }
+
+static void fill_in(uint8_t *header, uint16_t port, uint64_t counter)
+{
+    counter = htobe64(counter);
+    memcpy(header + port_at(header), &port, sizeof port);
+    memcpy(header + port_at(header) + COUNTER_AFTER_PORT, &counter, sizeof counter);
+}
+
+static void authenticate(uint8_t mac[MAC_SIZE], Object ring, const uint8_t *data, size_t size)
+{
+    copy_bytes(mac, MAC_SIZE, METHOD(GET(ring, first), mac, bytes_of(data, size)));
+}
+
+/* The next header to the attempt's instance. Returns its size; 0 when Python is to write it, as the first one. */
+size_t header_write(uint8_t header[HEADER_LARGEST], const struct attempt *attempt)
+{
+    Object ring = GET(core.hosts, ring), sender = GET(core.hosts, _sender), counters = GET(sender, _counters);
+    Object epoch = GET(attempt->row, epoch), last = lookup(counters, epoch);
+    if (ring == Py_None || !last)
+        return 0;
+    Object pattern = PYTHON(pattern, ring, GET(attempt->reach, source), GET(attempt->reach, destination),
+                            integer(ntohs(attempt->note.server.port)), GET(GET(attempt->call->program, identity), tags),
+                            GET(attempt->row, instance), epoch, GET(sender, _id));
+    size_t size = copy_bytes(header, HEADER_LARGEST - MAC_SIZE, pattern);
+    uint64_t counter = as_unsigned(last) + 1;
+    store(counters, epoch, unsigned_integer(counter));
+    fill_in(header, attempt->note.client.port, counter);
+    authenticate(header + size, ring, header, size);
+    return size + MAC_SIZE;
+}
+
+/* Takes the same time wherever the MAC is wrong. */
+static bool is_authentic(Object ring, const uint8_t *data, size_t size)
+{
+    uint8_t mac[MAC_SIZE];
+    volatile uint8_t difference = 0;
+    authenticate(mac, ring, data, size);
+    for (size_t at = 0; at < MAC_SIZE; at++)
+        difference |= mac[at] ^ data[size + at];
+    return !difference;
+}
+
+/* Does `data` begin with a fresh, authentic header of a pattern that Python has let in to this row under these keys?
+ * Then it counts as seen, and its size is returned. Else 0: Python finds out what is wrong, if anything is.
+ */
+size_t header_check(const uint8_t *data, size_t size, Object listener, struct note *note)
+{
+    uint64_t counter;
+    if (size < FIXED)
+        return 0;
+    size_t whole = FIXED + (size_t)(data[LENGTH_AT] << 8 | data[LENGTH_AT + 1]);
+    size_t counter_at = port_at(data) + COUNTER_AFTER_PORT;
+    if (whole > size || whole > HEADER_LARGEST || whole < counter_at + sizeof counter + MAC_SIZE)
+        return 0;
+    uint8_t pattern[HEADER_LARGEST];
+    memcpy(pattern, data, whole);
+    fill_in(pattern, 0, 0);
+    Object known = lookup(GET(listener, admitted), bytes_of(pattern, whole - MAC_SIZE)), ring = GET(core.hosts, ring);
+    if (!known || GET(known, row) != GET(listener, row) || GET(known, ring) != ring)
+        return 0;
+    if (!is_authentic(ring, data, whole - MAC_SIZE))
+        return 0;
+    Object first = GET(known, header);
+    memcpy(&counter, data + counter_at, sizeof counter);
+    if (!is_true(METHOD(GET(listener, windows), add, GET(first, sender), unsigned_integer(be64toh(counter)))))
+        return 0;
+    *note = (struct note){
+        .kind = REMOTE,
+        .client = name_from(GET(first, client), integer(data[port_at(data)] << 8 | data[port_at(data) + 1])),
+        .server = name_from(GET(first, server), GET(first, server_port)),
+    };
+    return whole;
+}

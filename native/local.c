@@ -1,0 +1,170 @@
+/* A connection on this host: a Unix pair, or TCP inside the client's namespace (trap/transports/unix.py, tcp.py). */
+#include "core.h"
+
+#ifndef SO_PASSRIGHTS
+#define SO_PASSRIGHTS 83
+#endif
+
+enum { LOOPBACK_MS = 50 };
+
+static bool has_set_any(const struct attempt *attempt, Object options)
+{
+    return !is_true(METHOD(options, isdisjoint, attempt->touched));
+}
+
+static void deliver(const struct attempt *attempt, int theirs, const struct note *note)
+{
+    if (attempt->waiter)
+        give_to_waiter(attempt->listener, attempt->waiter, theirs, note);
+    else
+        carrier_send(attempt->carrier, theirs, note); /* if it fails the caller sees a connection that ends at once */
+    close_now(theirs);
+}
+
+/* TCP */
+
+/* The other end of a socket that has just been connected to the acceptor; -1 when it does not come. */
+static int accept_from(int acceptor, int client)
+{
+    union address own_name, peer;
+    checked(getsockname(client, &own_name.any, &(socklen_t){sizeof own_name}));
+    do {
+        int theirs = accept4(acceptor, &peer.any, &(socklen_t){sizeof peer}, SOCK_CLOEXEC);
+        if (theirs < 0 && (errno == EAGAIN || errno == ECONNABORTED))
+            continue;
+        checked(theirs);
+        if (peer.v4.sin_port == own_name.v4.sin_port)
+            return own(theirs);
+        close(theirs);
+    } while (poll_readable(acceptor, LOOPBACK_MS) == POLLIN);
+    return -1;
+}
+
+static void over_tcp(struct attempt *attempt)
+{
+    const struct call *call = attempt->call;
+    Object v4 = boolean(is_v4(attempt->note.server));
+    Object way = PYTHON(acceptor_for, integer(attempt->family), v4, GET(attempt->row, dual));
+    Object found = lookup(GET(call->program, acceptors), item(way, 0));
+    if (!found) {
+        call_answer(call, EADDRNOTAVAIL);
+        return;
+    }
+    int acceptor = (int)as_int(METHOD(found, fileno)), stray;
+    while (poll_readable(acceptor, 0) && (stray = accept4(acceptor, NULL, NULL, SOCK_CLOEXEC)) >= 0)
+        close(stray); /* it came without us */
+    union address inside;
+    socklen_t size = (socklen_t)copy_bytes(&inside, sizeof inside, item(way, 1));
+    int error = connect(attempt->sock, &inside.any, size) ? errno : 0;
+    if (error && error != EINPROGRESS) {
+        call_answer(call, error);
+        return;
+    }
+    int theirs = accept_from(acceptor, attempt->sock);
+    if (theirs < 0) {
+        call_answer(call, ECONNREFUSED);
+        return;
+    }
+    attempt->note.kind = TCP;
+    Object end = end_add(call->program, attempt->cookie, attempt->family, false, &attempt->note, NULL);
+    deliver(attempt, theirs, &attempt->note);
+    close_now(attempt->sock);
+    count(OVER_TCP);
+    if (!call_answer(call, error) && !error)
+        SET(end, in_progress, Py_True); /* cancelled: when it is made again it gets its 0 */
+}
+
+/* The Unix pair */
+
+static bool unix_is_wanted(const struct attempt *attempt)
+{
+    const struct call *call = attempt->call;
+    if (attempt->touched && has_set_any(attempt, GET(core.support, TCP_ONLY)))
+        return false;
+    Object by_service = GET(attempt->row, transport), place = unsigned_integer(call->raw.data.instruction_pointer);
+    bool as_good = core.roomy && no_exception(PyUnicode_Compare(by_service, GET(core.support, AUTO_TCP))) &&
+                   !is_true(PYTHON(kills, caller_thread(call), place));
+    return is_true(PYTHON(unix_is_wanted, GET(GET(call->program, options), transport), by_service, boolean(as_good)));
+}
+
+/* Put our end in the place of the caller's socket. False when the caller keeps its own. */
+static bool swap(struct attempt *attempt, int ours)
+{
+    const struct call *call = attempt->call;
+    /* The epoll first: whenever we die, the program has one of the two there. */
+    epoll_change(attempt, EPOLL_CTL_ADD, ours);
+    errno = call_replace(call, ours, attempt->number, attempt->cloexec);
+    if (is_cancelled(errno))
+        return false;
+    checked(-errno);
+    if (attempt_close_last(attempt))
+        return true;
+    long old = as_int(PYTHON(swap_dups, call->program, call_object(call), keep(PyBytes_FromString(attempt->description)),
+                             integer(ours), integer(attempt->epoll)));
+    if (old >= 0)
+        attempt->sock = own(old);
+    return old < 0;
+}
+
+/* False when it must be TCP after all. */
+static bool over_unix(struct attempt *attempt)
+{
+    const struct call *call = attempt->call;
+    int pair[2];
+    checked(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, pair));
+    int ours = own(pair[0]), theirs = own(pair[1]);
+    for (int side = 0; side < 2; side++) {
+        set_int_option(pair[side], SOL_SOCKET, core.buffer_option, core.buffer_size);
+        if (core.pass_rights)
+            set_int_option(pair[side], SOL_SOCKET, SO_PASSRIGHTS, 0);
+    }
+    struct note note = attempt->note;
+    if (!attempt->waiter) { /* handoff.reset_unless_accepted */
+        checked(send(ours, "", 1, MSG_NOSIGNAL));
+        note.word = htobe64(1);
+    }
+    attempt_dress(attempt, ours);
+    Object cookie = cookie_of(ours), options = NULL;
+    if (attempt->touched)
+        options = PYTHON(unix_options, call->program, attempt->cookie, integer(attempt->sock), integer(ours));
+    Object end = end_add(call->program, cookie, attempt->family, false, &note, options);
+    bool swapped = swap(attempt, ours);
+    close_now(ours); /* if the program has not got it, that takes it out of the epolls */
+    if (!swapped) {
+        METHOD(core.ends, forget, cookie);
+        return false;
+    }
+    deliver(attempt, theirs, &note);
+    end_connected(end);
+    count(OVER_UNIX);
+    if (attempt->nonblocking)
+        call_answer(call, EINPROGRESS);
+    else if (call_answer(call, 0))
+        SET(end, in_progress, Py_False);
+    return true;
+}
+
+bool connect_local(struct attempt *attempt)
+{
+    Object listener = attempt->listener = lookup(core.listeners_by_cookie, GET(attempt->row, cookie));
+    /* With these a TCP handshake needs more care, and any connection may turn out to need one. */
+    if (listener && contains(GET(listener, options), GET(core.support, RECEIVE_BUFFER)))
+        return false;
+    if (attempt->touched && has_set_any(attempt, GET(core.support, DELAYING)))
+        return false;
+    enum registered registered = IMMOVABLE;
+    if (unix_is_wanted(attempt)) {
+        attempt_describe(attempt);
+        bool resets = attempt->carried.linger.l_onoff && !attempt->carried.linger.l_linger;
+        if (!resets && (registered = epoll_find(attempt)) == UNKNOWN)
+            return false;
+    }
+    attempt->waiter = listener ? waiter_first(listener) : NULL;
+    if (!attempt->waiter && (attempt->carrier = carrier_open(attempt->row)) < 0)
+        return false;
+    attempt_count_turn(attempt);
+    attempt_name_ends(attempt, UNIX);
+    if (registered == IMMOVABLE || !over_unix(attempt))
+        over_tcp(attempt);
+    return true;
+}

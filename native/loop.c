@@ -1,0 +1,149 @@
+/* The worker's loop: Loop.run of trap/loop.py and Events.wait of trap/events.py in one. */
+#include "core.h"
+
+#include <time.h>
+
+enum { EVENTS_AT_ONCE = 64, LONGEST_WAIT = 1000000 /* seconds */ };
+
+double now(void)
+{
+    struct timespec time;
+    clock_gettime(CLOCK_MONOTONIC, &time);
+    return (double)time.tv_sec + (double)time.tv_nsec / 1e9;
+}
+
+struct handling {
+    struct call *call;
+    bool answered;
+};
+
+static void dispatch(void *argument)
+{
+    struct handling *handling = argument;
+    bool (*handler)(struct call *);
+    switch (handling->call->raw.data.nr) {
+    case SYS_connect: handler = handle_connect; break;
+    case SYS_accept:
+    case SYS_accept4: handler = handle_accept; break;
+    case SYS_getsockname: handler = handle_getsockname; break;
+    case SYS_getpeername: handler = handle_getpeername; break;
+    case SYS_getsockopt: handler = handle_getsockopt; break;
+    case SYS_setsockopt: handler = handle_setsockopt; break;
+    default: return;
+    }
+    handling->answered = handler(handling->call);
+}
+
+static Object take_exception(void)
+{
+    Object type, error, traceback;
+    PyErr_Fetch(&type, &error, &traceback);
+    PyErr_NormalizeException(&type, &error, &traceback);
+    if (traceback)
+        PyException_SetTraceback(error, keep(traceback));
+    Py_XDECREF(type);
+    return keep(error);
+}
+
+/* Answer a call or park it, whatever goes wrong. False when it is declined. */
+bool answer_call(struct call *call)
+{
+    struct handling handling = {call, false};
+    if (!in_scope(dispatch, &handling)) {
+        Object error = take_exception();
+        METHOD(core.worker, failed, call->program, call_object(call), error);
+    } else if (!handling.answered) {
+        return false;
+    }
+    count(BY_CORE);
+    return true;
+}
+
+struct loop {
+    Object programs, answer_in_python, program_ended, callbacks;
+    int epoll;
+    struct epoll_event event;
+};
+
+static void run_callback(void *argument)
+{
+    struct loop *loop = argument;
+    Object callback = lookup(loop->callbacks, unsigned_integer(loop->event.data.u32));
+    if (callback)
+        METHOD(core.events, guard, callback, integer(loop->event.events));
+}
+
+static void serve_program(void *argument)
+{
+    struct loop *loop = argument;
+    struct call call = {.listener = loop->event.data.fd};
+    call.program = lookup(loop->programs, integer(call.listener));
+    if (!call.program)
+        return;
+    if (!(loop->event.events & EPOLLIN)) {
+        if (loop->event.events & EPOLLHUP)
+            METHOD(core.events, guard, loop->program_ended, call.program);
+        return;
+    }
+    uint64_t program = (uint64_t)GET_INT(call.program, number);
+    if (!call_receive(&call))
+        return;
+    core.pending_slots[0] = program << 32 | call.raw.pid;
+    count(TRAPS);
+    if (!IS(core.listeners, _sweeping))
+        METHOD(core.listeners, sweep_soon);
+    if (!answer_call(&call))
+        CALL(loop->answer_in_python, call.program, call_object(&call));
+    core.pending_slots[0] = 0;
+}
+
+/* Run the timers that are due. Returns the milliseconds until the next one, or -1. */
+static int serve_timers(void)
+{
+    Object timers = GET(core.events, _timers);
+    if (!length(timers))
+        return -1;
+    double left = as_float(item(item(timers, 0), 0)) - now();
+    if (left <= 0) {
+        METHOD(core.events, _serve_timers);
+        return 0;
+    }
+    return (int)((left < LONGEST_WAIT ? left : LONGEST_WAIT) * 1000) + 1;
+}
+
+static void for_each(struct loop *loop, const struct epoll_event *ready, int count, void (*body)(void *))
+{
+    for (int at = 0; at < count; at++) {
+        loop->event = ready[at];
+        if (!in_scope(body, loop))
+            leave_scope();
+    }
+}
+
+static void turn(void *argument)
+{
+    struct loop *loop = argument;
+    struct epoll_event ready[EVENTS_AT_ONCE];
+    int count = epoll_wait(loop->epoll, ready, EVENTS_AT_ONCE, serve_timers());
+    if (count < 0 && errno == EINTR)
+        return;
+    if (checked(count) && IS(core.events, _at_rest))
+        METHOD(core.events, _begin);
+    for_each(loop, ready, count, run_callback);
+    for_each(loop, ready, count, serve_program);
+}
+
+/* Ends by an exception only. `programs`: by the descriptors of their seccomp listeners. */
+void serve(Object programs, Object answer_in_python, Object program_ended)
+{
+    struct loop loop = {
+        .programs = programs,
+        .answer_in_python = answer_in_python,
+        .program_ended = program_ended,
+        .callbacks = GET(core.events, _callbacks),
+        .epoll = (int)as_int(METHOD(GET(core.events, _epoll), fileno)),
+    };
+    while (in_scope(turn, &loop))
+        continue;
+    leave_scope();
+}

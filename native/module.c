@@ -1,0 +1,103 @@
+/* The extension appswitch.trap._core; trap/_core.pyi describes its functions. */
+#include "core.h"
+
+_Static_assert(sizeof(long) == sizeof(uint64_t), "the core is for 64-bit machines");
+
+struct core core;
+
+/* The words of a file that the worker has mapped for its life. */
+static uint64_t *words_of(Object view)
+{
+    Py_buffer buffer;
+    no_exception(PyObject_GetBuffer(view, &buffer, PyBUF_WRITABLE));
+    uint64_t *words = buffer.buf;
+    PyBuffer_Release(&buffer);
+    return words;
+}
+
+static Object attach(Object arguments)
+{
+    /* A worker is a process: it is never let go, and it holds its parts. */
+    Object worker = core.worker = Py_NewRef(item(arguments, 0));
+    core.support = Py_NewRef(item(arguments, 1));
+    core.events = GET(worker, events);
+    core.ends = GET(worker, ends);
+    core.ends_by_cookie = GET(core.ends, _by_cookie);
+    core.listeners = GET(worker, listeners);
+    core.listeners_by_cookie = GET(core.listeners, _by_cookie);
+    core.accepting = GET(core.listeners, accepting);
+    core.pending = GET(worker, pending);
+    core.pending_slots = words_of(GET(core.pending, _slots));
+    core.hosts = GET(worker, hosts);
+    uint64_t *counters = words_of(GET(GET(worker, counters), _values));
+    for (int which = 0; which < COUNTER_COUNT; which++)
+        core.counters[which] = counters + as_int(item(GET(core.support, COUNTERS), which));
+    copy_bytes(&core.shortest, sizeof core.shortest, GET(core.support, SHORTEST));
+    Object buffers = GET(worker, buffers);
+    core.buffer_option = (int)GET_INT(buffers, option);
+    core.buffer_size = (int)GET_INT(core.support, SEND_BUFFER);
+    core.pass_rights = IS(buffers, pass_rights);
+    core.roomy = IS(buffers, enough);
+    core.nothing = (int)GET_INT(core.events, _nothing);
+    core.pid = getpid();
+    core.uid = geteuid();
+    return Py_None;
+}
+
+static Object run(Object arguments)
+{
+    serve(item(arguments, 0), item(arguments, 1), item(arguments, 2));
+    return Py_None;
+}
+
+static Object answer(Object arguments)
+{
+    struct call call = call_from(item(arguments, 0), item(arguments, 1));
+    return boolean(answer_call(&call));
+}
+
+static Object arrive(Object arguments)
+{
+    take_arrival(item(arguments, 0), item(arguments, 2));
+    return Py_None;
+}
+
+struct entry {
+    Object (*function)(Object);
+    Object arguments, result;
+};
+
+static void enter(void *argument)
+{
+    struct entry *entry = argument;
+    if (!core.worker && entry->function != attach)
+        keep(PyErr_Format(PyExc_RuntimeError, "the core is attached to no worker"));
+    entry->result = Py_NewRef(entry->function(entry->arguments));
+}
+
+#define FUNCTIONS(X) X(attach) X(run) X(answer) X(arrive)
+#define WITH_SCOPE(name) \
+    static Object name##_with_scope(Object Py_UNUSED(module), Object arguments) \
+    { \
+        struct entry entry = {name, arguments, NULL}; \
+        in_scope(enter, &entry); \
+        return entry.result; \
+    }
+#define AS_METHOD(name) {#name, name##_with_scope, METH_VARARGS, NULL},
+#define AS_TEXT(name) #name,
+
+FUNCTIONS(WITH_SCOPE)
+static PyMethodDef methods[] = {FUNCTIONS(AS_METHOD){0}};
+static PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_core", .m_size = -1, .m_methods = methods};
+
+PyMODINIT_FUNC PyInit__core(void)
+{
+    static const char *const texts[] = {NAMES(AS_TEXT)};
+    for (int at = 0; at < NAME_COUNT; at++)
+        if (!(names[at] = PyUnicode_InternFromString(texts[at])))
+            return NULL;
+    Object module = PyModule_Create(&definition);
+    if (module && PyModule_AddIntConstant(module, "SOURCES", SOURCES) < 0)
+        Py_CLEAR(module);
+    return module;
+}

@@ -1,0 +1,48 @@
+/* seccomp_unotify(2): receiving calls and answering them. linux/seccomp.py has the reasons. */
+#include "core.h"
+
+#include <sys/ioctl.h>
+
+bool call_receive(struct call *call)
+{
+    memset(&call->raw, 0, sizeof call->raw);
+    return ioctl(call->listener, SECCOMP_IOCTL_NOTIF_RECV, &call->raw) == 0;
+}
+
+bool call_is_made(const struct call *call)
+{
+    return ioctl(call->listener, SECCOMP_IOCTL_NOTIF_ID_VALID, &call->raw.id) == 0;
+}
+
+static bool respond(const struct call *call, int error, uint32_t flags)
+{
+    struct seccomp_notif_resp response = {.id = call->raw.id, .error = -error, .flags = flags};
+    return ioctl(call->listener, SECCOMP_IOCTL_NOTIF_SEND, &response) == 0;
+}
+
+bool call_answer(const struct call *call, int error) { return respond(call, error, 0); }
+void call_continue(const struct call *call) { respond(call, 0, SECCOMP_USER_NOTIF_FLAG_CONTINUE); }
+
+static int add_descriptor(const struct call *call, uint32_t flags, int ours, int number, bool cloexec)
+{
+    struct seccomp_notif_addfd addition = {
+        .id = call->raw.id,
+        .flags = flags,
+        .srcfd = (uint32_t)ours,
+        .newfd = (uint32_t)number,
+        .newfd_flags = cloexec ? O_CLOEXEC : 0,
+    };
+    return ioctl(call->listener, SECCOMP_IOCTL_NOTIF_ADDFD, &addition) < 0 ? errno : 0;
+}
+
+/* Put our descriptor at the caller's number. The call is still to be answered. */
+int call_replace(const struct call *call, int ours, int number, bool cloexec)
+{
+    return add_descriptor(call, SECCOMP_ADDFD_FLAG_SETFD, ours, number, cloexec);
+}
+
+/* Give the caller a new descriptor and answer with its number, in one atomic step. */
+int call_hand_over(const struct call *call, int ours, bool cloexec)
+{
+    return add_descriptor(call, SECCOMP_ADDFD_FLAG_SEND, ours, 0, cloexec);
+}

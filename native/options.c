@@ -1,0 +1,81 @@
+/* The options that programs use on each connection: those of TCP's own level, and SO_ERROR (trap/calls/options.py). */
+#include "core.h"
+
+static Object key_of(const struct call *call) { return TUPLE(integer(IPPROTO_TCP), integer(INT_ARGUMENT(call, 2))); }
+
+static bool leave_to_kernel(const struct call *call)
+{
+    call_continue(call);
+    return true;
+}
+
+/* What the option reads after this call; NULL unless a real TCP socket has taken the same value before. */
+static Object value_after(const struct call *call, Object end)
+{
+    int value, name = INT_ARGUMENT(call, 2);
+    if (INT_ARGUMENT(call, 4) != sizeof value || !caller_read(call, ARGUMENT(call, 3), &value, sizeof value))
+        return NULL;
+    if (name == TCP_NODELAY)
+        return bytes_of(&(int){value != 0}, sizeof value);
+    return lookup(GET(GET(core.worker, option_oracle), _answers),
+                  TUPLE(GET(end, family), Py_False, integer(IPPROTO_TCP), integer(name), bytes_of(&value, sizeof value),
+                        GET(GET(call->program, identity), uid)));
+}
+
+bool handle_setsockopt(struct call *call)
+{
+    if (INT_ARGUMENT(call, 1) != IPPROTO_TCP || INT_ARGUMENT(call, 2) == TCP_INFO)
+        return false;
+    int sock = caller_copy(call, INT_ARGUMENT(call, 0));
+    Object cookie = cookie_of(sock), end = lookup(core.ends_by_cookie, cookie);
+    if (!end) {
+        if (!is_own_socket(call->program, sock) || tcp_state(sock) != TCP_CLOSE)
+            return false;
+        METHOD(call->program, touch, cookie, integer(IPPROTO_TCP), integer(INT_ARGUMENT(call, 2)));
+    }
+    close_now(sock);
+    if (!end || GET_INT(end, kind) != UNIX)
+        return leave_to_kernel(call);
+    Object value = value_after(call, end);
+    if (!value)
+        return false;
+    store(GET(end, options), key_of(call), value);
+    call_answer(call, 0);
+    return true;
+}
+
+/* Is SO_ERROR the kernel's to tell: no connect() waits for its service, and this one has no instances left to try? */
+static bool error_is_native(const struct call *call)
+{
+    Object held = GET(GET(core.worker, table_waiters), held), remote = GET(GET(core.worker, remote_connects), _by_cookie);
+    if (!length(held) && !length(remote))
+        return true;
+    int sock = caller_copy(call, INT_ARGUMENT(call, 0));
+    Object cookie = cookie_of(sock);
+    close_now(sock);
+    return !contains(held, cookie) && !contains(remote, cookie);
+}
+
+bool handle_getsockopt(struct call *call)
+{
+    if (INT_ARGUMENT(call, 1) == SOL_SOCKET && INT_ARGUMENT(call, 2) == SO_ERROR)
+        return error_is_native(call) && leave_to_kernel(call);
+    if (INT_ARGUMENT(call, 1) != IPPROTO_TCP)
+        return false;
+    int sock = caller_copy(call, INT_ARGUMENT(call, 0));
+    Object end = lookup(core.ends_by_cookie, cookie_of(sock));
+    close_now(sock);
+    if (!end)
+        return false;
+    if (GET_INT(end, kind) != UNIX)
+        return leave_to_kernel(call);
+    Object value = lookup(GET(end, options), key_of(call));
+    if (!value)
+        return false;
+    size_t size;
+    const char *data = as_bytes(value, &size);
+    int error = caller_write_value(call, data, size);
+    if (!is_cancelled(error))
+        call_answer(call, error);
+    return true;
+}

@@ -1,0 +1,94 @@
+/* A connection to another host, with the header in its SYN. Python waits for the answer where a call must, and passes
+ * on to the next instance (trap/transports/remote.py).
+ */
+#include "core.h"
+
+/* Has the host been connected to before, without trouble? */
+static bool is_well_known(Object address)
+{
+    Object peer = lookup(GET(core.hosts, _peers), address);
+    return peer && now() >= as_float(GET(peer, _plain_until)) && !contains(GET(core.hosts, _silent), address);
+}
+
+static int open_socket(const struct attempt *attempt, int family)
+{
+    Object program = attempt->call->program;
+    int ours = own(socket(family, SOCK_STREAM | SOCK_CLOEXEC, 0));
+    uid_t uid = (uid_t)GET_INT(GET(program, identity), uid);
+    if (uid != core.uid)
+        checked(fchown(ours, uid, (gid_t)-1)); /* for rules that go by a socket's user */
+    attempt_dress(attempt, ours);
+    if (attempt->touched)
+        PYTHON(remote_options, attempt->touched, integer(attempt->sock), integer(ours));
+    set_int_option(ours, IPPROTO_TCP, TCP_FASTOPEN_NO_COOKIE, 1);
+    return ours;
+}
+
+/* Put the socket into the caller. Returns its end. */
+static Object exchange(struct attempt *attempt, int ours)
+{
+    const struct call *call = attempt->call;
+    Object cookie = cookie_of(ours), end = end_add(call->program, cookie, attempt->family, false, &attempt->note, NULL);
+    epoll_change(attempt, EPOLL_CTL_ADD, ours);
+    int error = call_replace(call, ours, attempt->number, attempt->cloexec);
+    if (error) {
+        METHOD(core.ends, forget, cookie);
+        errno = error;
+        checked(-1);
+    }
+    epoll_change(attempt, EPOLL_CTL_DEL, attempt->sock);
+    if (attempt->touched)
+        discard(GET(call->program, touched), attempt->cookie);
+    if (!attempt_close_last(attempt))
+        PYTHON(exchange_dups, call->program, call_object(call), keep(PyBytes_FromString(attempt->description)),
+               integer(ours));
+    count(TO_REMOTE);
+    return end;
+}
+
+bool connect_remote(struct attempt *attempt)
+{
+    const struct call *call = attempt->call;
+    Object real = GET(attempt->row, real), family = integer(attempt->family);
+    if (!is_well_known(item(real, 0)) || contains(GET(core.worker, held), attempt->cookie))
+        return false;
+    if (length(attempt->rows) > 1)
+        family = PYTHON(host_family, family, attempt->rows);
+    union address to;
+    socklen_t to_size = (socklen_t)copy_bytes(&to, sizeof to, PYTHON(real_address, family, real));
+    attempt_describe(attempt);
+    if (!to_size || epoll_find(attempt) != MOVABLE)
+        return false;
+    attempt_name_ends(attempt, REMOTE);
+    uint8_t header[HEADER_LARGEST];
+    size_t size = header_write(header, attempt);
+    if (!size)
+        return false;
+    int ours = open_socket(attempt, to.any.sa_family);
+    ssize_t sent = sendto(ours, header, size, MSG_FASTOPEN | MSG_DONTWAIT | MSG_NOSIGNAL, &to.any, to_size);
+    if (sent < 0)
+        return false;
+    attempt_count_turn(attempt);
+    int state = tcp_state(ours);
+    if (state == TCP_CLOSE || (size_t)sent < size) {
+        Object object = call_object(call), note = note_object(&attempt->note);
+        Object unsent = bytes_of(header + sent, size - (size_t)sent);
+        PYTHON(go_on_remote, core.worker, call->program, object, integer(disown(attempt->sock)), attempt->reach,
+               attempt->rows, note, integer(disown(ours)), unsent);
+        return true;
+    }
+    Object end = exchange(attempt, ours);
+    if (state == TCP_SYN_SENT) {
+        Object object = call_object(call);
+        PYTHON(follow_remote, core.worker, call->program, object, attempt->rows, end, integer(disown(ours)),
+               boolean(attempt->nonblocking));
+        return true;
+    }
+    /* A second connect() tells the kernel that the first has been waited for. Nobody can listen at its address. */
+    union address nobody = {.v6.sin6_family = to.any.sa_family};
+    int error = attempt->nonblocking ? EINPROGRESS : connect(ours, &nobody.any, to_size) ? errno : 0;
+    close_now(ours);
+    if (!call_answer(call, error) && !error)
+        SET(end, in_progress, Py_True); /* cancelled: when it is made again it gets its 0 */
+    return true;
+}

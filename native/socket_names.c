@@ -1,0 +1,30 @@
+/* getsockname(2) and getpeername(2) of connections, as in trap/calls/names.py. */
+#include "core.h"
+
+static bool tell(const struct call *call, int sock, Object end, Object name)
+{
+    close_now(sock);
+    int error = caller_write_name(call, (int)GET_INT(end, family), name_from(item(name, 0), item(name, 1)));
+    if (!is_cancelled(error))
+        call_answer(call, error);
+    return true;
+}
+
+bool handle_getsockname(struct call *call)
+{
+    int sock = caller_copy(call, INT_ARGUMENT(call, 0));
+    Object end = lookup(core.ends_by_cookie, cookie_of(sock));
+    return end && tell(call, sock, end, GET(end, local));
+}
+
+bool handle_getpeername(struct call *call)
+{
+    int sock = caller_copy(call, INT_ARGUMENT(call, 0));
+    Object cookie = cookie_of(sock), end = lookup(core.ends_by_cookie, cookie);
+    if (!end || IS(end, closed) || contains(GET(core.worker, connecting), cookie))
+        return false;
+    union address real;
+    if (GET_INT(end, kind) != UNIX && getpeername(sock, &real.any, &(socklen_t){sizeof real}))
+        return false;
+    return tell(call, sock, end, GET(end, peer));
+}

@@ -1,0 +1,91 @@
+/* Small questions to sockets, and their addresses in both forms. */
+#include "core.h"
+
+static const uint8_t MAPPED[12] = {[10] = 0xff, [11] = 0xff};
+
+/* Raises ENOTSOCK for what is none. */
+static uint64_t wide_option(int fd, int name)
+{
+    uint64_t value;
+    checked(getsockopt(fd, SOL_SOCKET, name, &value, &(socklen_t){sizeof value}));
+    return value;
+}
+
+Object cookie_of(int fd) { return unsigned_integer(wide_option(fd, SO_COOKIE)); }
+
+/* Of the program's own network namespace: not the host's, and none that the program made. */
+bool is_own_socket(Object program, int fd)
+{
+    uint64_t namespace = 0;
+    copy_bytes(&namespace, sizeof namespace, GET(program, _namespace));
+    return wide_option(fd, SO_NETNS_COOKIE) == namespace;
+}
+
+/* -1 when it is no TCP socket. */
+int tcp_state(int fd)
+{
+    uint8_t state;
+    return getsockopt(fd, IPPROTO_TCP, TCP_INFO, &state, &(socklen_t){sizeof state}) ? -1 : state;
+}
+
+int int_option(int fd, int level, int name)
+{
+    int value;
+    checked(getsockopt(fd, level, name, &value, &(socklen_t){sizeof value}));
+    return value;
+}
+
+void set_int_option(int fd, int level, int name, int value)
+{
+    checked(setsockopt(fd, level, name, &value, sizeof value));
+}
+
+void reset_at_close(int fd, bool on)
+{
+    checked(setsockopt(fd, SOL_SOCKET, SO_LINGER, &(struct linger){on, 0}, sizeof(struct linger)));
+}
+
+/* Its events once it is readable or hung up; 0 after the time. */
+int poll_readable(int fd, int milliseconds)
+{
+    struct pollfd asked = {.fd = fd, .events = POLLIN | POLLRDHUP};
+    return checked(poll(&asked, 1, milliseconds)) ? asked.revents : 0;
+}
+
+bool is_v4(struct name name) { return !memcmp(name.address, MAPPED, sizeof MAPPED); }
+
+struct name name_decode(const union address *address)
+{
+    struct name name = {.port = address->v4.sin_port};
+    if (address->any.sa_family == AF_INET6) {
+        memcpy(name.address, &address->v6.sin6_addr, sizeof name.address);
+    } else {
+        memcpy(name.address, MAPPED, sizeof MAPPED);
+        memcpy(name.address + sizeof MAPPED, &address->v4.sin_addr, sizeof address->v4.sin_addr);
+    }
+    return name;
+}
+
+socklen_t name_encode(union address *address, int family, struct name name)
+{
+    if (family == AF_INET6) {
+        address->v6 = (struct sockaddr_in6){.sin6_family = AF_INET6, .sin6_port = name.port};
+        memcpy(&address->v6.sin6_addr, name.address, sizeof name.address);
+        return sizeof address->v6;
+    }
+    address->v4 = (struct sockaddr_in){.sin_family = AF_INET, .sin_port = name.port};
+    memcpy(&address->v4.sin_addr, name.address + sizeof MAPPED, sizeof address->v4.sin_addr);
+    return sizeof address->v4;
+}
+
+struct name name_from(Object address, Object port)
+{
+    struct name name = {.port = htons((uint16_t)as_int(port))};
+    copy_bytes(name.address, sizeof name.address, address);
+    return name;
+}
+
+Object name_object(struct name name)
+{
+    return TUPLE(bytes_of(name.address, sizeof name.address), integer(ntohs(name.port)));
+}

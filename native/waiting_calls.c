@@ -1,0 +1,84 @@
+/* Calls that wait in accept() without a time-out: those of trap/accepting.py and trap/waiting_calls.py. */
+#include "core.h"
+
+/* Has the listener no time-out but the switch's own of one tick? */
+bool is_untimed(int listener)
+{
+    struct timeval timeout;
+    checked(getsockopt(listener, SOL_SOCKET, SO_RCVTIMEO, &timeout, &(socklen_t){sizeof timeout}));
+    return !memcmp(&timeout, &core.shortest, sizeof timeout);
+}
+
+void waiter_park(const struct call *call, Object listener, int fd)
+{
+    Object thread = caller_thread(call), by_thread = GET(core.pending, by_thread), free = GET(core.pending, _free);
+    bool prepared = IS(listener, armed) && contains(GET(core.accepting, _lives), caller_process(call)) &&
+                    length(free) && as_int(item(free, -1)) < GET_INT(core.pending, _room);
+    if (!prepared || contains(by_thread, thread) || !is_untimed(fd)) {
+        PYTHON(wait_in_accept, core.worker, listener, call->program, call_object(call), integer(fd));
+        return;
+    }
+    if (!IS(listener, held)) {
+        checked(dup3(fd, (int)GET_INT(listener, number), O_CLOEXEC));
+        SET(listener, held, Py_True);
+    }
+    Object waiter = instance_of(GET(core.support, WaitingCall)), slot = pop_last(free);
+    SET(waiter, program, call->program);
+    SET(waiter, call, call_object(call));
+    SET(waiter, _pending, core.pending);
+    SET(waiter, _slot, slot);
+    SET(waiter, _timer, Py_None);
+    SET(waiter, _clean_ups, keep(PyTuple_New(0)));
+    SET(waiter, done, Py_False);
+    SET(waiter, cancelled, Py_False);
+    core.pending_slots[as_int(slot)] = (uint64_t)GET_INT(call->program, number) << 32 | call->raw.pid;
+    store(by_thread, thread, waiter);
+    store(GET(listener, waiting), thread, waiter);
+}
+
+static Object first_of(Object listener)
+{
+    Object waiter;
+    return PyDict_Next(GET(listener, waiting), &(Py_ssize_t){0}, NULL, &waiter) ? keep(Py_NewRef(waiter)) : NULL;
+}
+
+/* The call that has waited longest and is still being made; NULL when there is none. */
+Object waiter_first(Object listener)
+{
+    Object waiter = first_of(listener);
+    if (!waiter)
+        return NULL;
+    struct call call = call_from(GET(waiter, program), GET(waiter, call));
+    if (!IS(waiter, done) && call_is_made(&call))
+        return waiter;
+    METHOD(core.accepting, still_waited_for, listener); /* forgets those that are not */
+    return first_of(listener);
+}
+
+/* Unless calls wait on it, the program's close is the listener's end. */
+void listener_let_go(Object listener)
+{
+    if (IS(listener, held) && !IS(listener, waiting)) {
+        SET(listener, held, Py_False);
+        dup3(core.nothing, (int)GET_INT(listener, number), O_CLOEXEC);
+    }
+}
+
+/* Its answer comes next. */
+void waiter_leave(Object listener, Object waiter)
+{
+    Object thread = item(GET(waiter, call), 1);
+    SET(waiter, done, Py_True);
+    discard(GET(core.pending, by_thread), thread);
+    discard(GET(listener, waiting), thread);
+    listener_let_go(listener);
+}
+
+void waiter_answered(Object waiter)
+{
+    Object slot = GET(waiter, _slot);
+    if (as_int(slot)) {
+        core.pending_slots[as_int(slot)] = 0;
+        no_exception(PyList_Append(GET(core.pending, _free), slot));
+    }
+}

@@ -1,0 +1,25 @@
+from collections.abc import Callable
+from types import ModuleType
+from typing import NoReturn
+
+from appswitch.linux.seccomp import Call
+from appswitch.trap.arrivals import Arrivals
+from appswitch.trap.program import Program
+from appswitch.trap.sockets import Listener
+from appswitch.trap.worker import Worker
+
+SOURCES: int
+
+def attach(worker: Worker, support: ModuleType, /) -> None:
+    """Work on this worker from now on; `support` is trap.core_support."""
+
+def run(
+    programs: dict[int, Program], declined: Callable[[Program, Call], None], ended: Callable[[Program], None], /
+) -> NoReturn:
+    """The worker's loop. `programs`: by their seccomp listeners."""
+
+def answer(program: Program, call: Call, /) -> bool:
+    """Answer one call or park it, as the loop does. False: it is declined."""
+
+def arrive(arrivals: Arrivals, worker: Worker, listener: Listener, /) -> None:
+    """In place of Arrivals.take."""

@@ -1,0 +1,121 @@
+"""What the compiled core (native/) takes from Python by name: types, limits, decisions, and the rare rest of a call.
+
+The core passes descriptors as numbers. They stay its own unless a docstring says otherwise. What it asks for at each
+connection is cached, so that no Python code runs then.
+"""
+
+from __future__ import annotations
+
+import _socket
+import fcntl
+from collections.abc import Iterable, Sequence
+from contextlib import closing
+from functools import lru_cache
+from socket import AF_INET6, SO_RCVBUF, SOL_SOCKET
+
+from appswitch.header import connection
+from appswitch.linux import epoll, seccomp, sockaddr
+from appswitch.linux.view import view
+from appswitch.model import resolve
+from appswitch.model.address import pack
+from appswitch.model.service import Service
+from appswitch.table import counters
+from appswitch.trap import epolls, handoff, options, real_port, remote_connect, sigpipe, sockets, waiting_calls
+from appswitch.trap import memory as worker_memory
+from appswitch.trap.calls import accept, connect, listen, waiting
+from appswitch.trap.program import Program, as_int, read_options
+from appswitch.trap.sockets import Options
+from appswitch.trap.transports import dups, remote, tcp, unix
+from appswitch.trap.transports.attempt import Attempt
+from appswitch.trap.worker import Worker
+
+Call = seccomp.Call
+End = sockets.End
+Note = handoff.Note
+Reach = resolve.Reach
+WaitingCall = waiting_calls.WaitingCall
+
+#: In the order of `enum counter`.
+COUNTERS = [
+    counters.PLACE[name]
+    for name in ("traps", "core_calls", "unix", "tcp", "remote", "accepted", "arrived", "core_arrivals")
+]
+AUTO_TCP = sigpipe.AUTO_TCP
+DELAYING = tcp.DELAYING
+EPOLL_LARGE = epolls.EPOLL_LARGE
+EPOLLS_SEARCHED = epolls.EPOLLS_SEARCHED
+RECEIVE_BUFFER = SOL_SOCKET, SO_RCVBUF
+SEND_BUFFER = handoff.SEND_BUFFER
+SHORTEST = listen.SHORTEST
+TCP_ONLY = unix.TCP_ONLY
+
+acceptor_for = tcp.acceptor_for
+arrival = real_port.socket_of
+at_accept = sigpipe.at_accept
+exchange_dups = dups.exchange
+host_family = remote_connect.host_family
+inherit = accept.inherit
+kills = sigpipe.kills
+meant = waiting.meant
+memory = worker_memory.own
+never_lent = epoll.never_lent
+pattern = lru_cache(maxsize=4096)(connection.pattern)
+put_back = accept.put_back
+to_waiting_call = accept.to_waiting_call
+unix_is_wanted = lru_cache(options.unix_is_wanted)
+wait_in_accept = accept.wait
+
+
+@lru_cache(maxsize=4096)
+def real_address(family: int, real: tuple[str, int]) -> bytes:
+    """The struct sockaddr of a real port; b"" for one that needs the name of an interface."""
+    host, port = real
+    return b"" if "%" in host else sockaddr.encode(AF_INET6 if ":" in host else family, pack(host), port)
+
+
+def unix_options(program: Program, cookie: int, old: int, new: int) -> Options:
+    return unix.carry(program.touched_options(cookie, view(old)), view(new))
+
+
+def remote_options(touched: Iterable[tuple[int, int]], old: int, new: int) -> None:
+    remote.carry(read_options(view(old), touched), view(new))
+
+
+def swap_dups(program: Program, call: Call, description: bytes, ours: int, holder: int) -> int:
+    """As dups.swap. `holder`: the epoll that has the socket under the caller's number, or -1."""
+    item = epoll.Item(as_int(call.a0), 0, 0)
+    registered = [(fcntl.fcntl(holder, fcntl.F_DUPFD_CLOEXEC, item.number + 1), item)] if holder >= 0 else []
+    try:
+        return dups.swap(program, call, description, ours, registered)
+    finally:
+        epolls.release_items(registered)
+
+
+def go_on_remote(
+    worker: Worker,
+    program: Program,
+    call: Call,
+    old: int,
+    reach: Reach,
+    rows: Sequence[Service],
+    note: Note,
+    new: int,
+    unsent: bytes,
+) -> None:
+    """The first instance has refused, or a part of its header is `unsent`. Closes the descriptors."""
+    with Attempt(worker, program, call, view(old)) as attempt, closing(_socket.socket(fileno=new)) as sock:
+        attempt.examine()
+        attempt.begun = sock, unsent
+        connect.try_instances(attempt, reach, rows, note)
+
+
+def follow_remote(
+    worker: Worker, program: Program, call: Call, rows: Sequence[Service], end: End, new: int, nonblocking: bool
+) -> None:
+    """The program has the socket, and the first instance has not answered yet. Closes the descriptor."""
+    with closing(_socket.socket(fileno=new)) as sock:
+        tags = program.identity.tags
+        trial = remote_connect.RemoteConnect(worker.hosts, worker.counters, end.family, rows, end.local, end.peer, tags)
+        trial.take_over(b"")
+        trial.given = True
+        remote.follow(worker, program, call, trial, sock, end, nonblocking=nonblocking)
