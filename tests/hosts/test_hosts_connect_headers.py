@@ -1,12 +1,11 @@
 """Connections at a service's real port, good and bad: a peer that writes its headers itself, byte by byte."""
 
+import contextlib
 import dataclasses
 import os
 import random
 import signal
 import socket
-import time
-from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -22,6 +21,7 @@ from support.modes import Person
 from support.program import wait_until
 
 Start = Callable[..., Actor]
+Giving = Callable[[float], tuple[Host, Caller, Service]]
 Counted = Callable[[], dict[str, int]]
 
 
@@ -183,41 +183,50 @@ def test_a_truncated_header_is_closed_and_counted(caller: Caller, row: Service, 
     assert counted() == {"header_missing": 8}
 
 
-def test_a_stalled_header_delays_nobody_and_is_closed_after_a_while(
-    caller: Caller, row: Service, server: Actor, counted: Counted
-) -> None:
-    server("greet(l, 'served')")
+@pytest.fixture
+def giving(
+    appswitch_command: Callable[[Person], Path], actor_on: Start, tmp_path: Path, host: Hosts
+) -> Iterator[Giving]:
+    """Makes a host with a server, where a header is given so many seconds: the machine's speed decides nothing."""
+    lab = Hosts(2, appswitch_command)
+
+    def make(seconds: float) -> tuple[Host, Caller, Service]:
+        change = f"from appswitch.trap import arrivals\narrivals.HEADER_TIME = {seconds}\n"
+        (tmp_path / "sitecustomize.py").write_text(change)
+        environment = lab[0].environment() | {"PYTHONPATH": str(tmp_path)}
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(lab[0], "environment", lambda: environment)
+            up(lab[0])
+        server = actor_on(lab[0], "server")
+        stack.callback(server.close)
+        server("l = listen(80); greet(l, 'served')")
+        return lab[0], Caller(lab[1]), row_of(lab[0], "server")
+
+    with contextlib.closing(lab), contextlib.ExitStack() as stack:
+        yield make
+
+
+def test_a_stalled_header_is_closed_after_a_while(giving: Giving) -> None:
+    here, caller, row = giving(0.2)
     header = caller.header(row)
-    begun = time.monotonic()
-    stalled = [caller.send(row, header[:length]) for length in (0, 5, 16, len(header) - 1)]
-    for _ in range(5):
-        assert fate(caller.send(row, caller.header(row))) == b"served"
-    found = Counter(counted())
-    if time.monotonic() - begun < arrivals.HEADER_TIME / 2:  # else this took longer than a stalled one is given
-        assert found == {"arrived": 5}
-    begun = time.monotonic()
-    assert [fate(sock) for sock in stalled] == ["reset"] * 4
-    assert time.monotonic() - begun < 4 * arrivals.HEADER_TIME
-    assert found + Counter(counted()) == {"arrived": 5, "header_timeout": 4}
+    for length in (0, 5, 16, len(header) - 1):
+        with contextlib.suppress(ConnectionResetError), caller.send(row, header[:length]) as sock:
+            assert fate(sock) == "reset"
+    wait_until(lambda: counters(here)["header_timeout"] == 4, lambda: f"four, not {counters(here)}")
 
 
-def test_of_too_many_stalled_headers_the_oldest_is_closed_first(
-    caller: Caller, row: Service, server: Actor, counted: Counted
-) -> None:
-    server("greet(l, 'served')")
-    begun = time.monotonic()
-    stalled = [caller.connect(row) for _ in range(arrivals.WAITING)]
-    late = caller.send(row, caller.header(row)[:20])
-    assert fate(stalled[0]) == "reset"
-    if time.monotonic() - begun < arrivals.HEADER_TIME / 2:  # else time has closed others
-        assert fate(late, 0.2) == "open"
-        assert fate(stalled[1], 0.2) == "open"
-        assert fate(caller.send(row, caller.header(row))) == b"served"
-        # The good caller is one too many as well, if it was accepted before its header had come.
-        assert counted()["header_timeout"] in (1, 2)
-    for sock in (*stalled, late):
-        sock.close()
-    wait_until(lambda: fate(caller.send(row, caller.header(row))) == b"served", lambda: "service")
+def test_stalled_headers_delay_nobody_and_of_too_many_the_oldest_is_closed(giving: Giving) -> None:
+    here, caller, row = giving(3600)
+    headers = [caller.header(row) for _ in range(arrivals.WAITING + 1)]
+    with contextlib.ExitStack() as stack:
+        stalled = [stack.enter_context(caller.send(row, header[:20])) for header in headers[:4]]
+        assert fate(stack.enter_context(caller.send(row, caller.header(row)))) == b"served"
+        stalled += [stack.enter_context(caller.send(row, header[:20])) for header in headers[4:]]
+        assert fate(stalled[0]) == "reset"
+        for place in (1, -1):
+            stalled[place].sendall(headers[place][20:])
+            assert fate(stalled[place]) == b"served"
+        assert counters(here)["header_timeout"] == 1
 
 
 def test_the_policy_goes_by_the_header_s_tags(here: Host, caller: Caller, actor_on: Start, counted: Counted) -> None:

@@ -1,6 +1,8 @@
 """What holds of identities, names and decisions whatever happens before."""
 
+import dataclasses
 import ipaddress
+import itertools
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -56,6 +58,8 @@ class Lives(RuleBasedStateMachine):
         assert who.named == (name is not None or ip is not None)
         if name is None and ip is None:
             assert who.vip not in before
+        owners = {claim.uid for claim in before.get(who.vip, ())}
+        assert not owners or uid in owners | {0} or name == "n1" or str(name).startswith("n2")
         self.live.append(who)
         return who
 
@@ -79,6 +83,17 @@ class Lives(RuleBasedStateMachine):
 
 
 TestLives = Lives.TestCase
+
+
+def test_every_order_in_which_three_users_want_one_name_or_address() -> None:
+    """Drawn lives seldom come to these."""
+    wishes = [("n0", None), ("n1", None), (None, address.pack("10.0.1.1"))]
+    for (name, ip), users in itertools.product(wishes, itertools.product([0, 1000, 1001], repeat=3)):
+        lives = Lives()
+        for uid in users:
+            lives.start(name=name, ip=ip, uid=uid, seed=b"s")
+        assert [who.uid for who in lives.live] == [uid for uid in users if uid in (0, users[0]) or name == "n1"]
+
 
 ANY_TEXT = st.text(max_size=30) | st.from_regex(r"[A-Za-z0-9_.-]{1,30}", fullmatch=True)
 
@@ -168,8 +183,27 @@ def test_only_what_may_be_reached_is_reached(data: st.DataObject) -> None:
     destination = data.draw(
         st.sampled_from([vip, address.LOOPBACK4, address.LOOPBACK6, address.ANY4] if own else [vip])
     )
-    found = data.draw(st.lists(rows(vip), max_size=5))
-    known = data.draw(st.booleans())
+    found = data.draw(st.lists(rows(vip), max_size=5, unique_by=lambda row: row.program))
+    check_decision(client, destination, found, own=own, known=data.draw(st.booleans()))
+
+
+def test_every_kind_of_row_is_reached_by_those_alone_who_may() -> None:
+    """Few drawn rows have just one thing against them."""
+    vip, other = address.pack("10.0.1.1"), address.pack("10.0.1.2")
+    plain = Service(vip, 80, 1, 1, "web", (), vip, False, "l", ("", 0), METHODS[0], "auto", 1.0, 0, 1)
+    for bound, state, alone, tags, (source, destination) in itertools.product(
+        [address.ANY, address.ANY4, address.LOOPBACK4, vip],
+        ["up", "draining"],
+        [False, True],
+        [(), (("group", "1"),)],
+        [(other, vip), (vip, vip), (vip, address.LOOPBACK4)],
+    ):
+        row = dataclasses.replace(plain, bound=bound, state=state, alone=alone, tags=tags, program=2)
+        for found in ([], [row], [plain, row]):
+            check_decision(Identity("c", source, (), 0), destination, found, own=source == vip, known=False)
+
+
+def check_decision(client: Identity, destination: bytes, found: list[Service], *, own: bool, known: bool) -> None:
     decision = resolve(client, destination, 80, found, known=known)
     reached = decision.instances if isinstance(decision, Reach) else []
     for row in found:

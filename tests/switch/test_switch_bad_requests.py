@@ -6,6 +6,7 @@ import os
 import signal
 import socket
 import struct
+import sys
 import time
 from pathlib import Path
 from typing import Any
@@ -15,7 +16,6 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from appswitch.switch import wire
-from appswitch.switch.paths import SwitchError
 from appswitch.switch.queries import queries
 from appswitch.switch.supervisor import cluster, descriptors
 from support import modes
@@ -64,14 +64,63 @@ def test_any_bytes_in_any_pieces_make_a_message_or_none(frame: bytes, size: int)
             pass
 
 
-@given(ANYTHING, ANYTHING, st.integers(0, 6))
-def test_descriptors_of_any_kind_and_number_are_refused(counts: Any, kind: Any, number: int) -> None:
-    fds = [os.open("/dev/null", os.O_RDONLY) for _ in range(number)]
-    try:
-        with pytest.raises(SwitchError):
-            descriptors.sort({"fds": counts, "device": {"kind": kind}}, fds)
-    finally:
-        descriptors.close_all(fds)
+#: `appswitch run`, which shows at its standard input what it is about to hand over, and waits.
+_SHOWING = """
+import os, socket
+from appswitch.cli.main import main
+from appswitch.switch import client, wire
+test = socket.socket(fileno=os.dup(0))
+def request(self, message, fds=(), real=client.Connection.request):
+    if message["op"] == "attach":
+        wire.send(test, message, fds)
+        os.read(0, 1)
+    return real(self, message, fds)
+client.Connection.request = request
+main()
+"""
+
+
+@one_mode
+def test_a_programs_descriptors_are_refused_when_one_thing_is_wrong(switch: Switch) -> None:
+    def refusal(fds: list[int], /, **changes: Any) -> str:
+        with Caller(switch).connect() as sock:
+            wire.send(sock, {"op": "register"})
+            assert wire.receive(sock)["ok"]
+            wire.send(sock, attach | changes, fds)
+            return str(wire.receive(sock).get("error"))
+
+    with contextlib.ExitStack() as stack:
+        ours, theirs = map(stack.enter_context, socket.socketpair())
+        ours.settimeout(DEADLINE)
+        argv = [sys.executable, "-c", _SHOWING, "run", "--trace", "--", "true"]
+        stack.callback(switch.start(argv, "showing", modes.MYSELF, stdin=theirs).stop)
+        data, right, _, _ = socket.recv_fds(ours, 65536, 64)
+        for fd in right:
+            stack.callback(os.close, fd)
+        attach = json.loads(data[4:])
+        counts, diag = attach["fds"], 2 + attach["fds"]["acceptors"]
+        null = stack.enter_context(open(os.devnull)).fileno()
+        strangers = [(place, null) for place in range(len(right))]
+        for place, *kind in (
+            (2, socket.AF_INET, socket.SOCK_DGRAM),
+            (diag, socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE),
+            (diag, socket.AF_NETLINK, socket.SOCK_DGRAM, 4),
+        ):
+            strangers.append((place, stack.enter_context(socket.socket(*kind)).fileno()))
+        wrong = "descriptors are not as the switch knows them"
+        for place, fd in strangers:
+            assert wrong in refusal([*right[:place], fd, *right[place + 1 :]]), place
+        assert wrong in refusal(right[:-1])
+        assert wrong in refusal([*right, right[-1]])
+        assert wrong in refusal([*right, right[-1]], fds=counts | {"trace": 2})
+        assert wrong in refusal(right, fds=counts | {"trace": True})
+        assert wrong in refusal(right, fds=list(counts))
+        for no_packets in (right[diag], null):
+            assert wrong in refusal([right[0], no_packets, *right[2:]], device={"kind": "packet"})
+        assert wrong in refusal(right, device={"kind": "packet" if "tun" in attach["device"]["kind"] else "tun"})
+        for device in (None, {"kind": "wire"}):
+            assert "of no kind that this switch knows" in refusal(right, device=device)
+        assert refusal(right) == "None"
 
 
 def test_only_sockets_that_ask_about_sockets_are_taken_for_such() -> None:

@@ -71,7 +71,9 @@ def test_a_client_that_says_nothing_is_dropped_in_time(desk: Desk) -> None:
         desk.loop.turn(0)
         assert len(desk.late) == len(desk.gone) == 1
         assert sock.recv(1) == b""
-        assert other.fileno() >= 0
+        wire.send(other, {"op": "still here"})
+        desk.loop.turn(0)
+        assert [message["op"] for message in desk.asked] == ["still here"]
 
 
 def test_a_new_wait_begins_at_the_end_of_the_line(desk: Desk) -> None:

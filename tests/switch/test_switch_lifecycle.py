@@ -180,6 +180,9 @@ def test_a_name_belongs_to_one_user_while_its_program_runs(switch: Switch) -> No
 def test_an_ordinary_users_switch_serves_nobody_else(switch: Switch) -> None:
     refused = switch.check(["true"], user=MYSELF, status=125)
     assert f"runs as user {ORDINARY.uid}" in refused.stderr
+    with connect(switch) as sock:  # that was the command's own refusal
+        wire.send(sock, {"op": "register"})
+        assert "may not serve a program of user 0" in wire.receive(sock)["error"]
 
 
 @one_mode
@@ -321,6 +324,23 @@ def test_a_worker_that_keeps_dying_is_not_started_in_a_spin(switch: Switch) -> N
 def test_a_removed_run_directory_ends_the_switch(switch: Switch) -> None:
     before = roles(switch)
     (switch.run_dir / "control.sock").unlink()
+    assert all(ends(pid) for pid in before.values())
+    assert not switch.run_dir.exists()
+
+
+@one_mode
+def test_a_removed_run_directory_leaves_programs_their_switch(switch: Switch, python: str) -> None:
+    before = roles(switch)
+    script = (
+        "import socket, sys\nprint('ready', flush=True)\nsys.stdin.read()\n"
+        "server = socket.create_server(('', 80))\nsocket.create_connection(('web', 80))"
+    )
+    program = switch.run([python, "-c", script], name="web", stdin=subprocess.PIPE)
+    program.wait_output("ready")
+    (switch.run_dir / "control.sock").unlink()
+    wait_until(lambda: "was removed" in switch.describe(), switch.describe)
+    program.stdin.close()
+    assert program.wait() == 0, program
     assert all(ends(pid) for pid in before.values())
     assert not switch.run_dir.exists()
 
