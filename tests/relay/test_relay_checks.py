@@ -1,0 +1,40 @@
+"""The edges of packets, and the sources that a program may use."""
+
+import ipaddress
+import struct
+from types import SimpleNamespace
+
+from appswitch.relay import packets
+from appswitch.relay.program import Program
+from appswitch.relay.readdress import complaint
+
+HERE, THERE = b"\xfd" + b"\1" * 15, b"\xfd" + b"\2" * 15
+
+
+def ipv6(protocol: int, body: bytes) -> packets.Packet:
+    packet = packets.parse(struct.pack("!IHBB", 6 << 28, len(body), protocol, 64) + HERE + THERE + body)
+    assert packet is not None
+    return packet
+
+
+def test_an_ipv6_header_alone_is_a_packet() -> None:
+    assert ipv6(59, b"").transport == b""
+
+
+def test_an_extension_header_is_as_long_as_it_says() -> None:
+    options = bytes([packets.UDP, 1]) + bytes(14)
+    assert ipv6(60, options + b"what follows").transport == b"what follows"
+
+
+def test_only_unreachable_is_a_complaint() -> None:
+    rest = bytes(7) + packets.udp(THERE, 1, HERE, 2, b"x")
+    assert complaint(ipv6(packets.ICMPV6, b"\1" + rest)) is not None
+    assert complaint(ipv6(packets.ICMPV6, b"\x80" + rest)) is None
+    assert complaint(ipv6(packets.UDP, b"\1" + rest)) is None
+
+
+def test_a_program_sends_from_its_own_and_from_local_addresses_alone() -> None:
+    program = SimpleNamespace(addresses={bytes([10, 0, 0, 1])})
+    allowed = ["10.0.0.1", "127.0.0.9", "fe80::1"]
+    for text in [*allowed, "10.0.0.2", "254.128.0.1", "7f00::1", "fd80::1", "fec0::1"]:
+        assert Program.may_send_from(program, ipaddress.ip_address(text).packed) == (text in allowed), text

@@ -1,0 +1,24 @@
+"""Which options the filter traps."""
+
+import socket
+
+import pytest
+
+from appswitch.linux.arch import NUMBERS
+from appswitch.linux.bpf import ALLOW, NOTIFY
+from security.test_no_way_past_filter import run
+
+
+@pytest.mark.parametrize("call", ["setsockopt", "getsockopt"])
+def test_options_that_a_unix_socket_lacks_are_trapped_at_each_level(call: str) -> None:
+    for level, option, answer in (
+        (socket.SOL_SOCKET, socket.SO_REUSEPORT, NOTIFY),
+        (socket.SOL_SOCKET, socket.SO_TYPE, ALLOW),
+        (socket.IPPROTO_TCP, socket.TCP_NODELAY, NOTIFY),
+        (socket.IPPROTO_IP, socket.IP_TOS, NOTIFY),
+        (socket.IPPROTO_IP, 8, ALLOW),  # IP_PKTINFO
+        (socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, NOTIFY),
+        (socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, ALLOW),
+        (socket.IPPROTO_UDP, 1, ALLOW),
+    ):
+        assert run(NUMBERS[call], 3, level, option) == answer, (level, option)
