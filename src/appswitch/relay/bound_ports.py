@@ -12,7 +12,6 @@ import logging
 import os
 import select
 import socket
-import struct
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -21,25 +20,22 @@ from functools import partial
 
 from appswitch.dns.forward import Poller
 from appswitch.linux.udp_diag import UdpSocket
+from appswitch.model import relay_messages
 from appswitch.model.address import MAPPED
+from appswitch.model.relay_messages import Answer, Bound, WhoListens, WillBind
 from appswitch.model.service import UDP, Service, instance_number
 from appswitch.relay.host_socket import PeerRelays
 from appswitch.relay.loopback import Loopback
 from appswitch.relay.loopback_rules import Socket
 from appswitch.relay.program import Program
-from appswitch.relay.who_listens import FROM_WORKER, TO_WORKER
-from appswitch.table import poke
 from appswitch.table.store import Table
 
-NAME = "udp.sock"
-#: One bind(2) in a message of a worker's (`table.poke`): number of the program, cookie of the socket.
-BIND = struct.Struct("!QQ")
 #: Rows of one program.
 MOST = 256
 #: Reading may take this part of the time.
 _SHARE = 0.05
-#: Before a bind(2): number of the program, port, and what the answer is to begin with; and after it.
-ANNOUNCE, OVER = struct.Struct("!QH8s"), struct.Struct("!QH")
+#: Messages of workers that are read before others have their turn.
+_BATCH = 200
 _DNS_PORT = 53
 _EPHEMERAL = range(32768, 61000)  # ip_local_port_range: chosen by the kernel, unless bind(2) named one of them
 
@@ -60,7 +56,7 @@ class BoundPorts:
         hosts: PeerRelays,
         sharing: Loopback,
         closed: Callable[[Program, int], None],
-        asked: Callable[[bytes, Callable[[bytes], None]], None] = lambda question, answer: None,
+        asked: Callable[[WhoListens, Callable[[Answer], None]], None] = lambda question, answer: None,
     ) -> None:
         self._asked, self._loopback = asked, sharing
         self._poller, self._table, self._hosts, self._closed = poller, table, hosts, closed
@@ -71,12 +67,12 @@ class BoundPorts:
         #: When a program's ports are to be read, and before when not, on the monotonic clock.
         self._due: dict[Program, float] = {}
         self._not_before: dict[Program, float] = {}
-        self._path = os.path.join(run_dir, NAME)
-        self._pokes = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
+        self._path = os.path.join(run_dir, relay_messages.SOCKET)
+        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
         with suppress(FileNotFoundError):
             os.unlink(self._path)
-        self._pokes.bind(self._path)
-        poller.watch(self._pokes.fileno(), select.EPOLLIN, self._on_poke)
+        self._socket.bind(self._path)
+        poller.watch(self._socket.fileno(), select.EPOLLIN, self._on_message)
 
     def attach(self, program: Program) -> None:
         """A program has come; it may have been there before this process."""
@@ -110,8 +106,8 @@ class BoundPorts:
 
     def close(self) -> None:
         """Take no more messages; the rows stay, for the relay after this one."""
-        self._poller.forget(self._pokes.fileno())
-        self._pokes.close()
+        self._poller.forget(self._socket.fileno())
+        self._socket.close()
 
     def timeout(self) -> float | None:
         """Seconds until `expire` must be called; None when nothing waits."""
@@ -127,34 +123,28 @@ class BoundPorts:
             for program in [program for program, due in self._due.items() if due <= now]:
                 self._read(program)
 
-    def _on_poke(self, _events: int) -> None:
-        for _ in range(poke.KEYS):
+    def _on_message(self, _events: int) -> None:
+        for _ in range(_BATCH):
             try:
-                data, worker = self._pokes.recvfrom(1 << 16)
-                told = poke.read(data)
+                datagram, worker = self._socket.recvfrom(relay_messages.BUFFER)
             except OSError:
                 return
-            except ValueError:
-                continue
-            for question in (item for item in told if len(item) == FROM_WORKER.size):
-                self._asked(question, partial(self._answer, worker))
-            for number, port in (OVER.unpack(item) for item in told if len(item) == OVER.size):
-                if (program := self._by_id.get(number)) is not None:
-                    self._loopback.over(program, port)
-                    self._changed(program)
-            for number, port, word in (ANNOUNCE.unpack(item) for item in told if len(item) == ANNOUNCE.size):
-                if (program := self._by_id.get(number)) is not None:
-                    self._loopback.announce(program, port)
-                self._answer(worker, TO_WORKER.pack(word, True))
-            for number, cookie in (BIND.unpack(item) for item in told if len(item) == BIND.size):
-                program = self._by_id.get(number)
-                if program is not None:
-                    self._named[program].add(cookie)
+            match relay_messages.decode(datagram):
+                case WhoListens() as question:
+                    self._asked(question, partial(self._answer, worker))
+                case WillBind() as told:
+                    if (program := self._by_id.get(told.program)) is not None:
+                        self._loopback.announce(program, told.port)
+                    self._answer(worker, Answer(told.number, True))
+                case Bound() as bound if (program := self._by_id.get(bound.program)) is not None:
+                    if bound.announced:
+                        self._loopback.over(program, bound.announced)
+                    self._named[program].add(bound.cookie)
                     self._changed(program)
 
-    def _answer(self, worker: str | bytes, answer: bytes) -> None:
+    def _answer(self, worker: str | bytes, answer: Answer) -> None:
         with suppress(OSError):  # it has ended
-            self._pokes.sendto(answer, socket.MSG_DONTWAIT, worker)
+            self._socket.sendto(relay_messages.encode(answer), socket.MSG_DONTWAIT, worker)
 
     def _changed(self, program: Program, _events: int = 0) -> None:
         """Read at the end of this turn, or later: whoever binds and closes without end must not keep others waiting."""

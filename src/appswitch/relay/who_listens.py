@@ -6,7 +6,6 @@ looks into its own table, which has every listener of that host's before listen(
 
 from __future__ import annotations
 
-import struct
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -15,6 +14,7 @@ from typing import TYPE_CHECKING
 from appswitch.header import datagram
 from appswitch.header.datagram import Datagram
 from appswitch.model.identity import behind
+from appswitch.model.relay_messages import Answer, WhoListens
 from appswitch.model.service import TCP
 from appswitch.relay.host_socket import OtherHost, PeerRelays
 from appswitch.relay.who_takes import PATIENCE, QUESTION, places
@@ -23,9 +23,6 @@ if TYPE_CHECKING:
     from appswitch.dns.forward import Stats
     from appswitch.table.store import Table
 
-#: One question in a worker's message: address, port and number (trap/relay_client.py); and its answer.
-FROM_WORKER = struct.Struct("!16sH8s")
-TO_WORKER = struct.Struct("!8s?")
 #: What distinguishes such a question between hosts from one about a datagram: the protocol after its number.
 ABOUT_TCP = QUESTION.size + 1
 _OPEN = 1024
@@ -33,7 +30,7 @@ _OPEN = 1024
 
 @dataclass(slots=True)
 class _Question:
-    answer: Callable[[bytes], None]
+    answer: Callable[[Answer], None]
     number: bytes
     until: float
     asked: set[bytes]
@@ -48,9 +45,9 @@ class ListenerQuestions:
         self._numbers = 0
         self._questions: dict[int, _Question] = {}
 
-    def ask(self, question: bytes, answer: Callable[[bytes], None]) -> None:
+    def ask(self, question: WhoListens, answer: Callable[[Answer], None]) -> None:
         """Pass a worker's question on; `answer` takes what goes back to it, which may be nothing."""
-        destination, port, number = FROM_WORKER.unpack(question)
+        destination, port, number = question
         now = time.monotonic()
         for old in [key for key, each in self._questions.items() if each.until <= now]:
             del self._questions[old]
@@ -75,7 +72,7 @@ class ListenerQuestions:
         if there or not question.asked:
             del self._questions[key]
             if there or question.all_asked:
-                question.answer(TO_WORKER.pack(question.number, there))
+                question.answer(Answer(question.number, there))
 
 
 def listens(table: Table, destination: bytes, port: int) -> bool:
