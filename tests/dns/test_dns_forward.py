@@ -13,7 +13,7 @@ import pytest
 
 from appswitch.dns.forward import Forwarder
 from appswitch.dns.resolv_conf import Followed, parse
-from appswitch.relay.loop import Loop
+from appswitch.linux.event_loop import EventLoop
 from support.ports import udp_and_tcp
 
 PATIENCE = 4.5  # seconds by the bench's clock within which there is an answer: nearly the 5 of resolv.conf(5)
@@ -28,7 +28,9 @@ class Counts(Counter[str]):
 class Upstream:
     """A server on 127.0.0.1 that answers by hand: `answer` maps a query to the messages to send back."""
 
-    def __init__(self, loop: Loop, answer: Callable[[dnslib.DNSRecord], list[bytes]], host: str = "127.0.0.1") -> None:
+    def __init__(
+        self, loop: EventLoop, answer: Callable[[dnslib.DNSRecord], list[bytes]], host: str = "127.0.0.1"
+    ) -> None:
         self.asked: list[dnslib.DNSRecord] = []
         self.clients: list[tuple[str, int]] = []
         self._loop, self._answer = loop, answer
@@ -75,7 +77,7 @@ class Bench:
 
     def __init__(self) -> None:
         self.now = 0.0
-        self.loop, self.stats = Loop(), Counts()
+        self.loop, self.stats = EventLoop(), Counts()
         self.upstreams: list[Upstream] = []
         self.answers: list[bytes] = []
         self.forwarder: Forwarder

@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.linux.event_loop import EventLoop
 from appswitch.relay import streams
-from appswitch.relay.loop import Loop
 from appswitch.relay.streams import Streams
 from support.program import DEADLINE
 
@@ -27,7 +27,7 @@ class Bench:
     """A Streams whose resolver answers `query` by b"re:" + query; b"later" is answered when told, b"no" never."""
 
     def __init__(self, path: str) -> None:
-        self.loop, self.path = Loop(), path
+        self.loop, self.path = EventLoop(), path
         self.later: list[Deliver] = []
         self.asked: list[tuple[bytes, int]] = []
         self.now = 0.0

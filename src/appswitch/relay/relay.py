@@ -34,11 +34,11 @@ from appswitch.dns import resolv_conf
 from appswitch.dns.answers import Directory, Drop, Expecting, Reply, decide
 from appswitch.dns.forward import Forwarder, Stats
 from appswitch.linux import device, vnet
+from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.vnet import FINISHED, Unfinished
 from appswitch.model.node import Node
 from appswitch.relay import batches, packets, streams
 from appswitch.relay.datagrams import Datagrams
-from appswitch.relay.loop import Loop
 from appswitch.relay.program import Program
 from appswitch.relay.refusals import Refusals
 from appswitch.relay.resolver_file import ResolverFile
@@ -110,7 +110,7 @@ class Relay:
     ) -> None:
         self._control, self._directory, self._stats = control, directory, stats
         self._domain, self._virtual_range = domain, virtual_range
-        self._loop = Loop()
+        self._loop = EventLoop()
         self._resolver_file = ResolverFile(run_dir, domain, virtual_range, host_file)
         self._forwarder = Forwarder(self._loop, stats, upstreams, host=self._resolver_file.follow)
         path = os.path.join(run_dir, streams.NAME)

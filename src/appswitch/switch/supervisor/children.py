@@ -80,7 +80,7 @@ class Children:
 
     def _part(self, child: Child) -> None:
         self._keeper.put(f"child/{child.role}", {}, [child.pidfd])
-        self._loop.close(child.hang_up())
+        self._loop.close_later(child.hang_up())
 
     def dismiss_all(self) -> None:
         self._restart_at.clear()
@@ -115,7 +115,7 @@ class Children:
         self._hear_last(child)
         self._keeper.drop(f"child/{child.role}")
         renewed = child.renewed
-        self._loop.close(child.vacate())
+        self._loop.close_later(child.vacate())
         if renewed and self._ended(child):
             self.start(child)
         elif not renewed:
@@ -132,16 +132,16 @@ class Children:
     def replace(self, child: Child) -> None:
         """Its place is free though it has not ended: it was killed, and will end when the kernel lets it."""
         pid, (pidfd, *rest) = child.pid, child.vacate()
-        self._loop.unwatch(pidfd)
+        self._loop.forget(pidfd)
         self._loop.watch(pidfd, select.EPOLLIN, partial(self._reap, pidfd, pid))
-        self._loop.close(rest)
+        self._loop.close_later(rest)
         self._keeper.drop(f"child/{child.role}")
         self._fill_again(child, "does not end")
 
     def _reap(self, pidfd: int, pid: int, _: int) -> None:
         os.waitid(os.P_PIDFD, pidfd, os.WEXITED | os.WNOHANG)
         log.info("process %d, which could not be killed, has ended", pid)
-        self._loop.close([pidfd])
+        self._loop.close_later([pidfd])
 
     def _fill_again(self, child: Child, words: str) -> None:
         if not self._ended(child):
@@ -169,7 +169,7 @@ class Children:
         line, child.control = child.control, None
         if line is None:
             return
-        self._loop.unwatch(line.fileno())
+        self._loop.forget(line.fileno())
         with line:
             for message, fds in receive_last(line, child.role):
                 self._heard(child, message, fds)

@@ -119,13 +119,13 @@ class Control:
     def drop(self, client: Client) -> None:
         """End the connection."""
         if self.release(client):
-            self._loop.close([client.sock.detach()])
+            self._loop.close_later([client.sock.detach()])
 
     def release(self, client: Client) -> bool:
         """Forget the connection without ending it; False when it is forgotten already."""
         if self._clients.pop(client, None) is None:
             return False
-        self._loop.unwatch(client.sock.fileno())
+        self._loop.forget(client.sock.fileno())
         client.incoming.close()
         self._gone(client)
         return True
@@ -134,7 +134,7 @@ class Control:
         """No more clients; those that are pending are told."""
         self._accept_at = None
         if self._listener is not None:
-            self._loop.close([self._listener.detach()])
+            self._loop.close_later([self._listener.detach()])
             self._listener = None
         for client in list(self._clients):
             self.refuse(client, reason)
@@ -154,7 +154,7 @@ class Control:
             return
         except OSError as error:
             log.warning("no client can be accepted for a while: %s", error)
-            self._loop.unwatch(self._listener.fileno())
+            self._loop.forget(self._listener.fileno())
             self._accept_at = time.monotonic() + _PAUSE
             return
         sock.setblocking(False)

@@ -72,7 +72,7 @@ class DeviceCloser:
 
     def _on_end(self, pidfd: int, _: int) -> None:
         if os.waitid(os.P_PIDFD, pidfd, os.WEXITED | os.WNOHANG) is not None:
-            self._loop.close([pidfd])
+            self._loop.close_later([pidfd])
 
 
 def _close_later(wait: int, fds: list[int]) -> None:

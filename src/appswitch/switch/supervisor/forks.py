@@ -49,7 +49,7 @@ class Forks:
 
     def _grown(self, read: int) -> None:
         self._young.discard(read)
-        self._loop.close([read])
+        self._loop.close_later([read])
         waiting, self._waiting = self._waiting, []
         for young, then in waiting:
             young.discard(read)

@@ -85,7 +85,7 @@ class HostFiles:
     def _on_done(self, pidfd: int, _: int) -> None:
         if os.waitid(os.P_PIDFD, pidfd, os.WEXITED | os.WNOHANG) is None:
             return
-        self._loop.close([pidfd])
+        self._loop.close_later([pidfd])
         self._running = False
         if self._again:
             self._begin()

@@ -141,7 +141,7 @@ class KeeperLink:
 
     def _on_word(self, line: Line, _: int) -> None:
         if not self._hear(line):
-            self._loop.unwatch(line.sock.fileno())
+            self._loop.forget(line.sock.fileno())
             self._kill()
 
     def _hear(self, line: Line) -> bool:
@@ -166,7 +166,7 @@ class KeeperLink:
     def _on_death(self, line: Line, _: int) -> None:
         self._hear(line)  # what it said last
         log.error("the keeper %s; it is started again", reap(line.pid))
-        self._loop.close([line.sock.detach(), line.pidfd])
+        self._loop.close_later([line.sock.detach(), line.pidfd])
         self._line = None
         if self._replacing:
             self._settle("its keeper did not start: see the switch's log")

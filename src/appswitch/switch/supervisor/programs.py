@@ -219,7 +219,7 @@ class Programs:
             self.starting.forget(client.entry.number)
             if not client.entry.attached:
                 self._registry.release(client.entry.number)
-                self._loop.close(published_ports.release(client.entry, self._registry.entries.values()))
+                self._loop.close_later(published_ports.release(client.entry, self._registry.entries.values()))
                 self._left()
 
     # their lives --------------------------------------------------------------------------------------
@@ -237,7 +237,7 @@ class Programs:
 
     def _on_listener(self, entry: Entry, events: int) -> None:
         if events & (select.EPOLLHUP | select.EPOLLERR):
-            self._loop.unwatch(entry.fds["listener"][0])
+            self._loop.forget(entry.fds["listener"][0])
             self._over.append(entry)
 
     def moments(self) -> list[float]:
@@ -263,12 +263,12 @@ class Programs:
             for entry in ended:
                 self._keeper.drop(f"program/{entry.number}")
                 self._device_closer.add(entry.fds.pop("device", []))
-                self._loop.close(fd for fds in entry.fds.values() for fd in fds)
+                self._loop.close_later(fd for fds in entry.fds.values() for fd in fds)
                 entry.fds = {}
 
     def _part(self, entry: Entry) -> None:
         """Tell all who know of a program that has ended."""
-        self._loop.close(published_ports.release(entry, self._registry.entries.values()))
+        self._loop.close_later(published_ports.release(entry, self._registry.entries.values()))
         for child in (self._relay, *self._workers):
             child.forget_program(entry.number)
         self._children.tell(self._relay, entry.number, {"op": "detach", "id": entry.number})
@@ -352,4 +352,4 @@ class Programs:
         elif operation == "forget" and isinstance(key, str) and child.control is not None:
             # If it has died already: its successor will find this left over, and wait for its end.
             self._worker_memory.forget(index, key, child)
-        self._loop.close(fds)
+        self._loop.close_later(fds)

@@ -68,7 +68,7 @@ class QueryProcesses:
         self._running[uid] -= 1
         if not self._running[uid]:
             del self._running[uid]
-        self._loop.close([pidfd])
+        self._loop.close_later([pidfd])
         queued, self._queued = self._queued, deque()
         for client, message in queued:
             if client in self._control:

@@ -228,7 +228,7 @@ class Supervisor:
         self._remove()
 
     def _turn(self) -> None:
-        self._loop.guard(self._do_what_is_due)
+        self._loop.call(self._do_what_is_due)
         self._loop.turn(self._timeout())
 
     # what is due ---------------------------------------------------------------------------------
@@ -302,7 +302,7 @@ class Supervisor:
                 self._cluster.worker_heard(child)
             self._programs.heard(child, message, fds)
             return
-        self._loop.close(fds)
+        self._loop.close_later(fds)
         if child is self._cluster.router:
             self._cluster.heard(message)
         elif message.get("op") == "node":
@@ -339,7 +339,7 @@ class Supervisor:
         self._shutdown.abandon()
         self._wake_r.detach()
         self._wake_w.detach()
-        self._loop.abandon()
+        self._loop.close()  # our copy: the epoll goes on for the parent
 
     def _view(self) -> View:
         others = [(child.role, child.pid) for child in self._children.alive()]

@@ -55,7 +55,7 @@ class Watchdog:
         self._blocked.pop(child, None)
         alarm = self._alarms.pop(child, None)
         if alarm is not None:
-            self._loop.close([alarm])
+            self._loop.close_later([alarm])
 
     def _late(self, child: Child, alarm: int, _: int) -> None:
         if not timerfd.ran_out(alarm) or not child.alive:

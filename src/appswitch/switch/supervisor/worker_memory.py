@@ -32,7 +32,7 @@ class WorkerMemory:
         """Hold descriptors of this program, in place of what was there under the key."""
         _, former = self._of[worker].pop(key, (0, []))
         self._put(worker, key, number, fds)
-        self._loop.close(former)
+        self._loop.close_later(former)
 
     def forget(self, worker: int, key: str, child: Child) -> None:
         """Close them; `child` is told when all copies are."""
@@ -48,7 +48,7 @@ class WorkerMemory:
     def forget_program(self, worker: int, number: int) -> None:
         """It has ended."""
         for _, fds in self._take(worker, number).values():
-            self._loop.close(fds)
+            self._loop.close_later(fds)
 
     def move(self, number: int, worker: int, to: int) -> None:
         """Another worker is to have what this one had of a program."""

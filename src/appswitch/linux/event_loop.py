@@ -1,4 +1,4 @@
-"""The relay's event loop: epoll(7), level triggered, and nothing else."""
+"""The event loop of the relay and the supervisor: epoll(7), level triggered, and nothing else."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Callable
 Ready = Callable[[int], None]
 
 
-class Loop:
+class EventLoop:
     """Calls back who watches a descriptor when it is ready. Meets `appswitch.dns.forward.Poller`.
 
     A call may come although there is nothing to do (the descriptor's number passed to another in the same
@@ -39,8 +39,12 @@ class Loop:
         for fd, events in found:
             ready = self._ready.get(fd)
             if ready is not None:
-                ready(events)
+                self.call(ready, events)
         return len(found)
+
+    def call(self, function: Callable[..., None], *args: int) -> None:
+        """How each call is made. Here an error ends the turn."""
+        function(*args)
 
     def close(self) -> None:
         """Give the epoll descriptor back."""
