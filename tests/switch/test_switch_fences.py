@@ -26,12 +26,12 @@ class Entry:
 
 
 class Switch:
-    """As much of one as Fences asks for: two shared workers, and what it adds."""
+    """As much of one as Isolation asks for: two shared workers, and what it adds."""
 
     def __init__(self) -> None:
         self.workers: list[Any] = [self.Child(), self.Child()]
         self.entries: dict[int, Any] = {}
-        self.fences = Isolation(self.workers, lambda: self.workers.append(self.Child()), self, self, self)  # type: ignore
+        self.isolation = Isolation(self.workers, lambda: self.workers.append(self.Child()), self, self)  # type: ignore
 
     class Child:
         role, alive = "worker", False
@@ -41,12 +41,6 @@ class Switch:
 
     def programs_of(self, worker: int) -> list[Any]:
         return [entry for entry in self.entries.values() if entry.worker == worker]
-
-    def move(self, entry: Any, worker: int) -> None:
-        entry.worker = worker
-
-    def introduce_again(self, entry: Any) -> None:
-        assert self.workers[entry.worker].alive
 
     def start(self, child: Any) -> None:
         child.alive = True
@@ -58,8 +52,10 @@ class Switch:
         """A program of the user holds a worker up; where it is served now."""
         number = len(self.entries) + 1
         self.entries[number] = Entry(uid)
-        self.fences.held_up(self.workers[0], number, "test")
-        where: int = self.entries[number].worker
+        where = self.isolation.held_up(self.workers[0], number, "test")
+        assert where is not None
+        self.entries[number].worker = where
+        self.start(self.workers[where])
         return where
 
 
@@ -78,13 +74,12 @@ def test_a_worker_goes_with_its_last_program_and_its_place_is_used_again() -> No
     switch = Switch()
     place = switch.strike(1000)
     child = switch.workers[place]
-    assert child.alive
-    assert switch.fences.wanted(child)
+    assert switch.isolation.wanted(child)
     entry = switch.entries.pop(1)
-    switch.fences.left(entry)
+    switch.isolation.left(entry)
     assert not child.alive
-    assert not switch.fences.wanted(child)
-    assert switch.fences.wanted(switch.workers[0])
+    assert not switch.isolation.wanted(child)
+    assert switch.isolation.wanted(switch.workers[0])
     assert switch.strike(1001) == place
 
 
@@ -94,5 +89,5 @@ def test_one_that_is_gone_is_no_matter(attached: bool) -> None:
     if attached:
         switch.entries[7] = Entry(1000)
         switch.entries[7].attached = False
-    switch.fences.held_up(switch.workers[0], 7, "test")
+    assert switch.isolation.held_up(switch.workers[0], 7, "test") is None
     assert len(switch.workers) == 2

@@ -43,11 +43,13 @@ class PidRing:
     a listener that its process made, and the client's end of each connection to it, have its number for life.
     """
 
-    def __init__(self, path: str, count: int = 0) -> None:
+    def __init__(self, count: int = 0) -> None:
         """`count`: how many were entered before."""
+        self.count, self._fd = count, -1
+
+    def open(self, path: str) -> None:
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         reserve(self._fd, _PIDS * _PID.size)
-        self.count = count
 
     def add(self, pid: int) -> None:
         os.pwrite(self._fd, _PID.pack(pid), self.count % _PIDS * _PID.size)

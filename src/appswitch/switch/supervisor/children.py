@@ -35,14 +35,19 @@ class Children:
         ended: Callable[[Child], bool],
         forks: Forks,
         keeper: KeeperLink,
-        started: float,
     ) -> None:
-        """`started`: when the switch came up, by the monotonic clock."""
         self._loop, self._greet, self._heard, self._ended = loop, greet, heard, ended
-        self._forks, self._keeper, self._started = forks, keeper, started
+        self._forks, self._keeper = forks, keeper
+        before = keeper.kept["staff"].document if "staff" in keeper.kept else {}
+        #: When the switch came up, by the monotonic clock.
+        self.started: float = before.get("started", time.monotonic())
+        self._pids = PidRing(before.get("pids", 0))
         self._children: list[Child] = []
         self._restart_at: dict[Child, float] = {}
-        self.pids: PidRing
+
+    def open(self, pids: str) -> None:
+        """Open the file of the workers' process ids, before any is started. OSError."""
+        self._pids.open(pids)
 
     def alive(self) -> list[Child]:
         return [child for child in self._children if child.alive]
@@ -60,9 +65,9 @@ class Children:
             return
         assert child.control is not None
         if child.role.startswith("worker"):  # before the first message: until then it connects to nobody
-            self.pids.add(child.pid)
+            self._pids.add(child.pid)
         self._keeper.put(f"child/{child.role}", {}, [child.pidfd, child.control.fileno()])
-        self._keeper.put("staff", {"started": self._started, "pids": self.pids.count})
+        self._keeper.put("staff", {"started": self.started, "pids": self._pids.count})
         self._loop.watch(child.control.fileno(), select.EPOLLIN, partial(self._on_child, child))
         self._loop.watch(child.pidfd, select.EPOLLIN, partial(self._on_death, child))
         self._greet(child)

@@ -7,7 +7,7 @@ import logging
 import os
 import time
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import fields, replace
 from functools import partial
 from ipaddress import IPv4Network
@@ -19,11 +19,10 @@ from appswitch.cluster.wear import worn
 from appswitch.model.node import Node
 from appswitch.switch import address_range, membership, wire
 from appswitch.switch.membership import Membership, Wish
-from appswitch.switch.paths import RunDir, SwitchError
+from appswitch.switch.paths import SwitchError
 from appswitch.switch.supervisor.child import Child
-from appswitch.switch.supervisor.children import Children
-from appswitch.switch.supervisor.control import Client, Control
-from appswitch.switch.supervisor.keeper_link import KeeperLink
+from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.control import Client
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
@@ -39,24 +38,12 @@ _NOT_IN_A_CLUSTER = (
 
 
 class Cluster:
-    """`router` is the child, one of the `children` while this switch is a member, as the `workers` always are.
+    """The router runs while this switch is a member. `memory`: the file that keeps the membership over its end."""
 
-    `memory`: the file that keeps the membership over the switch's end.
-    """
-
-    def __init__(
-        self,
-        run_dir: RunDir,
-        memory: str,
-        router: Child,
-        keeper: KeeperLink,
-        children: Children,
-        workers: Sequence[Child],
-        relay: Child,
-    ) -> None:
-        self._run_dir, self._memory = run_dir, memory
-        self.router = router
-        self._keeper, self._children, self._workers, self._relay = keeper, children, workers, relay
+    def __init__(self, context: Context, memory: str) -> None:
+        self._run_dir, self._memory = context.run_dir, memory
+        self._keeper, self._children, self._control = context.keeper, context.children, context.control
+        self.router, self._workers, self._relay = context.roles.router, context.roles.workers, context.roles.relay
         #: How many words about this host each worker, and the relay, has not answered yet.
         self._unanswered: Counter[Child] = Counter()
         self.membership: Membership | None = None
@@ -66,8 +53,8 @@ class Cluster:
         self._leaving = False
         #: Until when the router may take for what somebody waits for; None: nobody waits.
         self.deadline: float | None = None
-        self._waiting: list[tuple[Control, Client]] = []
-        self._asked: dict[int, tuple[Control, Client]] = {}  # about keys, by number
+        self._waiting: list[Client] = []
+        self._asked: dict[int, Client] = {}  # about keys, by number
         self._number = itertools.count()
         #: Why it could not join.
         self.failure: str | None = None
@@ -104,7 +91,7 @@ class Cluster:
             self._tell_workers()
             self._children.start(self.router)
 
-    def handle(self, control: Control, client: Client, message: wire.Message) -> None:
+    def handle(self, client: Client, message: wire.Message) -> None:
         """`join`, `leave`, `token` or `key`, of root or the switch's user. SwitchError."""
         if client.uid not in (0, os.geteuid()):
             raise SwitchError(
@@ -112,20 +99,20 @@ class Cluster:
             )
         operation = message.get("op")
         if operation == "token":
-            control.reply(client, {"ok": True, "result": self._token()})
-            control.drop(client)
+            self._control.reply(client, {"ok": True, "result": self._token()})
+            self._control.drop(client)
             return
         if self.pending or self._leaving:
             raise SwitchError("the switch is joining or leaving a cluster just now: try again in a moment")
         if operation == "key":
-            self._asked[self._ask_about_keys(message)] = (control, client)
+            self._asked[self._ask_about_keys(message)] = client
         else:
             if operation == "join":
                 self._join(_wish(message))
             else:
                 self._leave()
-            self._waiting.append((control, client))
-        control.release(client)  # it may take longer than clients are given
+            self._waiting.append(client)
+        self._control.release(client)  # it may take longer than clients are given
         client.busy = True
 
     def _join(self, wish: Wish) -> None:
@@ -286,8 +273,8 @@ class Cluster:
             self._children.tell(self.router, 0, {"op": "ring", "ring": self.membership.ring.document()})
 
     def _answer(self, number: int, reply: wire.Message) -> None:
-        control, client = self._asked.pop(number)
-        control.reply(client, reply)
+        client = self._asked.pop(number)
+        self._control.reply(client, reply)
         client.sock.close()
 
     def ended(self) -> bool:
@@ -349,11 +336,11 @@ class Cluster:
         """What was waited for has happened, or failed."""
         self.failure, self.deadline = failure, None
         waiting, self._waiting = self._waiting, []
-        for control, client in waiting:
+        for client in waiting:
             if failure is not None:
-                control.reply(client, {"ok": False, "error": failure})
+                self._control.reply(client, {"ok": False, "error": failure})
             else:
-                control.reply(client, {"ok": True, "result": self._joined()})
+                self._control.reply(client, {"ok": True, "result": self._joined()})
             client.sock.close()
 
     def _joined(self) -> dict[str, Any] | None:
@@ -378,7 +365,7 @@ class Cluster:
 
     def abandon(self) -> None:
         """In a forked process: let go of every descriptor without closing it."""
-        for _, client in [*self._waiting, *self._asked.values()]:
+        for client in [*self._waiting, *self._asked.values()]:
             client.sock.detach()
 
 

@@ -10,7 +10,6 @@ from collections.abc import Callable
 from appswitch.switch.registry import Entry, Registry
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.children import Children
-from appswitch.switch.supervisor.programs import Programs
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -39,11 +38,9 @@ class Strikes:
 class Isolation:
     """`make` gives a new worker for fenced programs, appended to `workers`; the first `shared` are everybody's."""
 
-    def __init__(
-        self, workers: list[Child], make: Callable[[], None], registry: Registry, programs: Programs, children: Children
-    ) -> None:
+    def __init__(self, workers: list[Child], make: Callable[[], None], registry: Registry, children: Children) -> None:
         self._workers, self._shared = workers, len(workers)
-        self._make, self._registry, self._programs, self._children = make, registry, programs, children
+        self._make, self._registry, self._children = make, registry, children
         self._strikes = Strikes()
 
     def resume(self) -> None:
@@ -55,12 +52,15 @@ class Isolation:
         """Does it serve everybody?"""
         return child in self._workers[: self._shared]
 
-    def held_up(self, child: Child, number: int, how: str) -> None:
-        """A worker is being ended because a program (0: not known which) does not let it go on."""
+    def held_up(self, child: Child, number: int, how: str) -> int | None:
+        """A worker is being ended because a program (0: not known which) does not let it go on.
+
+        Returns the worker that is to serve this program from now on; None when there is no such program.
+        """
         entry = self._registry.entries.get(number)
         if entry is None or not entry.attached:
             log.error("%s is held up: ended", child.role)
-            return
+            return None
         who = entry.identity
         log.error(
             "%s is held up by program %d (%s, pid %d, user %d): %s. Others' calls go on with another worker; this "
@@ -68,13 +68,8 @@ class Isolation:
             child.role, number, who.label, entry.pid, who.uid, how,
         )  # fmt: skip
         self._strikes.add(who.uid, time.monotonic())
-        place = self._place(who.uid)
         entry.fenced = f"held {child.role} up: {how}"
-        self._programs.move(entry, place)
-        if self._workers[place].alive:
-            self._programs.introduce_again(entry)
-        else:
-            self._children.start(self._workers[place])
+        return self._place(who.uid)
 
     def worker_for(self, uid: int) -> int | None:
         """Where a new program of this user is served; None: where everybody's are."""

@@ -7,23 +7,22 @@ import os
 import select
 import time
 from collections import Counter, deque
-from collections.abc import Callable
 from functools import partial
 
 from appswitch.model.address import unpack
 from appswitch.model.identity import Refusal, resolver_address
 from appswitch.model.service import program_of
 from appswitch.switch import published_ports, wire
-from appswitch.switch.loop import Loop
-from appswitch.switch.paths import RunDir, SwitchError
-from appswitch.switch.registry import Entry, Registry, Request, check_request
+from appswitch.switch.paths import SwitchError
+from appswitch.switch.registry import Entry, Request, check_request
 from appswitch.switch.supervisor import descriptors, introductions
 from appswitch.switch.supervisor.child import Child
-from appswitch.switch.supervisor.children import Children
-from appswitch.switch.supervisor.control import Client, Control
+from appswitch.switch.supervisor.cluster import Cluster
+from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.control import Client
 from appswitch.switch.supervisor.device_closer import DeviceCloser
-from appswitch.switch.supervisor.forks import Forks
-from appswitch.switch.supervisor.keeper_link import KeeperLink
+from appswitch.switch.supervisor.isolation import Isolation
+from appswitch.switch.supervisor.shutdown import Shutdown
 from appswitch.switch.supervisor.starting import StartingPrograms
 from appswitch.switch.supervisor.worker_memory import WorkerMemory
 from appswitch.table.store import Table
@@ -35,41 +34,23 @@ _AT_ONCE = 16
 
 
 class Programs:
-    """`clustered` tells whether other hosts' claims count. `left` is called when a program has ended or a claim was
-    given up, and says whether the run directory is lost.
-    """
+    """Gives each an identity and a worker, tells the children of it, and removes what it leaves."""
 
-    def __init__(
-        self,
-        run_dir: RunDir,
-        registry: Registry,
-        loop: Loop,
-        forks: Forks,
-        keeper: KeeperLink,
-        children: Children,
-        relay: Child,
-        workers: list[Child],
-        clustered: Callable[[], bool],
-        left: Callable[[], bool],
-    ) -> None:
-        self._run_dir, self._registry, self._loop = run_dir, registry, loop
-        self._keeper, self._children = keeper, children
-        self._relay, self._workers = relay, workers
-        self._shared = len(workers)
-        self._clustered, self._left = clustered, left
+    def __init__(self, context: Context, cluster: Cluster, isolation: Isolation, shutdown: Shutdown) -> None:
+        self._run_dir, self._registry, self._loop = context.run_dir, context.registry, context.loop
+        self._keeper, self._children, self._control = context.keeper, context.children, context.control
+        self._relay, self._workers = context.roles.relay, context.roles.workers
+        self._cluster, self._isolation, self._shutdown = cluster, isolation, shutdown
+        self._shared = len(self._workers)
         self._uid = os.geteuid()
-        self._nameserver = resolver_address(registry.network)
-        self.starting = StartingPrograms(relay, self._begin)
-        self._device_closer = DeviceCloser(loop, forks)
+        self._nameserver = resolver_address(self._registry.network)
+        self.starting = StartingPrograms(self._relay, self._begin)
+        self._device_closer = DeviceCloser(context.loop, context.forks)
         #: Programs whose last process has ended, to be dealt with.
         self._over: deque[Entry] = deque()
         #: Programs that have ended and whose rows are to be removed.
         self._unstruck: list[Entry] = []
-        self._worker_memory = WorkerMemory(loop, forks, keeper, children)
-        self.control: Control
-        #: Where a user's programs must be served, and who is told of a program's end (`isolation`).
-        self.worker_for: Callable[[int], int | None]
-        self.ended: Callable[[Entry], None]
+        self._worker_memory = WorkerMemory(context.loop, context.forks, context.keeper, context.children)
 
     def resume(self) -> None:
         """Take over those of a supervisor that died."""
@@ -106,8 +87,8 @@ class Programs:
             raise SwitchError(str(refusal)) from None
         client.entry = entry
         self._keeper.put("numbers", {"next": entry.number + 1})
-        self.control.renew(client)
-        sent = self.control.reply(
+        self._control.renew(client)
+        sent = self._control.reply(
             client,
             {
                 "ok": True,
@@ -120,7 +101,7 @@ class Programs:
             },
         )
         if not sent:
-            self.control.drop(client)
+            self._control.drop(client)
 
     def _user(self, request: Request, client: Client) -> int:
         """Whose the program is. SwitchError when its client may not say so, or this switch not serve that user."""
@@ -136,7 +117,7 @@ class Programs:
 
     def _claim(self, request: Request, uid: int, pid: int) -> Entry:
         """An identity, in view of those on all hosts if this one is in a cluster. Refusal."""
-        if not self._clustered():
+        if not self._cluster.on:
             return self._registry.claim(request, uid=uid, pid=pid)
         table = Table(self._run_dir.table, readonly=True)
         try:
@@ -168,7 +149,7 @@ class Programs:
             descriptors.close_all(fds)
             raise
         entry.since = time.time()
-        fenced = self.worker_for(entry.identity.uid)
+        fenced = self._isolation.worker_for(entry.identity.uid)
         if fenced is None:
             entry.worker = self._idlest_worker()
         else:
@@ -203,15 +184,15 @@ class Programs:
         log.debug("program %d of user %d is %s", entry.number, entry.identity.uid, entry.identity.label)
 
     def _begin(self, client: Client) -> None:
-        self.control.reply(client, {"ok": True})
-        self.control.drop(client)
+        self._control.reply(client, {"ok": True})
+        self._control.drop(client)
 
     def late(self, client: Client) -> None:
         entry = client.entry
         if entry is not None and entry.attached:
             log.error("worker-%d did not take over program %d in time", entry.worker, entry.number)
             reason = f"the switch's worker does not answer: see {self._run_dir.log}"
-            self.control.reply(client, {"ok": False, "error": reason})
+            self._control.reply(client, {"ok": False, "error": reason})
 
     def gone(self, client: Client) -> None:
         """An identity that no program got is free again."""
@@ -220,7 +201,7 @@ class Programs:
             if not client.entry.attached:
                 self._registry.release(client.entry.number)
                 self._loop.close_later(published_ports.release(client.entry, self._registry.entries.values()))
-                self._left()
+                self._shutdown.end_if_lost()
 
     # their lives --------------------------------------------------------------------------------------
 
@@ -257,7 +238,7 @@ class Programs:
         for entry in ended:
             self._part(entry)
         try:
-            if not self._left():
+            if not self._shutdown.end_if_lost():
                 self._strike_out()
         finally:
             for entry in ended:
@@ -273,9 +254,9 @@ class Programs:
             child.forget_program(entry.number)
         self._children.tell(self._relay, entry.number, {"op": "detach", "id": entry.number})
         self._worker_memory.forget_program(entry.worker, entry.number)
-        self.ended(entry)
+        self._isolation.left(entry)
         if (client := self.starting.forget(entry.number)) is not None:
-            self.control.drop(client)
+            self._control.drop(client)
         log.debug("program %d (%s) has ended", entry.number, entry.identity.label)
         self._unstruck.append(entry)
 
@@ -322,22 +303,25 @@ class Programs:
         for entry in self._registry.programs_of(index):
             self._introduce_to_worker(entry, again=True)
 
-    def move(self, entry: Entry, worker: int) -> None:
-        """Have a program served by another worker, which is still to be told."""
-        self._worker_memory.move(entry.number, entry.worker, worker)
+    def held_up(self, child: Child, number: int, how: str) -> None:
+        """A program (0: not known which) does not let its worker go on: have another serve it."""
+        worker = self._isolation.held_up(child, number, how)
+        if worker is None:
+            return
+        entry, successor = self._registry.entries[number], self._workers[worker]
+        self._worker_memory.move(number, entry.worker, worker)
         entry.worker = worker
         self._keep(entry)
+        if successor.alive:
+            self._worker_memory.hand_on(worker, successor, number)
+            self._introduce_to_worker(entry, again=True)
+        else:
+            self._children.start(successor)
 
     def _keep(self, entry: Entry) -> None:
         """For the supervisor after this one."""
         fds = [fd for fds in entry.fds.values() for fd in fds]
         self._keeper.put(f"program/{entry.number}", entry.document(), fds)
-
-    def introduce_again(self, entry: Entry) -> None:
-        """Tell its worker of a program that another served before."""
-        child = self._workers[entry.worker]
-        self._worker_memory.hand_on(entry.worker, child, entry.number)
-        self._introduce_to_worker(entry, again=True)
 
     def heard(self, child: Child, message: wire.Message, fds: list[int]) -> None:
         """A worker has said something."""

@@ -9,12 +9,10 @@ import time
 from appswitch import __version__
 from appswitch.switch import wire
 from appswitch.switch.kept import FORMAT
-from appswitch.switch.paths import RunDir, SwitchError
-from appswitch.switch.registry import Registry
+from appswitch.switch.paths import SwitchError
 from appswitch.switch.supervisor import directory_watch, orphans
-from appswitch.switch.supervisor.children import Children
-from appswitch.switch.supervisor.control import Client, Control
-from appswitch.switch.supervisor.keeper_link import KeeperLink
+from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.control import Client
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -25,10 +23,9 @@ FAREWELL = 3.0
 class Shutdown:
     """What is decided of it, and who waits for it."""
 
-    control: Control
-
-    def __init__(self, run_dir: RunDir, registry: Registry, keeper: KeeperLink, children: Children) -> None:
-        self._run_dir, self._registry, self._keeper, self._children = run_dir, registry, keeper, children
+    def __init__(self, context: Context) -> None:
+        self._run_dir, self._registry, self._control = context.run_dir, context.registry, context.control
+        self._keeper, self._children = context.keeper, context.children
         self._uid = os.geteuid()
         #: It has begun.
         self.begun = False
@@ -90,7 +87,7 @@ class Shutdown:
         if self._upgrading is not None:
             raise SwitchError("the switch is being upgraded already: try again in a moment")
         log.info("user %d has %s take over", client.uid, path)
-        self.control.release(client)  # it may take longer than clients are given
+        self._control.release(client)  # it may take longer than clients are given
         self._upgrading = client
         self._keeper.replace(python, path)
 
@@ -100,10 +97,10 @@ class Shutdown:
         assert client is not None
         if refusal is not None or self.begun:
             reason = f"the new version did not take over ({refusal or 'the switch is going down'})"
-            self.control.reply(client, {"ok": False, "error": f"{reason}; the switch goes on as before"})
+            self._control.reply(client, {"ok": False, "error": f"{reason}; the switch goes on as before"})
             client.sock.close()
             return
-        self.control.reply(client, {"ok": True})
+        self._control.reply(client, {"ok": True})
         self._farewell.append(client)
         self.begun = self.making_way = True
         self._keeper.put("way", {})
@@ -124,9 +121,9 @@ class Shutdown:
                 f"{count} under this switch ({which}): end {them} first, or use --force, "
                 f"which leaves {them} running but without network"
             )
-        self.control.reply(client, {"ok": True, "programs": len(live)})
+        self._control.reply(client, {"ok": True, "programs": len(live)})
         # The connection stays open until everything is gone: its end tells the client.
-        self.control.release(client)
+        self._control.release(client)
         self._farewell.append(client)
         self.begin(f"`appswitch down` of user {client.uid}")
 
@@ -143,6 +140,6 @@ class Shutdown:
         log.info("going down: %s", why)
         self.begun = True
         self._keeper.put("end", {})
-        self.control.close("the switch is going down: start it again with `appswitch up`")
+        self._control.close("the switch is going down: start it again with `appswitch up`")
         self._children.dismiss_all()
         self._kill_at = time.monotonic() + FAREWELL

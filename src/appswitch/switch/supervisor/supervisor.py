@@ -30,9 +30,10 @@ from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Registry
 from appswitch.switch.settings import Settings
 from appswitch.switch.supervisor import cluster, control, descriptors, directory_watch
-from appswitch.switch.supervisor.child import Child, PidRing
+from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.children import Children
 from appswitch.switch.supervisor.cluster import Cluster
+from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client, Control
 from appswitch.switch.supervisor.forks import Forks
 from appswitch.switch.supervisor.host_files_watch import HostFiles
@@ -60,48 +61,34 @@ class Supervisor:
         self._settings = settings
         self._run_dir = settings.run_dir
         self._lock = kept["lock"].fds[0]
-        self._started: float = kept["staff"].document["started"] if "staff" in kept else time.monotonic()
         self._registry = Registry(settings.network, settings.shared, settings.per_user)
         self._loop = Loop()
         self._forks = Forks(self._loop, self._let_go)
-        self._keeper = KeeperLink(self._loop, kept, line, keep, self._forks, lambda why: self._shutdown.succeeded(why))
-        self._children = Children(
-            self._loop, self._greet, self._heard, self._ended, self._forks, self._keeper, self._started
-        )
-        self._shutdown = Shutdown(self._run_dir, self._registry, self._keeper, self._children)
+        self._keeper = KeeperLink(self._loop, kept, line, keep, self._forks, self._keeper_replaced)
+        self._children = Children(self._loop, self._greet, self._heard, self._ended, self._forks, self._keeper)
+        self._control = Control(self._loop, self._handle, self._client_late, self._client_gone)
         self._roles = Roles(settings)
         self._relay, self._workers = self._roles.relay, self._roles.workers
-        self._cluster = Cluster(
-            settings.run_dir,
-            settings.memory or f"{settings.run_dir}.cluster",
-            self._roles.router,
-            self._keeper,
-            self._children,
-            self._workers,
-            self._relay,
-        )
-        self._programs = Programs(
-            settings.run_dir,
+        context = Context(
+            self._run_dir,
             self._registry,
             self._loop,
             self._forks,
             self._keeper,
             self._children,
-            self._relay,
-            self._workers,
-            lambda: self._cluster.on,
-            self._shutdown.end_if_lost,
+            self._roles,
+            self._control,
         )
+        self._shutdown = Shutdown(context)
+        self._cluster = Cluster(context, settings.memory or f"{settings.run_dir}.cluster")
+        self._isolation = Isolation(self._workers, self._add_worker, self._registry, self._children)
+        self._programs = Programs(context, self._cluster, self._isolation, self._shutdown)
+        self._watchdog = Watchdog(self._loop, self._children, self._pending_of, self._programs.held_up)
         self._host_files = HostFiles(self._run_dir, self._registry, self._loop, self._forks)
-        self._isolation = Isolation(self._workers, self._add_worker, self._registry, self._programs, self._children)
-        self._programs.worker_for, self._programs.ended = self._isolation.worker_for, self._isolation.left
-        self._watchdog = Watchdog(self._loop, self._children, self._pending_of, self._isolation.held_up)
+        self._queries = QueryProcesses(self._loop, self._control, self._view, self._forks)
         self._wake_r, self._wake_w = socket.socketpair()
         for sock in (self._wake_r, self._wake_w):
             sock.setblocking(False)
-        self._control = Control(self._loop, self._handle, self._programs.late, self._programs.gone)
-        self._programs.control = self._shutdown.control = self._control
-        self._asking = QueryProcesses(self._loop, self._control, self._view, self._forks)
 
     # the beginning --------------------------------------------------------------------------------
 
@@ -144,7 +131,7 @@ class Supervisor:
         """Take over from a supervisor that died."""
         kept = self._keeper.kept
         self._sign()
-        self._children.pids = PidRing(self._run_dir.pids, kept["staff"].document["pids"])
+        self._children.open(self._run_dir.pids)
         if "way" in kept:
             self._keeper.drop("way")
         else:
@@ -184,7 +171,7 @@ class Supervisor:
         for index in range(len(self._workers)):
             trap_loop.reserve_files(self._roles.worker_settings(index))
         self._write_resolv_conf()
-        self._children.pids = PidRing(self._run_dir.pids)
+        self._children.open(self._run_dir.pids)
 
     def _join_first(self) -> None:
         """Become a member of a cluster before anybody can reach the switch. SwitchError when that fails."""
@@ -205,11 +192,11 @@ class Supervisor:
         """Keep cleaners of /tmp away (tmpfiles.d(5): they respect a lock), and notice others' removals."""
         try:
             fcntl.flock(os.open(self._run_dir.path, os.O_RDONLY | os.O_CLOEXEC), fcntl.LOCK_EX | fcntl.LOCK_NB)
-            vigil_fd = directory_watch.watch(self._run_dir)
+            watch = directory_watch.watch(self._run_dir)
         except OSError as error:
             log.warning("the run directory cannot be watched: %s", error)
             return
-        self._loop.watch(vigil_fd, select.EPOLLIN, partial(self._shutdown.on_removal, vigil_fd))
+        self._loop.watch(watch, select.EPOLLIN, partial(self._shutdown.on_removal, watch))
 
     def _write_resolv_conf(self) -> None:
         ResolverFile(self._run_dir.path, DOMAIN, str(self._settings.network)).follow()
@@ -257,6 +244,9 @@ class Supervisor:
             return
         self._shutdown.begin("a signal")
 
+    def _keeper_replaced(self, refusal: str | None) -> None:
+        self._shutdown.succeeded(refusal)
+
     # clients --------------------------------------------------------------------------------------
 
     def _handle(self, client: Client, message: wire.Message, fds: list[int]) -> None:
@@ -272,11 +262,17 @@ class Supervisor:
         elif operation == "upgrade":
             self._shutdown.upgrade(client, message)
         elif isinstance(operation, str) and operation in queries.OPERATIONS:
-            self._asking.ask(client, message)
+            self._queries.ask(client, message)
         elif isinstance(operation, str) and operation in cluster.OPERATIONS:
-            self._cluster.handle(self._control, client, message)
+            self._cluster.handle(client, message)
         else:
             raise SwitchError("the switch does not know this request: use the `appswitch` that started it")
+
+    def _client_late(self, client: Client) -> None:
+        self._programs.late(client)
+
+    def _client_gone(self, client: Client) -> None:
+        self._programs.gone(client)
 
     # children -------------------------------------------------------------------------------------
 
@@ -347,7 +343,7 @@ class Supervisor:
             others.append(("keeper", self._keeper.pid))
         return View(
             self._run_dir,
-            self._started,
+            self._children.started,
             [("supervisor", os.getpid()), *others],
             self._keeper.restarts,
             len(self._workers),
