@@ -14,6 +14,11 @@ from support.switch import Switch
 SOURCES = Path(__file__).with_name("src")
 
 
+def source(name: str) -> str:
+    """The code in src/NAME.py. An actor that is told it keeps its names; `__main__` there is the actor."""
+    return (SOURCES / f"{name}.py").read_text()
+
+
 class Actor:
     """One program. What it is told is Python; the functions of src/actor.py are at hand in it."""
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from service.acting import Actor
+from service.acting import Actor, source
 from support.needs import need
 from support.switch import Switch
 
@@ -177,22 +177,7 @@ def test_every_way_to_connect(actor: Start, host4: HostServer, way: str) -> None
     assert client("read_all(s)") == "bye"
 
 
-_NUMBERS = """
-import resource
-resource.setrlimit(resource.RLIMIT_NOFILE, (2048, 2048))
-def egress_at(number):
-    taken = os.dup(number) if os.path.exists(f"/proc/self/fd/{number}") else None
-    first = socket(); first.setblocking(False)
-    if first.fileno() == number: first.detach()
-    else: os.dup2(first.fileno(), number); first.close()
-    e = select.epoll(); e.register(number, select.EPOLLIN)
-    s = socket(fileno=os.dup(number)); s.connect_ex((host, port))
-    happened = [n for n, _ in e.poll(TIMEOUT)] == [number] and s.recv(4) == b"host"
-    e.close(); s.close()
-    if taken is None: os.close(number)
-    else: os.dup2(taken, number); os.close(taken)
-    return happened
-"""
+_NUMBERS = source("descriptor_numbers")
 
 
 def test_any_number_of_a_descriptor_in_an_epoll_will_do(shared: Switch, actor: Start, host4: HostServer) -> None:

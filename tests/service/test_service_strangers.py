@@ -5,24 +5,14 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
-from service.acting import Actor
+from service.acting import Actor, source
 from support.modes import Person
 from support.program import DEADLINE, wait_until
 from support.switch import Switch
 
 Start = Callable[..., Actor]
 
-_COUNT = """
-import threading
-count = []
-def watch():
-    while True:
-        count.append(events(l, select.POLLIN, 1e6))
-        sock, _ = l.accept()
-        sock.sendall(b"hello")
-        sock.close()
-threading.Thread(target=watch, daemon=True).start()
-"""
+_COUNT = source("wake_ups")
 
 
 def strangers(switch: Switch) -> int:
@@ -42,7 +32,7 @@ def say(host: str, port: int, words: bytes) -> bytes:
 
 def test_a_plain_connection_to_the_real_port_is_closed_and_counted(shared: Switch, actor: Start) -> None:
     server, client = actor("house"), actor()
-    server("l = listen(80)")
+    server("listener = listen(80)")
     server(_COUNT)
     [row] = shared.services("house", 80)
     host, port = row["address"].rsplit(":", 1)
@@ -66,20 +56,7 @@ def test_a_port_on_loopback_has_no_real_address(shared: Switch, actor: Start) ->
     assert row["address"] is None
 
 
-_KNOCK = """
-import socket, sys
-sock = socket.socket(socket.AF_UNIX)
-try:
-    sock.connect(sys.argv[1])
-except PermissionError:
-    sys.exit("refused")
-sock.settimeout(60)
-try:
-    sock.sendall(b"me")
-    sys.exit("let in" if sock.recv(1) else "closed")
-except ConnectionError:
-    sys.exit("closed")
-"""
+_KNOCK = source("knock")
 
 
 def knock(python: str, path: Path, person: Person) -> str:

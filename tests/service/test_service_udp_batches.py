@@ -8,30 +8,14 @@ from typing import NamedTuple
 import pytest
 
 from appswitch.linux import features
-from service.acting import Actor
+from service.acting import Actor, source
 from service.loads import status
 from service.test_service_udp import HELP
 from support.switch import Switch
 
 Start = Callable[..., Actor]
 
-BATCHES = """
-SEGMENT, GRO = 103, 104
-
-def batch(count, size, last):
-    "Datagrams that can be told apart."
-    return b"".join(b"%c" % (65 + number) * size for number in range(count)) + b"z" * last
-
-def heard(sock, total):
-    "What comes until that many bytes have: of each message its length, first and last byte, and UDP_GRO's size."
-    found = []
-    while total > 0:
-        data, controls, *_ = sock.recvmsg(70000, 100)
-        sizes = [struct.unpack("=i", value)[0] for level, kind, value in controls if (level, kind) == (17, GRO)]
-        found.append([len(data), chr(data[0]), chr(data[-1]), *sizes])
-        total -= len(data)
-    return found
-"""
+BATCHES = source("udp_batches")
 
 
 class Kind(NamedTuple):
@@ -70,7 +54,7 @@ def on_device(actor: Start) -> Start:
 
     def start(kind: str, **keywords: object) -> Actor:
         started = actor(env={features.ENVIRONMENT: KINDS[kind].without}, **keywords)
-        started("import struct\n" + HELP + BATCHES)
+        started(HELP + BATCHES)
         return started
 
     return start

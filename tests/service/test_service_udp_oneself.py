@@ -11,7 +11,7 @@ import pytest
 from appswitch.linux import features
 from appswitch.linux.pidfd import copy_descriptor
 from appswitch.relay.loopback_rules import SHOWN
-from service.acting import Actor
+from service.acting import Actor, source
 from service.loads import roles, status
 from service.test_service_udp import HELP
 from service.test_service_udp_batches import BATCHES, KINDS
@@ -21,16 +21,11 @@ from support.switch import Switch
 
 Start = Callable[..., Actor]
 
-MORE = """
-def server(port, host="0.0.0.0", word="!"):
-    s = udp(port, host)
-    echo(s, lambda data: data + word.encode())
-    return s
-"""
+MORE = source("udp_server")
 
 
 def equip(started: Actor) -> Actor:
-    started("import struct\n" + HELP + MORE + BATCHES)
+    started(HELP + MORE + BATCHES)
     return started
 
 
