@@ -88,7 +88,7 @@ class SetupError(OSError):
 def build(plan: Plan) -> ProgramNamespace:
     """Make the namespaces of `plan` around this process, which must have one thread only.
 
-    SurroundingsError when a step fails; the process may be in the new namespaces by then: it should say so
+    SetupError when a step fails; the process may be in the new namespaces by then: it should say so
     and exit.
     """
     if plan.nameserver in plan.addresses:
@@ -141,7 +141,7 @@ def remedy(error: OSError, otherwise: str) -> str:
 
 
 class _Step:
-    """Turns an OSError inside it into a SurroundingsError that names the step and the remedy."""
+    """Turns an OSError inside it into a SetupError that names the step and the remedy."""
 
     def __init__(self, what: str, remedy: str) -> None:
         self._what, self._remedy = what, remedy

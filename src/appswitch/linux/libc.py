@@ -14,9 +14,6 @@ libc = ctypes.CDLL(None, use_errno=True)
 _syscall = libc.syscall
 _syscall.restype = ctypes.c_long
 
-#: The library itself, for hot paths that look at errno themselves.
-libc = libc
-
 Argument = int | bytes | None | ctypes.Array[ctypes.c_char]
 
 

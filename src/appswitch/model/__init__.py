@@ -1,0 +1,7 @@
+"""Values and decisions that all processes share. No I/O and no clock: callers hand in what they know.
+
+`identity` is who a program is, `claims` who holds an address, `service` a row of the table, `node` this host.
+For a connection, `resolve` finds the service, `policy` allows or refuses it, `balance` orders its instances, and
+`egress` decides about addresses of no service. `exposure` reads `--expose`.
+`address`, `number`, `documents`, `packed` and `relay_messages` are formats.
+"""

@@ -10,7 +10,7 @@ from typing import NoReturn
 
 from appswitch.model.identity import DOMAIN
 from appswitch.relay import relay
-from appswitch.switch.directory import TableDirectory
+from appswitch.switch.dns_names import TableDirectory
 from appswitch.switch.registry import LISTENERS_EACH
 from appswitch.switch.settings import Settings
 from appswitch.switch.supervisor.child import Child

@@ -10,7 +10,7 @@ from appswitch import __version__
 from appswitch.switch import wire
 from appswitch.switch.kept import FORMAT
 from appswitch.switch.paths import SwitchError
-from appswitch.switch.supervisor import directory_watch, orphans
+from appswitch.switch.supervisor import orphans, run_dir_watch
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
 
@@ -40,7 +40,7 @@ class Shutdown:
 
     def on_removal(self, fd: int, _: int) -> None:
         """Something of the run directory may have been removed."""
-        if not self._lost and not self.begun and directory_watch.lost(fd, self._run_dir):
+        if not self._lost and not self.begun and run_dir_watch.lost(fd, self._run_dir):
             log.error("%s was removed: the switch ends with its last program", self._run_dir.control)
             self._lost = True
             self.end_if_lost()

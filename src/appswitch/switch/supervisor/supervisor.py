@@ -29,7 +29,7 @@ from appswitch.switch.queries import queries
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Registry
 from appswitch.switch.settings import Settings
-from appswitch.switch.supervisor import cluster, control, descriptors, directory_watch
+from appswitch.switch.supervisor import cluster, control, descriptors, run_dir_watch
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.children import Children
 from appswitch.switch.supervisor.cluster import Cluster
@@ -192,7 +192,7 @@ class Supervisor:
         """Keep cleaners of /tmp away (tmpfiles.d(5): they respect a lock), and notice others' removals."""
         try:
             fcntl.flock(os.open(self._run_dir.path, os.O_RDONLY | os.O_CLOEXEC), fcntl.LOCK_EX | fcntl.LOCK_NB)
-            watch = directory_watch.watch(self._run_dir)
+            watch = run_dir_watch.watch(self._run_dir)
         except OSError as error:
             log.warning("the run directory cannot be watched: %s", error)
             return

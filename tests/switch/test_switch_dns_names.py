@@ -8,7 +8,7 @@ import pytest
 from appswitch.model.address import ANY, LOOPBACK4, pack
 from appswitch.model.identity import Claim
 from appswitch.model.service import TCP, Service
-from appswitch.switch.directory import TableDirectory
+from appswitch.switch.dns_names import TableDirectory
 from appswitch.table.store import Table
 
 VIP = pack("100.64.3.3")
