@@ -8,6 +8,12 @@ if _signal.getsignal(_signal.SIGINT) is _signal.default_int_handler:
 
 def main() -> int:
     """The console script."""
+    import gc
+    import sys
+
+    if sys.argv[1:2] == ["run"]:
+        gc.disable()  # this process soon becomes the program: collecting would only delay that
+
     from appswitch.cli.main import main
 
     return main()

@@ -320,6 +320,7 @@ def test_starting_a_program_imports_no_library() -> None:
     assert "appswitch.launch.confine" in loaded
     heavy = {"lmdb", "msgpack", "dnslib", "argparse", "dataclasses", "asyncio", "logging", "subprocess", "shutil"}
     assert not loaded & heavy
+    assert not loaded & {"random", "appswitch.trap", "appswitch.model", "appswitch.table"}
 
 
 def _source() -> str:

@@ -3,8 +3,6 @@
 Small, because `appswitch run` waits for its import.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 

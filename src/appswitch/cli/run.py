@@ -15,7 +15,6 @@ from appswitch.launch.namespace_setup import Plan
 from appswitch.switch import client, wire
 from appswitch.switch.client import Connection
 from appswitch.switch.paths import SwitchError
-from appswitch.trap.tracing.sink import check as check_sink
 
 if TYPE_CHECKING:
     from appswitch.linux.user import User
@@ -172,6 +171,8 @@ def _trace(wanted: str | None, uid: int) -> list[int]:
     """
     if wanted is None:
         return []
+    from appswitch.trap.tracing.sink import check as check_sink  # here, for few programs are traced
+
     how = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
     try:
         if not wanted and sys.stderr is None:  # closed when we were started, and another file by now

@@ -4,8 +4,6 @@ What it needs of the switch comes in as a `Plan`, what the switch needs goes out
 may carry the descriptors. Standard library only, and as little of it as will do: each start of a program waits for it.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

@@ -5,8 +5,6 @@ relay's; and a mount namespace in which the host's resolv.conf is covered, and t
 the program. The host stays as it is.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

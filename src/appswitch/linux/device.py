@@ -8,8 +8,6 @@ lies in a second network namespace; that one has nothing else in it and lives as
 (packet(7)) there.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

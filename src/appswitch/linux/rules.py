@@ -5,8 +5,6 @@ makes room while others are set. `TABLE` leads each address to the device; the p
 (`routes`), and who has a NETLINK_ROUTE socket of the namespace may set rules at any time (`Rules`).
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

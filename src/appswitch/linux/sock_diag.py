@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-import random
 import socket
 import struct
 
@@ -76,7 +75,7 @@ def _dump(netlink: socket.socket, request: bytes) -> list[bytes]:
     was asking: OSError EBUSY when this answer could not be had whole.
     """
     for _ in range(_TRIES):
-        number = random.getrandbits(32)
+        number = int.from_bytes(os.urandom(4))
         _read_all(netlink)  # what is left over; a dump that somebody began goes on to its end by that
         netlink.send(_HEADER.pack(_HEADER.size + len(request), _BY_FAMILY, _DUMP, number, 0) + request)
         answer = _answer(netlink, number)

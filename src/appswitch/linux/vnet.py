@@ -6,8 +6,6 @@ nobody looks at, and a batch that was sent with UDP_SEGMENT (udp(7)) stays one p
 whole with UDP_GRO, else the receiver's kernel cuts it.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import NamedTuple
 

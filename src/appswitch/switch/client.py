@@ -9,7 +9,6 @@ import socket
 import struct
 from collections.abc import Mapping, Sequence
 
-from appswitch.model.documents import indented
 from appswitch.switch import paths, wire
 from appswitch.switch.paths import RunDir, SwitchError
 
@@ -44,6 +43,8 @@ class Connection:
 
     def document(self, message: wire.Message) -> str:
         """The same; the result of it alone, as JSON with an indent of two."""
+        from appswitch.model.documents import indented  # here, for `run` does not need it
+
         body = self._exchange({**message, "indented": True}, ())
         text = wire.result(body)
         return text if text is not None else indented(self._granted(self._decoded(body))["result"])
