@@ -35,6 +35,7 @@ log = logging.getLogger("appswitch.worker")
 #: So many are taken at a time: a flood must not keep other programs waiting.
 _AT_ONCE = 64
 _BACKLOG = 1024
+_TRIES = 16
 #: Seconds until a worker without descriptors looks again at what has come from other hosts.
 _PAUSE = 0.1
 _INET, _STREAM = int(socket.AF_INET), int(socket.SOCK_STREAM)  # which family it is matters to nobody here
@@ -194,12 +195,24 @@ def listen(node: Node, family: int) -> tuple[socket.socket, str] | None:
 
 
 def _bound(family: int, address: str, port_range: tuple[int, int] | None) -> socket.socket:
+    """With SO_REUSEADDR two workers may bind the same port at once. Who then listens second chooses again."""
+    for _ in range(_TRIES):
+        real = _bind(family, address, port_range)
+        try:
+            real.listen(_BACKLOG)
+        except OSError:
+            real.close()
+        else:
+            return real
+    raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
+
+
+def _bind(family: int, address: str, port_range: tuple[int, int] | None) -> socket.socket:
     real = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
     try:
         if port_range is not None:
             real.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         bind_in(real, address, port_range)
-        real.listen(_BACKLOG)
     except BaseException:
         real.close()
         raise
