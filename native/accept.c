@@ -73,8 +73,8 @@ static bool give_from_queue(const struct call *call, Object listener, int sock)
         return false;
     if (!give(call, NULL, listener, end, &note))
         PYTHON(put_back, core.worker, listener, integer(disown(end)), note_object(&note));
-    Object backlog_waiters = GET(core.worker, backlog_waiters);
-    if (IS(backlog_waiters, _waiting))
+    Object backlog_waiters = FINAL(GET(core.worker, backlog_waiters));
+    if (length(FINAL(GET(backlog_waiters, _waiting))))
         METHOD(backlog_waiters, made, GET(listener, cookie));
     return true;
 }

@@ -58,14 +58,14 @@ void attempt_name_ends(struct attempt *attempt, enum kind kind)
 void attempt_count_turn(const struct attempt *attempt)
 {
     if (length(attempt->rows) > 1)
-        METHOD(GET(core.worker, decisions), count, attempt->rows);
+        METHOD(FINAL(GET(core.worker, decisions)), count, attempt->rows);
 }
 
 /* Close our copy of the caller's old socket; true if nobody else has it. As linux.epoll.LastReference. */
 bool attempt_close_last(struct attempt *attempt)
 {
-    Object last_reference = GET(core.worker, last_reference);
-    int epoll = (int)as_int(METHOD(GET(last_reference, _epoll), fileno));
+    Object last_reference = FINAL(GET(core.worker, last_reference));
+    int epoll = (int)GET_INT(last_reference, fd);
     struct epoll_event event = {.events = EPOLLOUT | EPOLLHUP};
     checked(epoll_ctl(epoll, EPOLL_CTL_ADD, attempt->sock, &event));
     close_now(attempt->sock);

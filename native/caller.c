@@ -16,14 +16,14 @@ Object call_object(const struct call *call)
     };
     for (int at = ARGUMENTS; at < FIELDS; at++)
         fields[at] = unsigned_integer(data->args[at - ARGUMENTS]);
-    return named_tuple(GET(core.support, Call), tuple_of(fields, FIELDS));
+    return named_tuple(SUPPORT(Call), fields, FIELDS);
 }
 
 struct call call_from(Object program, Object object)
 {
     uint64_t fields[FIELDS];
     for (int at = 0; at < FIELDS; at++)
-        fields[at] = as_unsigned(keep(Py_XNewRef(PyTuple_GetItem(object, at))));
+        fields[at] = as_unsigned(item(object, at));
     struct call call = {
         .program = program,
         .listener = (int)GET_INT(program, listener),

@@ -5,7 +5,7 @@ enum { DNS_PORT = 53 };
 
 bool memory_is_short(void)
 {
-    Object memory = GET(core.support, memory);
+    Object memory = SUPPORT(memory);
     return now() < as_float(GET(memory, _until)) ? IS(memory, _short) : is_true(METHOD(memory, short));
 }
 
@@ -30,18 +30,18 @@ static bool is_new_socket(const struct attempt *attempt)
     if (attempt->family == AF_INET6 && is_v4(attempt->note.server) && int_option(sock, IPPROTO_IPV6, IPV6_V6ONLY))
         return false;
     return !contains(GET(attempt->call->program, refused), attempt->cookie) &&
-           !contains(GET(GET(core.worker, table_waiters), held), attempt->cookie);
+           !contains(FINAL(GET(GET(core.worker, table_waiters), held)), attempt->cookie);
 }
 
 /* Python's decision, if the table has not been written since; else Python decides now. */
 static Object decide(Object program, struct name to)
 {
-    Object destination = bytes_of(to.address, sizeof to.address), port = integer(ntohs(to.port));
+    Object destination = item(name_object(to), 0), port = integer(ntohs(to.port));
     if (IS(GET(program, options), wait_for))
         destination = PYTHON(meant, core.worker, program, destination, port);
-    Object known = lookup(GET(GET(core.worker, decisions), _known), TUPLE(GET(program, number), destination, port));
+    Object known = lookup(FINAL(GET(GET(core.worker, decisions), _known)), TUPLE(GET(program, number), destination, port));
     if (known) {
-        Object reading = METHOD(GET(GET(core.worker, table), _env), begin), version = METHOD(reading, id);
+        Object reading = CALL(FINAL(GET(GET(GET(core.worker, table), _env), begin))), version = METHOD(reading, id);
         METHOD(reading, abort);
         if (as_int(version) == as_int(item(known, 0)))
             return item(known, 1);
@@ -53,7 +53,7 @@ static Object decide(Object program, struct name to)
 static bool confirm(const struct attempt *attempt, Object end)
 {
     if (GET_INT(end, kind) != UNIX || IS(end, closed) || !IS(end, in_progress) ||
-        contains(GET(core.worker, connecting), attempt->cookie) || poll_readable(attempt->sock, 0) & POLLERR)
+        contains(FINAL(GET(core.worker, connecting)), attempt->cookie) || poll_readable(attempt->sock, 0) & POLLERR)
         return false;
     close_now(attempt->sock);
     SET(end, in_progress, boolean(!call_answer(attempt->call, 0)));
@@ -80,11 +80,11 @@ bool handle_connect(struct call *call)
     if (!is_new_socket(&attempt) || memory_is_short())
         return false;
     attempt.reach = decide(call->program, attempt.note.server);
-    if ((Object)Py_TYPE(attempt.reach) != GET(core.support, Reach))
+    if ((Object)Py_TYPE(attempt.reach) != SUPPORT(Reach))
         return false;
     attempt.rows = GET(attempt.reach, instances);
     if (length(attempt.rows) > 1)
-        attempt.rows = METHOD(GET(core.worker, decisions), order, attempt.rows, METHOD(core.hosts, silent));
+        attempt.rows = METHOD(FINAL(GET(core.worker, decisions)), order, attempt.rows, METHOD(core.hosts, silent));
     attempt.row = item(attempt.rows, 0);
     attempt.touched = lookup(GET(call->program, touched), attempt.cookie);
     return IS(attempt.row, host) ? connect_remote(&attempt) : connect_local(&attempt);

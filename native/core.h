@@ -35,7 +35,8 @@ extern struct core {
     uid_t uid;
 } core;
 
-#define PYTHON(name, ...) CALL(GET(core.support, name), __VA_ARGS__)
+#define SUPPORT(name) FINAL(GET(core.support, name))
+#define PYTHON(name, ...) CALL(SUPPORT(name), __VA_ARGS__)
 static inline void count(enum counter which) { ++*core.counters[which]; }
 
 struct call {

@@ -30,7 +30,7 @@ Object end_add(Object program, Object cookie, int family, bool server, const str
 {
     bool connected = server || note->kind != UNIX;
     struct name local = server ? note->server : note->client, peer = server ? note->client : note->server;
-    Object end = instance_of(GET(core.support, End)), number = GET(program, number), free = GET(core.ends, _free);
+    Object end = instance_of(SUPPORT(End)), number = GET(program, number), free = FINAL(GET(core.ends, _free));
     SET(end, cookie, cookie);
     SET(end, program, number);
     SET(end, kind, integer(note->kind));

@@ -20,7 +20,7 @@ static bool read_registration(struct attempt *attempt, int epoll)
     char wanted[32];
     size_t size = caller_describe(attempt->call, epoll, list, sizeof list);
     const char *inode = strstr(attempt->description, "ino:");
-    if (!inode || size == sizeof list - 1 || size > as_unsigned(GET(core.support, EPOLL_LARGE)))
+    if (!inode || size == sizeof list - 1 || size > as_unsigned(SUPPORT(EPOLL_LARGE)))
         return false;
     snprintf(wanted, sizeof wanted, " ino:%lx ", strtoul(inode + strlen("ino:"), NULL, 10));
     char *found = strstr(list, wanted);
@@ -48,7 +48,7 @@ enum registered epoll_find(struct attempt *attempt)
     if (!known || as_int(item(known, 0)) != round)
         return UNKNOWN;
     Object places = item(known, 1);
-    if (length(places) > GET_INT(core.support, EPOLLS_SEARCHED))
+    if (length(places) > as_int(SUPPORT(EPOLLS_SEARCHED)))
         return IMMOVABLE;
     for (Py_ssize_t at = 0; at < length(places); at++) {
         Object place = item(places, at);
@@ -63,7 +63,7 @@ enum registered epoll_find(struct attempt *attempt)
     if (contains(GET(epolls, _large), holder) && is_true(METHOD(epolls, spares, holder)))
         return IMMOVABLE;
     int epoll = (int)as_int(item(holder, 1));
-    if (contains(GET(core.support, never_lent), integer(attempt->number)) || !read_registration(attempt, epoll))
+    if (contains(SUPPORT(never_lent), integer(attempt->number)) || !read_registration(attempt, epoll))
         return UNKNOWN;
     attempt->epoll = caller_copy(attempt->call, epoll);
     if (attempt->epoll == attempt->number)

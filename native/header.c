@@ -24,7 +24,7 @@ static void authenticate(uint8_t mac[MAC_SIZE], Object ring, const uint8_t *data
 /* The next header to the attempt's instance. Returns its size; 0 when Python is to write it, as the first one. */
 size_t header_write(uint8_t header[HEADER_LARGEST], const struct attempt *attempt)
 {
-    Object ring = GET(core.hosts, ring), sender = GET(core.hosts, _sender), counters = GET(sender, _counters);
+    Object ring = GET(core.hosts, ring), sender = FINAL(GET(core.hosts, _sender)), counters = GET(sender, _counters);
     Object epoch = GET(attempt->row, epoch), last = lookup(counters, epoch);
     if (ring == Py_None || !last)
         return 0;

@@ -79,10 +79,10 @@ static void over_tcp(struct attempt *attempt)
 static bool unix_is_wanted(const struct attempt *attempt)
 {
     const struct call *call = attempt->call;
-    if (attempt->touched && has_set_any(attempt, GET(core.support, TCP_ONLY)))
+    if (attempt->touched && has_set_any(attempt, SUPPORT(TCP_ONLY)))
         return false;
     Object by_service = GET(attempt->row, transport), place = unsigned_integer(call->raw.data.instruction_pointer);
-    bool as_good = core.roomy && no_exception(PyUnicode_Compare(by_service, GET(core.support, AUTO_TCP))) &&
+    bool as_good = core.roomy && no_exception(PyUnicode_Compare(by_service, SUPPORT(AUTO_TCP))) &&
                    !is_true(PYTHON(kills, caller_thread(call), place));
     return is_true(PYTHON(unix_is_wanted, GET(GET(call->program, options), transport), by_service, boolean(as_good)));
 }
@@ -148,9 +148,9 @@ bool connect_local(struct attempt *attempt)
 {
     Object listener = attempt->listener = lookup(core.listeners_by_cookie, GET(attempt->row, cookie));
     /* With these a TCP handshake needs more care, and any connection may turn out to need one. */
-    if (listener && contains(GET(listener, options), GET(core.support, RECEIVE_BUFFER)))
+    if (listener && contains(GET(listener, options), SUPPORT(RECEIVE_BUFFER)))
         return false;
-    if (attempt->touched && has_set_any(attempt, GET(core.support, DELAYING)))
+    if (attempt->touched && has_set_any(attempt, SUPPORT(DELAYING)))
         return false;
     enum registered registered = IMMOVABLE;
     if (unix_is_wanted(attempt)) {

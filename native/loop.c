@@ -100,7 +100,7 @@ static void serve_program(void *argument)
 /* Run the timers that are due. Returns the milliseconds until the next one, or -1. */
 static int serve_timers(void)
 {
-    Object timers = GET(core.events, _timers);
+    Object timers = FINAL(GET(core.events, _timers));
     if (!length(timers))
         return -1;
     double left = as_float(item(item(timers, 0), 0)) - now();

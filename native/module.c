@@ -18,8 +18,10 @@ static uint64_t *words_of(Object view)
 static Object attach(Object arguments)
 {
     /* A worker is a process: it is never let go, and it holds its parts. */
-    Object worker = core.worker = Py_NewRef(item(arguments, 0));
-    core.support = Py_NewRef(item(arguments, 1));
+    if (core.worker)
+        keep(PyErr_Format(PyExc_RuntimeError, "the core is attached already"));
+    Object worker = core.worker = new_reference(item(arguments, 0));
+    core.support = new_reference(item(arguments, 1));
     core.events = GET(worker, events);
     core.ends = GET(worker, ends);
     core.ends_by_cookie = GET(core.ends, _by_cookie);
@@ -31,8 +33,8 @@ static Object attach(Object arguments)
     core.hosts = GET(worker, hosts);
     uint64_t *counters = words_of(GET(GET(worker, counters), _values));
     for (int which = 0; which < COUNTER_COUNT; which++)
-        core.counters[which] = counters + as_int(item(GET(core.support, COUNTERS), which));
-    copy_bytes(&core.shortest, sizeof core.shortest, GET(core.support, SHORTEST));
+        core.counters[which] = counters + as_int(item(SUPPORT(COUNTERS), which));
+    copy_bytes(&core.shortest, sizeof core.shortest, SUPPORT(SHORTEST));
     Object buffers = GET(worker, buffers);
     core.buffer_option = (int)GET_INT(buffers, option);
     core.buffer_size = (int)GET_INT(core.support, SEND_BUFFER);
@@ -72,7 +74,7 @@ static void enter(void *argument)
     struct entry *entry = argument;
     if (!core.worker && entry->function != attach)
         keep(PyErr_Format(PyExc_RuntimeError, "the core is attached to no worker"));
-    entry->result = Py_NewRef(entry->function(entry->arguments));
+    entry->result = new_reference(entry->function(entry->arguments));
 }
 
 #define FUNCTIONS(X) X(attach) X(run) X(answer) X(arrive)

@@ -26,7 +26,7 @@
     /* Arrivals, Admitted, Header */ X(admit) X(bring) X(take) X(header) X(client) X(sender) X(server_port) \
     /* BacklogWaiters, Counters, Memory, OptionOracle, SourcePorts */ X(_waiting) X(made) X(_values) X(_short) \
         X(_until) X(short) X(_answers) X(_of) X(next) \
-    /* sockets, sets */ X(fileno) X(isdisjoint) \
+    /* LastReference, sockets, sets */ X(fd) X(fileno) X(isdisjoint) \
     /* trap/core_support.py */ X(AUTO_TCP) X(COUNTERS) X(DELAYING) X(EPOLL_LARGE) X(EPOLLS_SEARCHED) X(RECEIVE_BUFFER) \
         X(SEND_BUFFER) X(SHORTEST) X(TCP_ONLY) X(Call) X(End) X(Note) X(Reach) X(WaitingCall) X(acceptor_for) \
         X(arrival) X(at_accept) X(exchange_dups) X(follow_remote) X(go_on_remote) X(host_family) X(inherit) X(kills) \

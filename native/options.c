@@ -17,7 +17,7 @@ static Object value_after(const struct call *call, Object end)
         return NULL;
     if (name == TCP_NODELAY)
         return bytes_of(&(int){value != 0}, sizeof value);
-    return lookup(GET(GET(core.worker, option_oracle), _answers),
+    return lookup(FINAL(GET(GET(core.worker, option_oracle), _answers)),
                   TUPLE(GET(end, family), Py_False, integer(IPPROTO_TCP), integer(name), bytes_of(&value, sizeof value),
                         GET(GET(call->program, identity), uid)));
 }
@@ -47,7 +47,7 @@ bool handle_setsockopt(struct call *call)
 /* Is SO_ERROR the kernel's to tell: no connect() waits for its service, and this one has no instances left to try? */
 static bool error_is_native(const struct call *call)
 {
-    Object held = GET(GET(core.worker, table_waiters), held), remote = GET(GET(core.worker, remote_connects), _by_cookie);
+    Object held = FINAL(GET(GET(core.worker, table_waiters), held)), remote = FINAL(GET(GET(core.worker, remote_connects), _by_cookie));
     if (!length(held) && !length(remote))
         return true;
     int sock = caller_copy(call, INT_ARGUMENT(call, 0));

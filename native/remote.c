@@ -6,8 +6,8 @@
 /* Has the host been connected to before, without trouble? */
 static bool is_well_known(Object address)
 {
-    Object peer = lookup(GET(core.hosts, _peers), address);
-    return peer && now() >= as_float(GET(peer, _plain_until)) && !contains(GET(core.hosts, _silent), address);
+    Object peer = lookup(FINAL(GET(core.hosts, _peers)), address);
+    return peer && now() >= as_float(GET(peer, _plain_until)) && !contains(FINAL(GET(core.hosts, _silent)), address);
 }
 
 static int open_socket(const struct attempt *attempt, int family)
@@ -50,7 +50,7 @@ bool connect_remote(struct attempt *attempt)
 {
     const struct call *call = attempt->call;
     Object real = GET(attempt->row, real), family = integer(attempt->family);
-    if (!is_well_known(item(real, 0)) || contains(GET(core.worker, held), attempt->cookie))
+    if (!is_well_known(item(real, 0)) || contains(FINAL(GET(core.worker, held)), attempt->cookie))
         return false;
     if (length(attempt->rows) > 1)
         family = PYTHON(host_family, family, attempt->rows);

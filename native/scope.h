@@ -1,5 +1,7 @@
-/* Python's objects and exceptions for C code. A scope owns all objects and descriptors that are made in it, and lets
- * them go at its end. An exception leaves the scope at once, so no function here returns an error.
+/* Python's objects (objects.c) and exceptions (scope.c) for C code.
+ *
+ * A scope owns all objects and descriptors that are made in it, and lets them go at its end. An exception leaves the
+ * scope at once, so no function here returns an error.
  */
 #pragma once
 
@@ -14,6 +16,13 @@
 
 #include "names.h"
 
+/* Inline, which the stable ABI's own are not. */
+static inline PyObject *new_reference(PyObject *object)
+{
+    Py_XINCREF(object);
+    return object;
+}
+
 typedef PyObject *Object;
 
 #define AS_INDEX(name) NAME_##name,
@@ -23,6 +32,7 @@ extern Object names[NAME_COUNT];
 /* Run `body` in a scope of its own. False: an exception is set. */
 bool in_scope(void (*body)(void *), void *argument);
 _Noreturn void leave_scope(void);
+_Noreturn void too_much(const char *what);
 /* The result of a system call; raises OSError when it is negative. */
 int checked(long result);
 
@@ -32,14 +42,23 @@ int own(long fd);
 int disown(int fd);
 void close_now(int fd);
 
-#define GET(object, name) keep(PyObject_GetAttr(object, names[NAME_##name]))
-#define SET(object, name, value) no_exception(PyObject_SetAttr(object, names[NAME_##name], value))
+/* Each place in the code remembers where the class that it saw last has the attribute, if that is in a slot. */
+struct slot {
+    PyTypeObject *type;
+    Py_ssize_t offset;
+};
+Object get_attribute(Object object, int name, struct slot *);
+void set_attribute(Object object, int name, Object value, struct slot *);
+#define GET(object, name) get_attribute(object, NAME_##name, ({ static struct slot slot; &slot; }))
+#define SET(object, name, value) set_attribute(object, NAME_##name, value, ({ static struct slot slot; &slot; }))
+/* An object that is looked up once in a process: all attributes on the way to it are Final in Python. */
+#define FINAL(way) ({ static Object found; found ? found : (found = new_reference(way)); })
 #define GET_INT(object, name) as_int(GET(object, name))
 #define IS(object, name) is_true(GET(object, name))
 #define CALL(function, ...) keep(PyObject_CallFunctionObjArgs(function, __VA_ARGS__ __VA_OPT__(,) NULL))
 #define METHOD(object, name, ...) \
     keep(PyObject_CallMethodObjArgs(object, names[NAME_##name], __VA_ARGS__ __VA_OPT__(,) NULL))
-#define TUPLE(...) tuple_of((Object[]){__VA_ARGS__}, sizeof((Object[]){__VA_ARGS__}) / sizeof(Object))
+#define TUPLE(...) ({ Object items[] = {__VA_ARGS__}; tuple_of(items, sizeof items / sizeof *items); })
 
 Py_ssize_t no_exception(Py_ssize_t result);
 Object integer(long value);
@@ -47,7 +66,7 @@ Object unsigned_integer(uint64_t value);
 Object boolean(bool value);
 Object bytes_of(const void *data, size_t size);
 Object tuple_of(const Object *items, size_t count);
-Object named_tuple(Object type, Object items);
+Object named_tuple(Object type, const Object *items, size_t count);
 /* An instance of a class with slots, none of them set. */
 Object instance_of(Object type);
 
@@ -60,10 +79,14 @@ const char *as_bytes(Object value, size_t *size);
 size_t copy_bytes(void *to, size_t room, Object value);
 
 Py_ssize_t length(Object container);
+/* Of a list or a tuple. */
 Object item(Object sequence, Py_ssize_t index);
 Object pop_last(Object list);
+/* Of a dictionary or a set. */
 bool contains(Object container, Object key);
 /* NULL when the dictionary has no such key. */
 Object lookup(Object dictionary, Object key);
 void store(Object dictionary, Object key, Object value);
+void delete(Object dictionary, Object key);
+/* If it is there; also from an OrderedDict. */
 void discard(Object dictionary, Object key);

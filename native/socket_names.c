@@ -21,7 +21,7 @@ bool handle_getpeername(struct call *call)
 {
     int sock = caller_copy(call, INT_ARGUMENT(call, 0));
     Object cookie = cookie_of(sock), end = lookup(core.ends_by_cookie, cookie);
-    if (!end || IS(end, closed) || contains(GET(core.worker, connecting), cookie))
+    if (!end || IS(end, closed) || contains(FINAL(GET(core.worker, connecting)), cookie))
         return false;
     union address real;
     if (GET_INT(end, kind) != UNIX && getpeername(sock, &real.any, &(socklen_t){sizeof real}))

@@ -85,7 +85,19 @@ struct name name_from(Object address, Object port)
     return name;
 }
 
+/* Both ends of a connection have the same two names, and the next connection has one of them again. */
 Object name_object(struct name name)
 {
-    return TUPLE(bytes_of(name.address, sizeof name.address), integer(ntohs(name.port)));
+    static struct {
+        struct name name;
+        Object object;
+    } last[16];
+    __auto_type known = &last[ntohs(name.port) % 16];
+    if (!known->object || memcmp(&known->name, &name, sizeof name)) {
+        Object made = TUPLE(bytes_of(name.address, sizeof name.address), integer(ntohs(name.port)));
+        Py_XDECREF(known->object);
+        known->name = name;
+        known->object = new_reference(made);
+    }
+    return keep(new_reference(known->object));
 }

@@ -11,9 +11,9 @@ bool is_untimed(int listener)
 
 void waiter_park(const struct call *call, Object listener, int fd)
 {
-    Object thread = caller_thread(call), by_thread = GET(core.pending, by_thread), free = GET(core.pending, _free);
-    bool prepared = IS(listener, armed) && contains(GET(core.accepting, _lives), caller_process(call)) &&
-                    length(free) && as_int(item(free, -1)) < GET_INT(core.pending, _room);
+    Object thread = caller_thread(call), by_thread = FINAL(GET(core.pending, by_thread)), free = FINAL(GET(core.pending, _free));
+    bool prepared = IS(listener, armed) && contains(FINAL(GET(core.accepting, _lives)), caller_process(call)) &&
+                    length(free) && as_int(item(free, length(free) - 1)) < GET_INT(core.pending, _room);
     if (!prepared || contains(by_thread, thread) || !is_untimed(fd)) {
         PYTHON(wait_in_accept, core.worker, listener, call->program, call_object(call), integer(fd));
         return;
@@ -22,13 +22,13 @@ void waiter_park(const struct call *call, Object listener, int fd)
         checked(dup3(fd, (int)GET_INT(listener, number), O_CLOEXEC));
         SET(listener, held, Py_True);
     }
-    Object waiter = instance_of(GET(core.support, WaitingCall)), slot = pop_last(free);
+    Object waiter = instance_of(SUPPORT(WaitingCall)), slot = pop_last(free);
     SET(waiter, program, call->program);
     SET(waiter, call, call_object(call));
     SET(waiter, _pending, core.pending);
     SET(waiter, _slot, slot);
     SET(waiter, _timer, Py_None);
-    SET(waiter, _clean_ups, keep(PyTuple_New(0)));
+    SET(waiter, _clean_ups, FINAL(tuple_of(NULL, 0)));
     SET(waiter, done, Py_False);
     SET(waiter, cancelled, Py_False);
     core.pending_slots[as_int(slot)] = (uint64_t)GET_INT(call->program, number) << 32 | call->raw.pid;
@@ -39,7 +39,7 @@ void waiter_park(const struct call *call, Object listener, int fd)
 static Object first_of(Object listener)
 {
     Object waiter;
-    return PyDict_Next(GET(listener, waiting), &(Py_ssize_t){0}, NULL, &waiter) ? keep(Py_NewRef(waiter)) : NULL;
+    return PyDict_Next(GET(listener, waiting), &(Py_ssize_t){0}, NULL, &waiter) ? keep(new_reference(waiter)) : NULL;
 }
 
 /* The call that has waited longest and is still being made; NULL when there is none. */
@@ -69,8 +69,8 @@ void waiter_leave(Object listener, Object waiter)
 {
     Object thread = item(GET(waiter, call), 1);
     SET(waiter, done, Py_True);
-    discard(GET(core.pending, by_thread), thread);
-    discard(GET(listener, waiting), thread);
+    delete(FINAL(GET(core.pending, by_thread)), thread);
+    delete(GET(listener, waiting), thread);
     listener_let_go(listener);
 }
 
@@ -79,6 +79,6 @@ void waiter_answered(Object waiter)
     Object slot = GET(waiter, _slot);
     if (as_int(slot)) {
         core.pending_slots[as_int(slot)] = 0;
-        no_exception(PyList_Append(GET(core.pending, _free), slot));
+        no_exception(PyList_Append(FINAL(GET(core.pending, _free)), slot));
     }
 }

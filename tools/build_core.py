@@ -17,7 +17,7 @@ from appswitch.trap import core
 SOURCES = sorted(core.SOURCES.glob("*.c"))
 FILE_NAME = "_core.abi3.so"
 FLAGS = [
-    *("-std=gnu11", "-fvisibility=hidden", "-fstack-protector-strong", "-fno-plt"),
+    *("-std=gnu11", "-fvisibility=hidden", "-fstack-protector-strong", "-fno-plt", "-flto=auto"),
     *("-Wall", "-Wextra", "-Wconversion", "-Werror"),
     "-DPy_LIMITED_API=0x030B0000",
     f"-DSOURCES={core.checksum()}",

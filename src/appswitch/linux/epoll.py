@@ -68,11 +68,14 @@ class LastReference:
     An epoll item lives as long as the file does: add it, close our descriptor, and see whether it still reports.
     """
 
+    __slots__ = ("_epoll", "fd")
+
     def __init__(self) -> None:
         self._begin()
 
     def _begin(self) -> None:
         self._epoll = select.epoll()
+        self.fd = self._epoll.fileno()
 
     def close_and_tell(self, fd: int) -> bool:
         """Close `fd` (of a socket that is always ready, as an unconnected TCP one is); True if nobody else has it."""

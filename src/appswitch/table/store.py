@@ -14,7 +14,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
 import lmdb
 
@@ -66,7 +66,7 @@ class Table:
     """One process's handle on the table. Not to be carried over fork(): open another in the child."""
 
     def __init__(self, path: str, *, readonly: bool = False) -> None:
-        self._env = lmdb.open(
+        self._env: Final = lmdb.open(
             path,
             map_size=MAP_SIZE,
             max_dbs=16,

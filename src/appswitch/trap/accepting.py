@@ -6,6 +6,7 @@ import errno
 import math
 import os
 from collections.abc import Callable, Iterable
+from typing import Final
 
 from appswitch.linux.seccomp import Call
 from appswitch.trap.events import Events
@@ -31,7 +32,7 @@ class Accepting:
         self._listeners = listeners
         self._resume = arrived
         #: Processes that have waited in accept(), as pidfds.
-        self._lives: dict[int, int] = {}
+        self._lives: Final[dict[int, int]] = {}
 
     def watch(self, listener: Listener) -> None:
         """Make ready for calls on a new one."""

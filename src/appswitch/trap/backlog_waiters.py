@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import time
 from collections.abc import Callable
+from typing import Final
 
 from appswitch.trap.events import Events
 
@@ -17,7 +18,7 @@ class BacklogWaiters:
 
     def __init__(self, events: Events) -> None:
         self._events = events
-        self._waiting: dict[int, dict[int, Callable[[], None]]] = {}
+        self._waiting: Final[dict[int, dict[int, Callable[[], None]]]] = {}
         self._order = itertools.count()
 
     def when(self, cookie: int, callback: Callable[[], None]) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from random import Random
+from typing import Final
 
 from appswitch.model import balance
 from appswitch.model.resolve import Decision, resolve, where
@@ -20,7 +21,7 @@ class Decisions:
     def __init__(self, table: Table) -> None:
         self._table = table
         #: By program, destination and port; with the number of the table's write as of which each holds.
-        self._known: dict[tuple[int, bytes, int], tuple[int, Decision]] = {}
+        self._known: Final[dict[tuple[int, bytes, int], tuple[int, Decision]]] = {}
         self._turns: dict[tuple[bytes, int], int] = {}
         self._random = Random()
 

@@ -25,6 +25,8 @@ EPOLL_LARGE, _LARGE_SPARED = 16_000, 256
 class Epolls:
     """The epolls of one program; `group` gives the process of a thread."""
 
+    __slots__ = ("_copies", "_group", "_known", "_large", "_round")
+
     def __init__(self, group: Callable[[int], int]) -> None:
         self._group = group
         self._round = 0

@@ -12,6 +12,7 @@ import resource
 import select
 import time
 from collections.abc import Callable
+from typing import Final
 
 from appswitch.linux import epoll, timerfd
 from appswitch.table.counters import Counters
@@ -34,9 +35,9 @@ class Events:
     def __init__(self, counters: Counters) -> None:
         self._counters = counters
         self._epoll = select.epoll()
-        self._callbacks: dict[int, Callable[[int], object]] = {}
+        self._callbacks: Final[dict[int, Callable[[int], object]]] = {}
         self._handles = itertools.count(_FIRST_HANDLE)
-        self._timers: list[tuple[float, int]] = []
+        self._timers: Final[list[tuple[float, int]]] = []
         self._due: dict[int, Callable[[], object]] = {}
         self._order = itertools.count()
         # Numbers for watches of files that are not ours for long are kept by this while no file is there.
@@ -111,7 +112,7 @@ class Events:
         """Do not call back; nothing happens if that was done."""
         self._due.pop(timer, None)
         if len(self._timers) > 2 * len(self._due) + _CANCELLED_KEPT:
-            self._timers = [item for item in self._timers if item[1] in self._due]
+            self._timers[:] = [item for item in self._timers if item[1] in self._due]
             heapq.heapify(self._timers)
 
     # the loop ---------------------------------------------------------------------------------------

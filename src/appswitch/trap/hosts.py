@@ -6,6 +6,7 @@ import os
 import time
 from collections import OrderedDict
 from collections.abc import Collection
+from typing import Final
 
 from appswitch.header.connection import Sender
 from appswitch.header.keys import KeyRing
@@ -52,10 +53,10 @@ class Hosts:
     def __init__(self) -> None:
         self.node = Node()
         self.ring: KeyRing | None = None
-        self._sender = Sender(os.urandom)
-        self._peers: OrderedDict[str, Peer] = OrderedDict()
+        self._sender: Final = Sender(os.urandom)
+        self._peers: Final[OrderedDict[str, Peer]] = OrderedDict()
         #: Addresses that did not answer → until when they are tried last.
-        self._silent: dict[str, float] = {}
+        self._silent: Final[dict[str, float]] = {}
 
     def join(self, node: Node) -> None:
         """What the supervisor says of this host, now."""

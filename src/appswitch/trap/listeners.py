@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from itertools import islice
+from typing import Final
 
 from appswitch.linux import sock_diag
 from appswitch.linux.view import View
@@ -89,7 +90,7 @@ class Listeners:
         self.vigilant = False
         self._diag = diag
         self._hosts = hosts
-        self._by_cookie: dict[int, Listener] = {}
+        self._by_cookie: Final[dict[int, Listener]] = {}
         #: Listeners of other workers' programs, passed to programs of ours.
         self._guests: dict[int, Listener] = {}
         #: The cookie of a native socket, or of a listener that was shut down → the listener that replaced it (its dups
@@ -100,7 +101,7 @@ class Listeners:
         #: Closed ones that have yet to go.
         self._closed: dict[int, Listener] = {}
         self._dropping = False
-        self.accepting = Accepting(events, pending, self._all, arrived)
+        self.accepting: Final = Accepting(events, pending, self._all, arrived)
         self.get = self._by_cookie.get
         self.in_place_of = self._natives.get
 

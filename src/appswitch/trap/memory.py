@@ -37,6 +37,8 @@ def scarce(rooms: Iterable[Room]) -> Room | None:
 class Memory:
     """This process's."""
 
+    __slots__ = ("_groups", "_short", "_told", "_until")
+
     def __init__(self) -> None:
         self._groups: list[str] | None = None
         self._short, self._until = False, 0.0

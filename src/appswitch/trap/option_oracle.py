@@ -7,6 +7,7 @@ import os
 import socket
 from collections.abc import Iterator
 from socket import AF_INET, IPPROTO_TCP, SOCK_STREAM, TCP_CONGESTION
+from typing import Final
 
 from appswitch.linux.sockopt import TCP_ULP
 
@@ -23,7 +24,7 @@ class OptionOracle:
 
     def __init__(self) -> None:
         self._sockets: dict[tuple[int, bool], tuple[socket.socket, ...]] = {}
-        self._answers: dict[tuple[int, bool, int, int, bytes, int], bytes] = {}
+        self._answers: Final[dict[tuple[int, bool, int, int, bytes, int], bytes]] = {}
 
     def set(self, family: int, listening: bool, level: int, name: int, value: bytes, uid: int) -> bytes | None:
         """What an option reads after this user has set it on a socket with the defaults; OSError as the kernel has it.

@@ -68,6 +68,10 @@ class Program:
     what they accept and whether that came by IPv4.
     """
 
+    # Those that the compiled core reads at each call.
+    __slots__ = ("__dict__", "_fdinfo", "_groups", "_namespace", "_pidfds", "acceptors", "epolls", "identity",
+                 "listener", "number", "options", "refused", "touched")  # fmt: skip
+
     def __init__(
         self,
         number: int,

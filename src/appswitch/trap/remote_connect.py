@@ -16,6 +16,7 @@ import struct
 import time
 from collections.abc import Callable, Sequence
 from socket import AF_INET6, IPPROTO_TCP, SOL_SOCKET
+from typing import Final
 
 from appswitch.linux import libc
 from appswitch.model.identity import Tags
@@ -241,7 +242,7 @@ class RemoteConnects:
 
     def __init__(self, events: Events) -> None:
         self._events = events
-        self._by_cookie: dict[int, tuple[RemoteConnect, Callable[[], int]]] = {}
+        self._by_cookie: Final[dict[int, tuple[RemoteConnect, Callable[[], int]]]] = {}
 
     def __bool__(self) -> bool:
         return bool(self._by_cookie)

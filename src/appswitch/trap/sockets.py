@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 from socket import SOL_SOCKET
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from appswitch.header.connection import Header
 from appswitch.header.keys import KeyRing
@@ -147,12 +147,12 @@ class Ends:
     def __init__(self, path: str, live: Callable[[], set[int]]) -> None:
         """`live` tells the cookies of all ends that still exist; asked only when the file is full."""
         self._live = live
-        self._by_cookie: dict[int, End] = {}
+        self._by_cookie: Final[dict[int, End]] = {}
         self._of_others: dict[int, End] = {}
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         self._count = max(_FIRST_SLOTS, os.fstat(self._fd).st_size // _RECORD.size)
         self._map = self._resize(self._count)
-        self._free: list[int] = []
+        self._free: Final[list[int]] = []
         with memoryview(self._map).cast("Q") as words:
             cookies = words[:: _RECORD.size // 8].tolist()
         for slot in range(self._count - 1, -1, -1):
@@ -225,7 +225,7 @@ class Ends:
         slots = [end.slot for cookie in cookies if (end := pop(cookie, None)) is not None and end.slot >= 0]
         for slot in slots:
             _COOKIE.pack_into(self._map, slot * size, 0)
-        self._free += slots
+        self._free.extend(slots)
 
     def forget_program(self, program: int) -> None:
         self.forget(*[end.cookie for end in self._by_cookie.values() if end.program == program])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from appswitch.table.store import Table
 from appswitch.trap.events import Events
@@ -39,7 +39,7 @@ class TableWaiters:
         self._armed = False
         self._deadlines: dict[Key, float] = {}
         self._nobody: dict[tuple[bytes, int], float] = {}
-        self.held: dict[int, bytes] = {}
+        self.held: Final[dict[int, bytes]] = {}
 
     def until(self, key: Key, now: float, seconds: float) -> float:
         """Until when this thread waits: a call that a signal interrupts goes on where it was."""

@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from socket import SOL_SOCKET
+from typing import Final
 
 from appswitch.linux import seccomp
 from appswitch.linux.seccomp import Call
@@ -123,14 +124,14 @@ class Pending:
 
     def __init__(self, path: str, events: Events) -> None:
         self.events = events
-        self.by_thread: dict[int, WaitingCall] = {}
+        self.by_thread: Final[dict[int, WaitingCall]] = {}
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         os.ftruncate(fd, _SLOTS * 8)
         reserve(fd, RESERVED)
         self._room = RESERVED // 8
-        self._slots = memoryview(mmap.mmap(fd, _SLOTS * 8)).cast("Q")
+        self._slots: Final = memoryview(mmap.mmap(fd, _SLOTS * 8)).cast("Q")
         self._fd = fd
-        self._free = list(range(_SLOTS - 1, 0, -1))
+        self._free: Final = list(range(_SLOTS - 1, 0, -1))
         found = memoryview(os.pread(fd, 8 * _SLOTS, 0)).cast("Q")  # by the mapping holes would take room, too
         slots = [slot for slot, call in enumerate(found) if call]
         for slot in slots:

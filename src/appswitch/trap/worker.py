@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import Protocol
+from typing import Final, Protocol
 
 from appswitch.linux import epoll, procfs, sock_diag
 from appswitch.linux.routes import is_routed
@@ -83,20 +83,20 @@ class Worker:
     def __init__(self, supervisor: SupervisorLink, settings: WorkerSettings, reactions: Reactions) -> None:
         os.chdir(settings.run_dir)  # listeners are named by short relative paths: sun_path holds 108 bytes
         self.settings = settings
-        self.table = _open_table(settings.table)
-        self.counters = Counters(settings.counters)
-        self.events = Events(self.counters)
-        self.pending = Pending(settings.pending, self.events)
+        self.table: Final = _open_table(settings.table)
+        self.counters: Final = Counters(settings.counters)
+        self.events: Final = Events(self.counters)
+        self.pending: Final = Pending(settings.pending, self.events)
         self.binding = Binding(settings.pending + ".bind")
         self.park = self.pending.park
         self.diag = sock_diag.open_socket()
         self.programs: dict[int, Program] = {}
-        self.hosts = Hosts()
-        self.ends = Ends(settings.ends, self._live_ends)
+        self.hosts: Final = Hosts()
+        self.ends: Final = Ends(settings.ends, self._live_ends)
         self._others = settings.others_ends
         self.alone = not self._others
         self.relay = RelayClient(self.events)
-        self.listeners = Listeners(
+        self.listeners: Final = Listeners(
             self.table,
             self.events,
             self.pending,
@@ -110,23 +110,23 @@ class Worker:
             changed=partial(reactions.row_changed, self),
         )
         self.listeners.at_rest = GivingBack(self.events, self.ends, supervisor).look
-        self.backlog_waiters = BacklogWaiters(self.events)
-        self.table_waiters = TableWaiters(self.events, self.table)
+        self.backlog_waiters: Final = BacklogWaiters(self.events)
+        self.table_waiters: Final = TableWaiters(self.events, self.table)
         #: Connections that wait for room in a listener's queue, by the cookie of the client's end.
-        self.connecting: dict[int, Connecting] = {}
-        self.remote_connects = RemoteConnects(self.events)
+        self.connecting: Final[dict[int, Connecting]] = {}
+        self.remote_connects: Final = RemoteConnects(self.events)
         #: Connects to other hosts whose sockets the programs have not yet, by the cookie of the caller's own.
-        self.held: dict[int, object] = {}
+        self.held: Final[dict[int, object]] = {}
         self.random = random.Random()
-        self.decisions = Decisions(self.table)
+        self.decisions: Final = Decisions(self.table)
         self.decide = self.decisions.decide
         self.source_ports = SourcePorts(settings.index, settings.workers)
         #: Ephemeral ports that were bound to lately, by virtual IP, in order.
         self.ephemeral: dict[tuple[bytes, int], None] = {}
-        self.last_reference = epoll.LastReference()
-        self.option_oracle = OptionOracle()
+        self.last_reference: Final = epoll.LastReference()
+        self.option_oracle: Final = OptionOracle()
         self.peers = handoff.Peers(f"{settings.run_dir}/state/pids")
-        self.buffers = handoff.Buffers.probe()
+        self.buffers: Final = handoff.Buffers.probe()
         self.receiver = handoff.Receiver(self.peers, self.buffers, self.counters, partial(reactions.note_late, self))
         self._instances = itertools.count(time.monotonic_ns() & 0xFFFFFF)
         self._short_at = self._table_failed_at = -_SHORT_TOLD_EVERY
