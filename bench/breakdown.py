@@ -1,4 +1,4 @@
-"""Where the microseconds of a connection go, on one core: Python, the kernel for the worker, the programs."""
+"""Where the microseconds of a connection go, on one core: the worker's code, its system calls, the programs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .transactions import CPU, counts, parse
 
 CASE = "breakdown"
 CELL = "blocking server, one core"
-WHOLE, PYTHON, KERNEL, CALLS = "whole", "Python", "kernel", "calls"
+WHOLE, OWN_CODE, KERNEL, CALLS = "whole", "own code", "kernel", "calls"
 BARE, CAREFUL = "bare handler", "careful handler"
 _FLOORS = {BARE: "bare", CAREFUL: "careful"}
 """Handlers of floor.py, by what it calls them."""
@@ -60,14 +60,14 @@ def _client(lab: Lab, switch: Switch, count: int, cpu: int | None) -> str:
 def _measure(lab: Lab, switch: Switch) -> None:
     count = max(AT_LEAST, lab.settings.transactions)
     workers = [pid for pid, role in switch.pids().items() if role.startswith("worker")]
-    whole, python, kernel = [], [], []
+    whole, own_code, kernel = [], [], []
     for _ in range(lab.settings.rounds):
         before = _times(workers)
         whole.append(parse(_client(lab, switch, count, CPU)).median)
         user, system = (after - then for after, then in zip(_times(workers), before, strict=True))
-        python.append(user / count)
+        own_code.append(user / count)
         kernel.append(system / count)
-    for what, samples in ((WHOLE, whole), (PYTHON, python), (KERNEL, kernel)):
+    for what, samples in ((WHOLE, whole), (OWN_CODE, own_code), (KERNEL, kernel)):
         lab.results.put(CASE, CELL, what, samples)
 
 

@@ -18,8 +18,8 @@ from pathlib import Path
 from appswitch.model.address import pack
 from appswitch.table.store import Table
 
-from . import page
-from .lab import HERE, Lab
+from . import page, stores, web
+from .lab import HERE, Lab, need
 from .procs import Unavailable, until
 from .report import cluster as report
 from .stats import quantile
@@ -32,9 +32,12 @@ sys.path.insert(0, str(HERE.parent / "tests"))
 from service.acting import SOURCES, Actor, start_actor
 from support.hosts import Host, Hosts
 from support.modes import MYSELF
+from support.program import Program
 
 HOSTS = 5
 NATIVE, APPSWITCH = "native", Lab.APPSWITCH
+PAIRS = {NATIVE: (0, 1), Lab.NO_CORE: (2, 3), APPSWITCH: (0, 1)}
+"""The client's host and the server's."""
 PINNED, UNPINNED = "one core", "unpinned"
 PLACEMENTS: dict[str, int | None] = {PINNED: 0, UNPINNED: None}
 ROLES = {"blocking": 7000, "polling": 7001, "echo": 7002, "iperf": 5001}
@@ -58,7 +61,8 @@ class Cluster:
         first, *others = self.hosts
         first.up("--node-interface", "eth0")
         token = first.cli("token").strip()
-        self.hosts.at_once(lambda host: host.up("--join", token), others)
+        env = {self.hosts[index]: {"APPSWITCH_WITHOUT": "core"} for index in PAIRS[Lab.NO_CORE]}
+        self.hosts.at_once(lambda host: host.up("--join", token, env=env.get(host)), others)
         self.await_members(HOSTS)
         self.tables = [Table(f"{host.run_dir}/table", readonly=True) for host in self.hosts]
 
@@ -124,56 +128,48 @@ def _actor(cluster: Cluster, host: Host, ip: str) -> Actor:
 
 @dataclass
 class Pair:
-    """Client and server on two hosts, native and under AppSwitch, one core or free."""
+    """Client and server of a variant on two hosts, on one core or free."""
 
     cluster: Cluster
-    cpu: int | None
+    variant: str
+    cpu: int | None = None
 
-    @property
-    def server(self) -> Host:
-        return self.cluster.hosts[1]
+    def __post_init__(self) -> None:
+        self.client, self.server = (self.cluster.hosts[index] for index in PAIRS[self.variant])
+        self.name = self.server.address if self.variant == NATIVE else f"peer-{self.server.number}"
+        for host in (self.client, self.server):
+            for pid in host.processes():
+                os.sched_setaffinity(pid, range(os.cpu_count() or 1) if self.cpu is None else {self.cpu})
 
-    @property
-    def client(self) -> Host:
-        return self.cluster.hosts[0]
+    def _start(self, host: Host, argv: Sequence[str], name: str | None = None) -> Program:
+        words = list(argv) if self.cpu is None else ["taskset", "-c", str(self.cpu), *argv]
+        return host.start(words, "native", MYSELF) if self.variant == NATIVE else host.run(words, name=name)
 
-    def _placed(self, argv: Sequence[str]) -> list[str]:
-        return list(argv) if self.cpu is None else ["taskset", "-c", str(self.cpu), *argv]
-
-    def serve(self, stack: ExitStack) -> None:
-        """Start all servers, native ones at the host's address and others as `peer`, and wait until they serve."""
-        if self.cpu is not None:
-            for host in (self.client, self.server):
-                for pid in host.processes():
-                    os.sched_setaffinity(pid, {self.cpu})
-        else:
-            for host in (self.client, self.server):
-                for pid in host.processes():
-                    os.sched_setaffinity(pid, range(os.cpu_count() or 1))
-        transact = self.cluster.lab.transact
-        for role, port in ROLES.items():
-            argv = [*transact, "server", "0.0.0.0", str(port), role]
-            if role == "iperf":
-                argv = ["iperf", "-s", "-p", str(port), "-y", "C"]
-            native = self.server.start(self._placed(argv), f"native-{role}", MYSELF)
-            stack.callback(native.stop)
-            name = f"peer-{role}"
-            stack.callback(self.server.run(self._placed(argv), name=name).stop)
-            for host in (self.server, self.client):
-                host.wait_service(name, port)
+    def serve(self, stack: ExitStack, argv: Sequence[str], port: int) -> None:
+        """Start a server, and wait until the client can reach it."""
+        stack.callback(self._start(self.server, argv, self.name).stop)
+        if self.variant == NATIVE:
             _await_native(self.server, port)
+        else:
+            for host in (self.server, self.client):
+                host.wait_service(self.name, port)
 
-    def run(self, variant: str, argv: Sequence[str]) -> str:
-        """Run a client and return what it prints; `{}` in its words is the server's name or address."""
-        role = next(role for role, port in ROLES.items() if str(port) in argv)
-        where = f"peer-{role}" if variant == APPSWITCH else self.server.address
-        words = self._placed([word.format(where) for word in argv])
-        if variant == APPSWITCH:
-            return self.client.check(words, status=0, timeout=_LONG).stdout
-        program = self.client.start(words, "native", MYSELF)
-        if program.wait(_LONG):
-            raise Unavailable(f"{program}")
-        return program.output()
+    def begin(self, argv: Sequence[str]) -> Program:
+        """Start a client; `{}` in its words is the server's name or address."""
+        return self._start(self.client, [word.format(self.name) for word in argv])
+
+    def run(self, argv: Sequence[str]) -> str:
+        return _printed(self.begin(argv))
+
+    def add(self, case: str, cell: str, value: float) -> None:
+        results = self.cluster.lab.results
+        results.put(case, cell, self.variant, [*results.get(case, cell, self.variant).samples, value])
+
+
+def _printed(program: Program) -> str:
+    if program.wait(_LONG):
+        raise Unavailable(f"{program}")
+    return program.output()
 
 
 def _await_native(host: Host, port: int) -> None:
@@ -189,32 +185,53 @@ def between_two(cluster: Cluster) -> None:
     lab = cluster.lab
     count = lab.settings.transactions
     for placement, cpu in PLACEMENTS.items():
-        pair = Pair(cluster, cpu)
+        pairs = [Pair(cluster, variant, cpu) for variant in PAIRS]
         with ExitStack() as stack:
-            pair.serve(stack)
+            for role, port in ROLES.items():
+                argv = [*lab.transact, "server", "0.0.0.0", str(port), role]
+                for pair in pairs:
+                    pair.serve(stack, ["iperf", "-s", "-p", str(port), "-y", "C"] if role == "iperf" else argv, port)
             for number in range(lab.settings.rounds):
                 lab.say(f"between two hosts, {placement}: round {number + 1} of {lab.settings.rounds}")
-                for variant in (NATIVE, APPSWITCH):
-                    _round(pair, placement, variant, count)
+                for pair in pairs:
+                    _round(pair, placement, count)
 
 
-def _round(pair: Pair, placement: str, variant: str, count: int) -> None:
+def _round(pair: Pair, placement: str, count: int) -> None:
     lab, counts = pair.cluster.lab, [str(count // 10), str(count)]
 
     def add(case: str, cell: str, value: float) -> None:
-        cell = f"{cell}, {placement}"
-        lab.results.put(case, cell, variant, [*lab.results.get(case, cell, variant).samples, value])
+        pair.add(case, f"{cell}, {placement}", value)
 
     for role in ("blocking", "polling"):
-        taken = parse_transactions(pair.run(variant, [*lab.transact, "client", "{}", str(ROLES[role]), *counts]))
+        taken = parse_transactions(pair.run([*lab.transact, "client", "{}", str(ROLES[role]), *counts]))
         add("connect", f"{role} server", taken.connect)
         add("transaction", f"{role} server", taken.median)
-    lines = pair.run(variant, [*lab.transact, "exchange", "{}", str(ROLES["echo"]), *counts]).split()
+    lines = pair.run([*lab.transact, "exchange", "{}", str(ROLES["echo"]), *counts]).split()
     add("exchange", "1 byte each way", quantile([int(line) / 1000 for line in lines], 0.5))
     for size, length in SIZES.items():
         seconds = f"{lab.settings.transfer_s:g}"
         argv = ["iperf", "-c", "{}", "-p", str(ROLES["iperf"]), "-l", str(length), "-t", seconds, "-y", "C"]
-        add("throughput", size, parse_csv(pair.run(variant, argv).splitlines()[0]))
+        add("throughput", size, parse_csv(pair.run(argv).splitlines()[0]))
+
+
+def busy(cluster: Cluster) -> None:
+    """New connections while kept ones keep all processors busy."""
+    need("nginx", "wrk")
+    lab, pairs = cluster.lab, [Pair(cluster, variant) for variant in PAIRS]
+    wrk = ["wrk", "-t1", "-c8", f"-d{max(1, round(3 * lab.settings.requests_s))}s", "--timeout", "5s", "http://{}/"]
+    with ExitStack() as stack:
+        for pair in pairs:
+            pair.serve(stack, web.nginx(lab, pair.name, "80"), 80)
+            pair.serve(stack, stores.redis(lab)("0.0.0.0", stores.REDIS_PORT), stores.REDIS_PORT)
+        for pair in pairs * lab.settings.rounds:
+            with ExitStack() as clients:
+                clients.callback(
+                    pair.begin(["redis-benchmark", "-h", "{}", "-t", "set", "-c", "4", "-n", "9999999"]).stop
+                )
+                asking = {report.KEPT: pair.begin(wrk), report.NEW: pair.begin([*wrk, "-H", "Connection: close"])}
+                for cell, program in asking.items():
+                    pair.add("busy", cell, web.parse(_printed(program)))
 
 
 def failure(cluster: Cluster, times: int) -> None:
@@ -270,6 +287,7 @@ def _wire_bytes(host: Host) -> int:
 CASES: dict[str, Callable[[Cluster], None]] = {
     "propagation": lambda cluster: propagation(cluster, cluster.lab.settings.listeners),
     "between": between_two,
+    "busy": busy,
     "failure": lambda cluster: failure(cluster, cluster.lab.settings.deaths),
     "idle": lambda cluster: idle(cluster, 3 * cluster.lab.settings.idle_s),  # tables are compared every 30 s
 }

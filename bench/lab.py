@@ -58,6 +58,9 @@ class Lab:
     _switches: int = 0
 
     APPSWITCH: ClassVar[str] = "AppSwitch"
+    NO_CORE: ClassVar[str] = "without the core"
+    #: What the switch of each of these variants leaves out.
+    BOTH_WAYS: ClassVar[dict[str, str]] = {NO_CORE: "core", APPSWITCH: ""}
 
     def say(self, text: str) -> None:
         """Progress, on standard error."""

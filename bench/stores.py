@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import pwd
 import re
 import shutil
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 from .bridge import SERVER_ADDRESS, Bridge
@@ -50,11 +52,11 @@ def parse_pgbench(text: str) -> float:
 
 def run(lab: Lab) -> None:
     """Measure both stores, native, over a bridge and under AppSwitch."""
-    _compare(lab, REDIS_CELLS, _redis(lab), REDIS_PORT, _ask_redis, parse_redis)
+    _compare(lab, REDIS_CELLS, redis(lab), REDIS_PORT, _ask_redis, parse_redis)
     try:
         database = _database(lab)
     except Unavailable as error:
-        for name in (NATIVE, BRIDGE, APPSWITCH):
+        for name in (NATIVE, BRIDGE, *lab.BOTH_WAYS):
             lab.skip(CASE, PG_CELLS, name, str(error))
         return
     _compare(lab, PG_CELLS, database, PG_PORT, _ask_postgres, parse_pgbench)
@@ -80,8 +82,8 @@ def _compare(lab: Lab, cells: Sequence[str], server: Serve, port: int, ask: Ask,
         wait_listening(process.pid, port)
         return lambda cell: parse(lab.procs.run([*bridge.client, *ask(lab, cell, SERVER_ADDRESS, port)]))
 
-    def appswitch(own: ExitStack) -> Measure:
-        switch = own.enter_context(lab.switch())
+    def appswitch(without: str, own: ExitStack) -> Measure:
+        switch = own.enter_context(lab.switch(without=without))
         name = f"bench-{kind}"
         process = lab.procs.spawn(switch.run(*server("0.0.0.0", port), name=name), err=errors("own"), env=switch.env)
         own.callback(lab.procs.stop, process)
@@ -90,12 +92,13 @@ def _compare(lab: Lab, cells: Sequence[str], server: Serve, port: int, ask: Ask,
 
     with ExitStack() as stack:
         variants: dict[str, Measure] = {}
-        for name, make in ((NATIVE, native), (BRIDGE, bridged), (APPSWITCH, appswitch)):
+        both = [(name, partial(appswitch, without)) for name, without in lab.BOTH_WAYS.items()]
+        for name, make in ((NATIVE, native), (BRIDGE, bridged), *both):
             lab.offer(variants, CASE, cells, name, make, stack)
         lab.alternate(CASE, cells, variants, lambda cell, name, taken: lab.results.put(CASE, cell, name, taken))
 
 
-def _redis(lab: Lab) -> Serve:
+def redis(lab: Lab) -> Serve:
     need("redis-server", "redis-benchmark")
     quiet = ["--save", "", "--appendonly", "no", "--protected-mode", "no", "--dir", str(lab.folder)]
     return lambda address, port: ["redis-server", "--bind", address, "--port", str(port), *quiet]
@@ -103,7 +106,7 @@ def _redis(lab: Lab) -> Serve:
 
 def _ask_redis(lab: Lab, cell: str, host: str, port: int) -> list[str]:
     # So many that a run takes about as long as wrk's.
-    count = round(lab.settings.requests_s * {REDIS: 20_000, PIPELINED: 200_000, REDIS_NEW: 1_000}[cell])
+    count = round(lab.settings.requests_s * {REDIS: 20_000, PIPELINED: 200_000, REDIS_NEW: 2_000}[cell])
     more = {REDIS: [], PIPELINED: ["-P", "16"], REDIS_NEW: ["-k", "0"]}[cell]
     command = ["redis-benchmark", "-h", host, "-p", str(port), "-t", "get", "-c", str(CLIENTS), "-n", str(count)]
     return [*command, "--csv", *more]
@@ -142,8 +145,10 @@ def _database(lab: Lab) -> Serve:
     finally:
         lab.procs.stop(process, grace=10.0)
 
+    copies = itertools.count()
+
     def server(address: str, port: int) -> list[str]:
-        data = f"{folder}/{address}-{port}"
+        data = f"{folder}/{next(copies)}"
         lab.procs.run(["cp", "-a", template, data])
         return command(data, address, port)
 

@@ -18,6 +18,7 @@ P90, CONNECT, EXCHANGE, CLOSE = "p90", "connect", "exchange", "close"
 PINNED, UNPINNED = "one core", "unpinned"
 SERVERS = ("blocking", "polling")
 NATIVE, APPSWITCH = "native loopback", Lab.APPSWITCH
+OVER_TCP = " over TCP"
 SERVICE_PORT = 7000
 CPU = 0
 
@@ -46,19 +47,20 @@ def parse(text: str) -> Taken:
 Measure = Callable[[str], Taken]
 
 
-def cell_name(server: str, placement: str) -> str:
-    """The name of a row: say "polling server, one core"."""
-    return f"{server} server, {placement}"
+def cells_of(placement: str) -> list[str]:
+    """The names of rows: say "polling server, one core"."""
+    return [f"{server} server{way}, {placement}" for way in ("", OVER_TCP) for server in SERVERS]
 
 
 def run(lab: Lab) -> None:
     """Measure each placement with a switch of its own, so that the switch's processes are placed alike."""
     for placement, cpu in ((PINNED, CPU), (UNPINNED, None)):
-        cells = [cell_name(server, placement) for server in SERVERS]
+        cells = cells_of(placement)
         with ExitStack() as stack:
             variants: dict[str, Measure] = {}
             lab.offer(variants, CASE, cells, NATIVE, partial(_native, lab, cpu), stack)
-            lab.offer(variants, CASE, cells, APPSWITCH, partial(_appswitch, lab, cpu), stack)
+            for name, without in lab.BOTH_WAYS.items():
+                lab.offer(variants, CASE, cells, name, partial(_appswitch, lab, cpu, without), stack)
             lab.alternate(CASE, cells, variants, partial(_keep, lab))
 
 
@@ -99,8 +101,8 @@ def _native(lab: Lab, cpu: int | None, own: ExitStack) -> Measure:
     return measure
 
 
-def _appswitch(lab: Lab, cpu: int | None, own: ExitStack) -> Measure:
-    switch = own.enter_context(lab.switch(cpu))
+def _appswitch(lab: Lab, cpu: int | None, without: str, own: ExitStack) -> Measure:
+    switch = own.enter_context(lab.switch(cpu, without))
     ports = {mode: SERVICE_PORT + number for number, mode in enumerate(SERVERS)}
     for mode, port in ports.items():
         name = f"bench-{mode}"
@@ -109,8 +111,8 @@ def _appswitch(lab: Lab, cpu: int | None, own: ExitStack) -> Measure:
         switch.wait_service(name, server)
 
     def measure(cell: str) -> Taken:
-        mode = cell.split()[0]
-        argv = switch.run(*lab.transact, "client", f"bench-{mode}", str(ports[mode]), *counts(lab))
+        mode, transport = cell.split()[0], "tcp" if OVER_TCP in cell else "auto"
+        argv = switch.run(*lab.transact, "client", f"bench-{mode}", str(ports[mode]), *counts(lab), transport=transport)
         return parse(lab.procs.run(argv, env=switch.env, cpu=cpu))
 
     return measure

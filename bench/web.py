@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 from .bridge import ADDRESSES, Bridge
@@ -63,11 +64,12 @@ def run(lab: Lab) -> None:
         variants: dict[str, Measure] = {}
         lab.offer(variants, CASE, CELLS, NATIVE, lambda own: _native(lab, own), stack)
         lab.offer(variants, CASE, CELLS, BRIDGE, lambda own: _bridge(lab, own), stack)
-        lab.offer(variants, CASE, CELLS, APPSWITCH, lambda own: _appswitch(lab, own), stack)
+        for name, without in lab.BOTH_WAYS.items():
+            lab.offer(variants, CASE, CELLS, name, partial(_appswitch, lab, without), stack)
         lab.alternate(CASE, CELLS, variants, lambda cell, name, taken: lab.results.put(CASE, cell, name, taken))
 
 
-def _nginx(lab: Lab, name: str, listen: str, upstream: str = "") -> list[str]:
+def nginx(lab: Lab, name: str, listen: str, upstream: str = "") -> list[str]:
     """A command that serves the file, or passes each request on by a new connection to `upstream`."""
     folder = lab.folder / f"nginx-{name}"
     (folder / "root").mkdir(parents=True)
@@ -94,7 +96,7 @@ def _native(lab: Lab, own: ExitStack) -> Measure:
     hosts = []
     for name in ("native", "native-proxy"):
         port = free_port()
-        argv = _nginx(lab, name, f"127.0.0.1:{port}", *hosts[:1])
+        argv = nginx(lab, name, f"127.0.0.1:{port}", *hosts[:1])
         server = lab.procs.spawn(argv, err=_errors(lab, name))
         own.callback(lab.procs.stop, server)
         wait_listening(server.pid, port)
@@ -107,17 +109,17 @@ def _bridge(lab: Lab, own: ExitStack) -> Measure:
     bridge = Bridge(lab.procs, 3)
     hosts = [f"{address}:{PORT}" for address in ADDRESSES[:2]]
     for place, (name, upstream) in enumerate((("bridge", ""), ("bridge-proxy", hosts[0]))):
-        argv = _nginx(lab, name, hosts[place], upstream)
+        argv = nginx(lab, name, hosts[place], upstream)
         server = lab.procs.spawn([*bridge.ends[place], *argv], err=_errors(lab, name))
         own.callback(lab.procs.stop, server)
         wait_listening(server.pid, PORT)
     return lambda cell: parse(lab.procs.run([*bridge.client, *_wrk(lab, cell, *hosts)]))
 
 
-def _appswitch(lab: Lab, own: ExitStack) -> Measure:
-    switch = own.enter_context(lab.switch())
+def _appswitch(lab: Lab, without: str, own: ExitStack) -> Measure:
+    switch = own.enter_context(lab.switch(without=without))
     for name, upstream in ((SERVICE, ""), (PROXY, SERVICE)):
-        argv = switch.run(*_nginx(lab, name, "80", upstream), name=name)
+        argv = switch.run(*nginx(lab, name + without, "80", upstream), name=name)
         server = lab.procs.spawn(argv, err=_errors(lab, name), env=switch.env)
         own.callback(lab.procs.stop, server)
         switch.wait_service(name, server)

@@ -5,10 +5,12 @@ from __future__ import annotations
 from ..lab import Lab
 from ..record import Run
 from ..stats import Results, quantile, ratio
-from .tables import figure, gaps, made, reflow, span, spread, table
+from .tables import beside, figure, gaps, made, reflow, span, spread, table
 
 NATIVE, OWN = "native", Lab.APPSWITCH
 PLACEMENTS = ("one core", "unpinned")
+NEW, KEPT = "nginx, new connection for each", "nginx, keep-alive"
+_COMPARED = (NATIVE, OWN, "÷ native", Lab.NO_CORE)
 ROWS = {
     ("connect", "blocking server"): "connect(), µs",
     ("connect", "polling server"): "connect() to a polling server, µs",
@@ -32,9 +34,27 @@ no wire has a delay. What a real network takes comes on top, with AppSwitch and 
 
 {made(run, "make bench-cluster", "cluster-benchmarks")}
 """
-    sections = {"connect": _between, "propagation": _news, "failure": _failure, "idle": _idle}
+    sections = {"connect": _between, "busy": _busy, "propagation": _news, "failure": _failure, "idle": _idle}
     parts = [section(run.results) for case, section in sections.items() if run.results.has(case)]
     return reflow("\n\n".join([head, *parts, gaps(run.results)])) + "\n"
+
+
+def _compared(results: Results, case: str, cell: str) -> list[str]:
+    native, own = (results.get(case, cell, variant) for variant in (NATIVE, OWN))
+    without = beside(results.median(case, cell, Lab.NO_CORE), native.median)
+    return [spread(native), spread(own), figure(ratio(own.median, native.median)), without]
+
+
+def _busy(results: Results) -> str:
+    rows = [[cell, *_compared(results, "busy", cell)] for cell in (NEW, KEPT)]
+    return f"""
+## Do new connections have their turn on busy hosts?
+
+{table(["requests/s, at the same time", *_COMPARED], rows)}
+
+Three clients ask another host at once, and keep all processors busy: wrk with 8 new connections at a time, wrk with 8
+kept ones, and redis-benchmark with 4.
+"""
 
 
 def _between(results: Results) -> str:
@@ -44,9 +64,7 @@ def _between(results: Results) -> str:
     rows = []
     for place in PLACEMENTS:
         for (case, what), words in ROWS.items():
-            cell = f"{what}, {place}"
-            both = (spread(results.get(case, cell, variant)) for variant in (NATIVE, OWN))
-            rows.append([f"{words}; {place}", *both, figure(share(case, cell))])
+            rows.append([f"{words}; {place}", *_compared(results, case, f"{what}, {place}")])
     found = {
         case: [(case, f"{what}, {place}") for one, what in ROWS if one == case for place in PLACEMENTS]
         for case in ("connect", "throughput")
@@ -59,12 +77,13 @@ def _between(results: Results) -> str:
     return f"""
 ## What does a connection between hosts cost?
 
-{table(["", NATIVE, OWN, "÷ native"], rows)}
+{table(["", *_COMPARED], rows)}
 
 A new connection takes {span(more, 0)} µs more than natively, whatever the network's delay: there is no round trip more.
 Then the program has a TCP socket of its own with nothing of AppSwitch in the path, and data flows at
 {span((share(*cell) for cell in found["throughput"]), 2)} times the native rate. *One core*: all processes share one
-processor, those of both switches too. *Unpinned*: the scheduler places them.
+processor, those of both switches too. *Unpinned*: the scheduler places them. *Without the core*: between two hosts
+whose switches do not use the [compiled core](core.md) (in brackets: ÷ native).
 """
 
 

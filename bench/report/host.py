@@ -6,11 +6,13 @@ from collections.abc import Callable, Sequence
 
 from .. import breakdown, footprint, startup, stores, throughput, transactions, web
 from .. import table as large
+from ..lab import Lab
 from ..record import Run
 from ..stats import Results, ratio
-from .tables import figure, gaps, made, reflow, span, spread, table
+from .tables import beside, figure, gaps, made, reflow, span, spread, table
 
 NATIVE, BRIDGE, OWN = "native loopback", "veth + bridge", "AppSwitch"
+NO_CORE = Lab.NO_CORE
 VARIANTS = (NATIVE, BRIDGE, OWN)
 
 
@@ -34,6 +36,7 @@ bridge between them, as containers have it.
 {made(run, "make bench", "benchmarks")}
 
 *One core*: all processes share one processor, the switch's too. *Unpinned*: the scheduler places them.
+*AppSwitch* has its [compiled core](core.md); *without the core* Python answers all calls (in brackets: ÷ native).
 """
     parts = [section(run) for case, section in sections.items() if run.results.has(case)]
     return reflow("\n\n".join([head, *parts, gaps(run.results)])) + "\n"
@@ -53,6 +56,10 @@ def _compared(results: Results, case: str, cells: Sequence[str], digits: int | N
 
 def _share(results: Results, case: str, cell: str, other: str = NATIVE) -> float | None:
     return ratio(results.median(case, cell, OWN), results.median(case, cell, other))
+
+
+def _without_core(results: Results, case: str, cell: str) -> str:
+    return beside(results.median(case, cell, NO_CORE), results.median(case, cell, NATIVE), 0)
 
 
 def _throughput(run: Run) -> str:
@@ -77,11 +84,7 @@ connection is made, the kernel alone moves its data (calls that AppSwitch saw in
 def _connections(run: Run) -> str:
     results = run.results
     case = transactions.CASE
-    cells = [
-        transactions.cell_name(server, placement)
-        for placement in (transactions.PINNED, transactions.UNPINNED)
-        for server in transactions.SERVERS
-    ]
+    cells = transactions.cells_of(transactions.PINNED) + transactions.cells_of(transactions.UNPINNED)
     rows = [
         [
             cell,
@@ -89,6 +92,7 @@ def _connections(run: Run) -> str:
             spread(results.get(case, cell, OWN), 0),
             figure(_share(results, case, cell)),
             figure(results.median(f"{case} {transactions.P90}", cell, OWN), 0),
+            _without_core(results, case, cell),
         ]
         for cell in cells
     ]
@@ -97,11 +101,11 @@ def _connections(run: Run) -> str:
     return f"""
 ## What does a new connection cost?
 
-{table(["µs: connect, 1 byte each way, close", NATIVE, OWN, "÷ native", "9 of 10 within"], rows)}
+{table(["µs: connect, 1 byte each way, close", NATIVE, OWN, "÷ native", "9 of 10 within", NO_CORE], rows)}
 
 Each new connection takes {span(more, 0)} µs more than natively, and nothing after that. Programs that keep their
 connections do not notice; those that make thousands a second do. A *polling* server waits in epoll_wait(), a
-*blocking* one in accept() and read().
+*blocking* one in accept() and read(). *Over TCP*: with `--transport tcp`, and for programs that SIGPIPE would kill.
 """
 
 
@@ -111,8 +115,8 @@ def _breakdown(run: Run) -> str:
 
     return f"""
 Where it goes (blocking server, one core): of {median(breakdown.WHOLE)} µs the switch's worker spends
-{median(breakdown.PYTHON)} in Python and {median(breakdown.KERNEL)} in {median(breakdown.CALLS)} system calls; the
-programs and the scheduler take the rest. A handler in Python that only hands the sockets over needs
+{median(breakdown.OWN_CODE)} in its own code and {median(breakdown.KERNEL)} in {median(breakdown.CALLS)} system calls;
+the programs and the scheduler take the rest. A handler in Python that only hands the sockets over needs
 {median(breakdown.BARE)} µs in all, one that also checks what no handler may skip {median(breakdown.CAREFUL)} µs
 (`bench/floor.py`).
 """
@@ -125,7 +129,7 @@ def _requests(run: Run) -> str:
     new = [(web.CASE, web.NEW), (web.CASE, web.PROXY_NEW), (web.CASE, web.PROXY_KEEP_ALIVE)]
     new += [(stores.CASE, stores.REDIS_NEW), (stores.CASE, stores.PG_NEW)]
     rows = [
-        [f"{name}{row[0]}", *row[1:]]
+        [f"{name}{row[0]}", *row[1:], _without_core(results, case, row[0])]
         for case, cells, name in ((web.CASE, web.CELLS, "nginx, "), (stores.CASE, stores.CELLS, ""))
         for row in _compared(results, case, cells, 0)
     ]
@@ -133,7 +137,7 @@ def _requests(run: Run) -> str:
     return f"""
 ## How many requests do servers answer?
 
-{table(["requests/s", *VARIANTS, "÷ native", "÷ bridge"], rows)}
+{table(["requests/s", *VARIANTS, "÷ native", "÷ bridge", NO_CORE], rows)}
 
 Over kept connections servers answer {with_kept} times as many requests as natively; with a new connection for each,
 {with_new} times. So let clients, pools and proxies keep theirs: nginx makes a new one to the server behind it for each

@@ -6,7 +6,7 @@ import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 
 from ..record import Run
-from ..stats import NOT_MEASURED, Figure, Results
+from ..stats import NOT_MEASURED, Figure, Results, ratio
 
 WIDTH = 118
 
@@ -25,6 +25,11 @@ def spread(one: Figure, digits: int | None = None) -> str:
     if len(one.samples) < 2:
         return figure(one.median, digits)
     return f"{figure(one.median, digits)} ({figure(min(one.samples), digits)} to {figure(max(one.samples), digits)})"
+
+
+def beside(value: float | None, native: float | None, digits: int | None = None) -> str:
+    """A number, and in brackets what it is to the native one."""
+    return NOT_MEASURED if value is None else f"{figure(value, digits)} ({figure(ratio(value, native))})"
 
 
 def span(values: Iterable[float | None], digits: int = 1) -> str:

@@ -72,7 +72,7 @@ class Switch:
     def __exit__(self, *_: object) -> None:
         pass
 
-    def run(self, *argv: str, name: str = "") -> list[str]:
+    def run(self, *argv: str, name: str = "", transport: str = "") -> list[str]:
         return list(argv)
 
     def wait_service(self, name: str, server: object) -> None:

@@ -126,12 +126,13 @@ def test_a_cluster_s_page() -> None:
     run = run_of(
         ("connect", "blocking server, one core", "native", [50]),
         ("connect", "blocking server, one core", OWN, [300]),
+        ("connect", "blocking server, one core", Lab.NO_CORE, [400]),
         ("propagation", "new listener", OWN, range(1, 101)),
         ("failure", "killed host", OWN, [4, 5, 6]),
         ("idle", "CPU", OWN, [1, 2, 3]),
     )
     text = cluster.PAGE.write(run)["cluster-benchmarks.md"]
-    assert row(text, "connect(), µs; one core") == ["50.0", "300", "6.00"]
+    assert row(text, "connect(), µs; one core") == ["50.0", "300", "6.00", "400 (8.00)"]
     assert row(text, "new listener") == ["50.0", "99.0", "100", "100"]
     for words in ("250 µs more", "5.0 (4.0 to 6.0) s", "2.0 (1.0 to 3.0) ms"):
         assert words in text
