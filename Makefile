@@ -1,7 +1,7 @@
 # Every target works from a bare clone: it does its own set-up first.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help venv lock another demo demo-cluster test oldest compat differential soak suites fuzz fuzz-traps lint bench bench-cluster bench-udp sim clean
+.PHONY: help venv core lock another demo demo-cluster test test-no-core oldest compat differential soak suites fuzz fuzz-traps lint bench bench-cluster bench-udp sim clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -42,6 +42,11 @@ $(INSTALLED): pyproject.toml $(wildcard requirements-dev.txt) tools/venv.sh tool
 	@tools/venv.sh $(VENV)
 	@touch $@
 
+# What needs the compiled core installs a compiler for it, where it may.
+core: venv
+	@tools/debian-packages.sh gcc libc6-dev python3-dev >/dev/null
+	@$(VENV_PYTHON) tools/build_core.py
+
 lock: venv ## Renew requirements-dev.txt: the newest versions that pyproject.toml allows
 	@$(VENV_PYTHON) tools/lock.py
 	@$(MAKE) --no-print-directory venv
@@ -55,9 +60,13 @@ demo-cluster: venv ## Show one application over three hosts (as root)
 	@$(VENV_PYTHON) tools/demo_cluster.py
 
 # Most of a test is waiting: five processes keep two cores busy.
-test: venv ## Run every test; installs the programs they need from Debian when it may
+test: core ## Run every test; installs the programs they need from Debian when it may
 	@left_out="$$(tools/debian-packages.sh --for-tests)" && \
 	  APPSWITCH_LEFT_OUT="$$left_out" $(VENV_PYTHON) -m pytest -n "$${APPSWITCH_TEST_JOBS:-$$(($$(nproc) * 5 / 2))}" --dist loadfile $(PYTEST_ARGS)
+
+test-no-core: ## The tests of trapped calls again, with Python alone
+	@APPSWITCH_WITHOUT=core $(MAKE) --no-print-directory test \
+	  PYTEST_ARGS="--one-mode tests/trap tests/service tests/hostile tests/security $(PYTEST_ARGS)"
 
 oldest: venv ## Try the oldest versions of the libraries that pyproject.toml allows
 	@tools/debian-packages.sh gcc libc6-dev python3-dev >/dev/null
@@ -91,15 +100,16 @@ fuzz: venv ## Fuzz every decoder for a minute; what it finds stays in build/fuzz
 	  echo "== $$target" && PYTHONPATH=../../tools ../../$(VENV_PYTHON) -m fuzz.run $$target $(FUZZ_SECONDS) $$target || exit 1; \
 	done
 
-fuzz-traps: venv ## Feed the trap handlers any calls whatever, for FUZZ_SECONDS
+fuzz-traps: core ## Feed the trap handlers any calls whatever, then the core under sanitizers; FUZZ_SECONDS each
 	@PYTHONPATH=tests $(VENV_PYTHON) tests/hostile/fuzz.py $(FUZZ_SECONDS)
+	@PYTHONPATH=tests:tools $(VENV_PYTHON) -m core.fuzz $(FUZZ_SECONDS)
 
-bench: venv ## Measure beside native loopback and a bridge; writes docs/benchmarks.md
+bench: core ## Measure beside native loopback and a bridge; writes docs/benchmarks.md
 	@tools/debian-packages.sh iperf nginx-light wrk redis-server redis-tools postgresql iproute2 strace gcc libc6-dev >/dev/null
 	@$(VENV_PYTHON) bench/run.py $(BENCH_ARGS)
 
-bench-cluster: venv ## Measure five hosts beside native TCP (as root); writes docs/cluster-benchmarks.md
-	@tools/debian-packages.sh iperf iproute2 gcc libc6-dev >/dev/null
+bench-cluster: core ## Measure five hosts beside native TCP (as root); writes docs/cluster-benchmarks.md
+	@tools/debian-packages.sh iperf iproute2 nginx-light wrk redis-server redis-tools >/dev/null
 	@$(VENV_PYTHON) -m bench.cluster $(BENCH_ARGS)
 
 bench-udp: venv ## Measure UDP beside native loopback and a bridge; writes docs/udp-benchmarks.md

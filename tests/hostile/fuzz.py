@@ -23,7 +23,7 @@ import sys
 import tempfile
 import time
 import traceback
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -382,10 +382,10 @@ class Bench:
         self.worker.programs[made.number] = made
         return made
 
-    def play(self, steps: Sequence[Step], faults: int = 0, **options: Any) -> list[str]:
+    def play(self, steps: Iterable[Step], faults: int = 0, **options: Any) -> list[str]:
         """Make the calls as those of a new program, end it, and see that nothing of it is left. What was said."""
         worker, inhabitant, kernel = self.worker, self.inhabitant, self.kernel
-        before = self._count("faults")
+        before = self.count("faults")
         with kernel.in_place():
             program = self._program(**options)
             for step in steps:
@@ -393,7 +393,7 @@ class Bench:
                     inhabitant.make(step.make)
                 kernel.cancel(step.thread)
                 inhabitant.fill(step.memory)
-                worker.handle(self._handlers[step.name], program, self._call(step))
+                self.handle(step.name, program, self._call(step))
                 self._turn()
             parked = self._parked()
             for call_id, call in kernel.calls.items():
@@ -413,9 +413,12 @@ class Bench:
                     break
                 time.sleep(0.01)
             assert not self._left(), self._left()
-            assert self._count("faults") <= before + faults
+            assert self.count("faults") <= before + faults
             kernel.calls.clear()
         return said
+
+    def handle(self, name: str, program: Program, call: Call) -> None:
+        self.worker.handle(self._handlers[name], program, call)
 
     def _turn(self) -> None:
         self.worker.events.wait()
@@ -464,7 +467,7 @@ class Bench:
         }
         return {name: what for name, what in found.items() if what}
 
-    def _count(self, name: str) -> int:
+    def count(self, name: str) -> int:
         return counters.read(f"{self.run_dir}/stats/worker-0")[name]
 
     def descriptors(self) -> int:

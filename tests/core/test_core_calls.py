@@ -1,0 +1,126 @@
+"""The core answers the commonest calls itself, under sanitizers. tests/trap shows that the answers are the kernel's."""
+
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from core import sanitizers
+from core.counting import TIMES, counted
+from support import modes
+from support.program import wait_until
+from support.switch import Switch
+
+
+@pytest.fixture(scope="module")
+def switch(appswitch_command, public):
+    made = Switch(modes.possible()[0], appswitch_command)
+    try:
+        owner, env = made.mode.switch_owner, sanitizers.install(public / "sanitized")
+        up = made.start([str(appswitch_command(owner)), "up", "--workers", "1"], "up", owner, env)
+        assert up.wait() == 0, up
+        assert any(
+            "sanitized/appswitch/trap/_core" in Path(f"/proc/{pid}/maps").read_text() for pid in made.processes()
+        )
+        yield made
+        status = made.ask("status")
+        assert (status["restarts"], status["counters"]["faults"]) == (0, 0), made.describe()
+    finally:
+        made.close()
+
+
+CONNECTS = {
+    "blocking": "s = socket(); s.connect((web, 80))",
+    "not blocking": ("s, _ = begin_call(web, 80); events(s); assert pending_error(s) is None; s.setblocking(True)"),
+    "from an IPv6 socket": "s = socket(AF_INET6); s.connect(('::ffff:' + web, 80))",
+    "with options before and after": """
+s = socket(); s.setsockopt(IPPROTO_TCP, TCP_KEEPIDLE, 77); s.setsockopt(SOL_SOCKET, SO_KEEPALIVE, 1)
+s.connect((web, 80)); s.setsockopt(IPPROTO_TCP, TCP_NODELAY, 5); s.setsockopt(IPPROTO_TCP, TCP_KEEPCNT, 3)
+assert [s.getsockopt(IPPROTO_TCP, name) for name in (TCP_KEEPIDLE, TCP_NODELAY, TCP_KEEPCNT)] == [77, 1, 3]
+assert s.getsockopt(SOL_SOCKET, SO_KEEPALIVE)
+""",
+    "in an epoll": """
+s = None; s = socket(); poller.register(s, select.EPOLLOUT); s.connect((web, 80))
+assert poller.poll(TIMEOUT) == [(s.fileno(), select.EPOLLOUT)]; poller.unregister(s)
+""",
+    "with a dup": """
+s = socket(); other = os.dup(s.fileno()); s.connect((web, 80))
+assert os.path.sameopenfile(other, s.fileno()); os.close(other)
+""",
+}
+
+
+@pytest.mark.parametrize("transport", ["unix", "tcp"])
+def test_connect_accept_names_and_options(switch, actor_on, transport):
+    server, client = actor_on(switch, transport), actor_on(switch, options=["--transport", transport])
+    server("l = listen(80)")
+    client(f"web = gethostbyname('{transport}'); poller = select.epoll()")
+    for how, code in CONNECTS.items():
+        for waits in (True, False):
+
+            def connection(code=code, waits=waits):
+                if waits:
+                    wait_until(lambda: not switch.parked(), lambda: "the end of the last accept()")
+                    server.begin("s, peer = l.accept()")
+                    wait_until(switch.parked, lambda: "an accept() that waits")
+                client(code)
+                server.end() if waits else server("s, peer = take(l)")
+                own, peer = ([host.removeprefix("::ffff:"), port] for host, port in client("story(s)"))
+                assert server("[*story(s), peer]") == [peer, own, own]
+                client("s.send(b'x')")
+                assert server("s.recv(9).decode()") == "x"
+
+            grown = counted(switch, connection)
+            assert (grown["by_python"], grown[transport], grown["accepted"]) == (0, TIMES, TIMES), (how, waits)
+
+
+@pytest.mark.parametrize(
+    ("ip", "to"), [("10.1.2.3", "10.1.2.3"), ("10.1.2.4", "127.0.0.1"), ("fd00::5", "fd00::5"), ("fd00::6", "::1")]
+)
+def test_chosen_addresses_and_loopback(switch, actor_on, ip, to):
+    program = actor_on(switch, ip=ip)
+    program("l = listen(80, '::')")
+    code = f"s = socket(family_of('{to}')); s.connect(('{to}', 80)); take(l); assert s.getpeername()[0] == '{to}'"
+    assert counted(switch, lambda: program(code))["by_python"] == 0
+
+
+@pytest.mark.parametrize("balance", ["round-robin", "random", "spread"])
+def test_several_instances(switch, actor_on, balance):
+    for word in "ab":
+        actor_on(switch, balance, options=["--balance", balance])(f"greet(listen(80), '{word}')")
+    client, heard = actor_on(switch), Counter()
+    client(f"web = gethostbyname('{balance}')")
+    assert counted(switch, lambda: heard.update(client("[hear(web, 80) for _ in range(6)]")))["by_python"] == 0
+    assert heard.keys() == {"a", "b"}
+    assert heard["a"] == heard["b"] or balance == "random"
+
+
+def test_a_declined_connect_takes_one_turn(switch, actor_on):
+    for word in "ab":
+        actor_on(switch, ip="10.1.3.1")(
+            f"l = listen(80); l.setsockopt(SOL_SOCKET, SO_RCVBUF, 9999); greet(l, '{word}')"
+        )
+    client, heard = actor_on(switch), Counter()
+    assert counted(switch, lambda: heard.update(client("hear('10.1.3.1', 80)")))["by_python"] == 1
+    assert heard["a"] == heard["b"]
+
+
+def test_the_next_connect_knows_of_a_change_of_the_table(switch, actor_on):
+    first, second, client = actor_on(switch, ip="10.1.4.1"), actor_on(switch, ip="10.1.4.1"), actor_on(switch)
+    first("greet(listen(80), 'first')")
+    assert client("[hear('10.1.4.1', 80) for _ in range(2)]") == ["first", "first"]
+    second("greet(listen(80), 'second')")
+    assert sorted(client("[hear('10.1.4.1', 80) for _ in range(2)]")) == ["first", "second"]
+
+    def after_a_write():
+        second("more.append(socket()); more[-1].listen()")
+        client("hear('10.1.4.1', 80)")
+
+    second("more = []")
+    assert counted(switch, after_a_write)["by_python"] == 1, "the listen() alone"
+
+
+def test_a_decision_is_of_one_program(switch, actor_on):
+    actor_on(switch, ip="10.1.5.1", tags=["group=1"])("greet(listen(80), 'in')")
+    friend, stranger = actor_on(switch, tags=["group=1"]), actor_on(switch, tags=["group=2"])
+    assert [one("outcome('10.1.5.1', 80)") for one in (friend, stranger) * 2] == ["in", "EACCES"] * 2

@@ -1,0 +1,47 @@
+"""A call that waits ends once, whatever ends it, and leaves nothing behind."""
+
+import errno
+import os
+from types import SimpleNamespace
+
+import pytest
+
+from appswitch.linux import seccomp
+from appswitch.table.counters import Counters
+from appswitch.trap.events import Events
+from appswitch.trap.waiting_calls import Pending, unanswered
+
+ENDS = {
+    "answer": (lambda scene: scene.waiting.answer(), [0]),
+    "resume": (lambda scene: scene.waiting.resume(lambda: scene.said.append(unanswered(scene.file))), [{7: 1}]),
+    "deadline": (lambda scene: scene.events.wait(), [errno.EAGAIN]),
+    "signal": (lambda scene: (scene.made.clear(), scene.waiting.resume(pytest.fail)), []),
+    "the thread's next wait": (lambda scene: scene.pending.park(scene.program, scene.waiting.call).cancel(), []),
+    "the program's end": (lambda scene: scene.pending.forget_program(scene.program), []),
+}
+
+
+@pytest.mark.parametrize("how", ENDS)
+def test_it_ends_once(tmp_path, monkeypatch, request, how):
+    said, made, file = [], {1}, str(tmp_path / "pending")
+    monkeypatch.setattr(seccomp, "valid", lambda _, call_id: call_id in made)
+    program = SimpleNamespace(
+        number=1, listener=0, reply=lambda _: said.append(0), fail=lambda _, code: said.append(code)
+    )
+    events, awake, ready = Events(Counters(str(tmp_path / "counters"))), os.eventfd(1), os.eventfd(1)
+    request.addfinalizer(lambda: (os.close(awake), os.close(ready)))
+    events.watch(awake, lambda _: None)
+    pending = Pending(file, events)
+    waiting = pending.park(program, SimpleNamespace(id=1, tid=7))
+    waiting.until(0, errno.ETIMEDOUT)
+    waiting.until(0, errno.EAGAIN)
+    waiting.watch(ready, pytest.fail)
+    waiting.at_end(lambda: said.append("cleaned up"))
+    assert unanswered(file) == {7: 1}
+    end, heard = ENDS[how]
+    end(SimpleNamespace(**locals()))
+    assert len(events.wait()) == 1
+    assert not waiting.answer()
+    assert said == ["cleaned up", *heard]
+    assert waiting.cancelled == (not heard)
+    assert unanswered(file) == pending.by_thread == {}
