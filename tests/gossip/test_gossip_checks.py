@@ -5,6 +5,7 @@ import pytest
 
 from appswitch.gossip.envelope import Envelope, add_crc
 from appswitch.gossip.refused import Refused
+from appswitch.gossip.seal import OVERHEAD, KeyRing
 
 PLAIN = Envelope("", None, 1400)
 
@@ -27,3 +28,10 @@ def test_half_a_checksum_is_a_wrong_one() -> None:
 def test_an_unknown_compression_is_not_expanded() -> None:
     with pytest.raises(Refused, match="unknown compression"):
         PLAIN.unwrap(b"\x09" + msgpack.packb({"Algo": 1, "Buf": "x"}))
+
+
+def test_what_is_shorter_than_a_seal_is_not_opened() -> None:
+    keys = KeyRing([bytes(32)])
+    for length in range(OVERHEAD):
+        with pytest.raises(Refused, match="not a sealed box"):
+            keys.open(keys.seal(b"", b"")[:length], b"")

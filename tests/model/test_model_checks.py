@@ -3,9 +3,14 @@
 import pytest
 
 from appswitch.model import identity, policy
-from appswitch.model.address import pack
+from appswitch.model.address import pack, unpack
+from appswitch.model.claims import settle
 from appswitch.model.egress import Nobody, Outside, Virtual, leave
-from appswitch.model.identity import Refusal
+from appswitch.model.identity import Claim, Identity, Refusal
+from appswitch.model.resolve import resolve
+from appswitch.model.service import Service
+
+VIP = pack("10.0.0.1")
 
 
 def test_tags_are_measured_in_bytes() -> None:
@@ -31,3 +36,48 @@ def test_a_refusal_says_which_side_has_no_group() -> None:
     assert policy.check(grouped, ()) == (False, "client has group 1, service has none")
     assert policy.check((), grouped) == (False, "service has group 1, client has none")
     assert policy.check((("tier", "web"),), ()).allowed
+
+
+def test_the_hosts_own_networks_inside_the_range_are_outside() -> None:
+    assert leave(pack("100.64.1.1"), Virtual("100.64.0.0/10", lambda _: True), denied=False) == Outside()
+
+
+def test_no_tag_has_a_control_character() -> None:
+    with pytest.raises(Refusal, match="not a tag"):
+        identity.check_tags(["tier=a\ab"])
+
+
+def test_addresses_with_another_meaning_are_no_virtual_ones() -> None:
+    for text in ("fe80::1", "febf::1", unpack(identity.ULA.ljust(16, b"\1"))):
+        with pytest.raises(Refusal, match="cannot be a virtual IP"):
+            identity.check_address(text)
+    for text in ("fd80::1", "fec0::1"):
+        assert identity.check_address(text) == pack(text)
+
+
+def join(name: str | None, *claims: Claim) -> Identity:
+    """What user 1000 gets, who wants the address that these have."""
+    network = identity.check_range("10.8.0.0/16")
+    return identity.assign(name=name, ip=VIP, tags=(), uid=1000, live={VIP: claims}, network=network, seed=b"")
+
+
+def test_a_user_joins_roots_program_beside_his_own_but_no_other_users() -> None:
+    own = Claim("web", VIP, 1000)
+    assert join("web", own, Claim("web", VIP, 0)).vip == VIP
+    with pytest.raises(Refusal, match="of user 1001"):
+        join("web", own, Claim("web", VIP, 1001))
+
+
+def test_a_refusal_names_what_is_taken() -> None:
+    for wanted, held, what in (("web", "web", "the name"), ("db", "web", "the address"), (None, None, "the address")):
+        with pytest.raises(Refusal, match=f"^{what}"):
+            join(wanted, Claim(held, VIP, 0))
+
+
+def test_an_address_that_was_asked_for_collides_with_no_derived_one() -> None:
+    assert not settle([Claim("web", VIP, 1000, derived=True, stamp=1), Claim("db", VIP, 1000, stamp=2)]).barred
+
+
+def test_a_denial_names_a_service_without_a_name_by_its_address() -> None:
+    row = Service(VIP, 80, 1, 1, None, (("group", "1"),), VIP, False, "l", ("", 0), "random", "auto", 1.0, 0, 1)
+    assert resolve(Identity("c", pack("10.0.0.2"), (), 0), VIP, 80, [row], known=True).service == "10.0.0.1:80"

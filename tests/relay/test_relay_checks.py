@@ -4,9 +4,14 @@ import ipaddress
 import struct
 from types import SimpleNamespace
 
+from appswitch.header.datagram import DATA, Datagram
+from appswitch.model.address import pack
+from appswitch.model.identity import Identity
 from appswitch.relay import packets
+from appswitch.relay.packets import Reason
 from appswitch.relay.program import Program
 from appswitch.relay.readdress import complaint
+from appswitch.relay.remote_conversations import RemoteConversations
 
 HERE, THERE = b"\xfd" + b"\1" * 15, b"\xfd" + b"\2" * 15
 
@@ -38,3 +43,21 @@ def test_a_program_sends_from_its_own_and_from_local_addresses_alone() -> None:
     allowed = ["10.0.0.1", "127.0.0.9", "fe80::1"]
     for text in [*allowed, "10.0.0.2", "254.128.0.1", "7f00::1", "fd80::1", "fec0::1"]:
         assert Program.may_send_from(program, ipaddress.ip_address(text).packed) == (text in allowed), text
+
+
+def test_another_hosts_datagram_needs_an_identity_a_socket_and_no_loopback() -> None:
+    program = Program.__new__(Program)
+    program.id, program.balance, program.since = 1, "", 0.0
+    program.identity = Identity("web", THERE, (), 0)
+    program.diag = SimpleNamespace(takes=lambda *ends: ends[-1] == 80)
+
+    def refusal(**changes: object) -> object:
+        said = Datagram(DATA, 0, b"", b"another!", 1, 1 << 24, HERE, THERE, 1000, 80, (), b"")
+        return RemoteConversations._refuses(None, program, said._replace(**changes))
+
+    assert refusal() is None
+    assert refusal(port=81) == (Reason.PORT, "")
+    assert refusal(source=pack("::1")) == (Reason.NOBODY, "")
+    assert refusal(source=pack("::1"), destination=pack("::1")) == (Reason.NOBODY, "")
+    program.identity = None
+    assert refusal() == (Reason.NOBODY, "")

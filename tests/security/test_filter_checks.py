@@ -1,4 +1,4 @@
-"""Which options the filter traps."""
+"""Which options the filter traps, and what it lets pass."""
 
 import socket
 
@@ -22,3 +22,9 @@ def test_options_that_a_unix_socket_lacks_are_trapped_at_each_level(call: str) -
         (socket.IPPROTO_UDP, 1, ALLOW),
     ):
         assert run(NUMBERS[call], 3, level, option) == answer, (level, option)
+
+
+@pytest.mark.parametrize("call", ["sendto", "sendmsg", "sendmmsg"])
+def test_sending_is_allowed_wherever_the_data_lies(call: str) -> None:
+    for address in (0, 0xFFFFFFFF):
+        assert run(NUMBERS[call], 3, address) == ALLOW

@@ -6,7 +6,9 @@ import pytest
 
 from appswitch.model.identity import Refusal
 from appswitch.switch import wire
-from appswitch.switch.registry import check_request
+from appswitch.switch.registry import Registry, check_request
+from support.modes import MYSELF
+from switch.test_switch_registry import RANGE, claim
 
 
 def test_only_a_program_with_a_name_or_address_publishes() -> None:
@@ -26,3 +28,18 @@ def test_a_message_is_skipped_also_when_its_sender_has_died() -> None:
         theirs.close()
         wire.skip(ours)
         assert ours.recv(9) == b"second"
+
+
+def test_a_user_has_so_many_programs_and_root_any_number() -> None:
+    registry = Registry(RANGE, per_user=1)
+    for uid in (0, 0, MYSELF.uid + 1, MYSELF.uid + 2):
+        claim(registry, uid)
+    with pytest.raises(Refusal, match="as many as one user may"):
+        claim(registry, MYSELF.uid + 1)
+
+
+def test_no_hostname_takes_another_programs_name() -> None:
+    registry = Registry(RANGE)
+    claim(registry, 0, name="web")
+    with pytest.raises(Refusal, match="the hostname 'web' is a name of"):
+        claim(registry, name="mine", hostname="web")

@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import socket
+import stat
 import struct
 import sys
 import time
@@ -101,6 +102,10 @@ def test_a_programs_descriptors_are_refused_when_one_thing_is_wrong(switch: Swit
         counts, diag = attach["fds"], 2 + attach["fds"]["acceptors"]
         null = stack.enter_context(open(os.devnull)).fileno()
         strangers = [(place, null) for place in range(len(right))]
+        if modes.MYSELF.uid == 0:  # who alone can make a block device's file, here with the numbers of /dev/net/tun
+            os.mknod(switch.work / "block", stat.S_IFBLK, os.makedev(10, 200))
+            strangers.append((1, os.open(switch.work / "block", os.O_PATH)))
+            stack.callback(os.close, strangers[-1][1])
         for place, *kind in (
             (2, socket.AF_INET, socket.SOCK_DGRAM),
             (diag, socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE),
