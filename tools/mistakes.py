@@ -1,169 +1,308 @@
-"""Puts small mistakes into the source, one at a time, and tells which of them no test notices.
+"""Puts small mistakes into the source, one at a time, and tells which of them no test notices. As root:
 
-    python tools/mistakes.py [--count N] [--seed S] [--jobs J] SOURCE… -- PYTEST ARGUMENTS…
+    .venv/bin/python tools/mistakes.py
 
-A mistake negates a condition, exchanges an operator, or leaves a statement out. The tests run in copies of the
-checkout, each with a .venv of its own: the checkout itself is never changed.
+mistakes.toml says where they are drawn, and which test files concern each source. There are three kinds:
+
+    listed     written down there, one by one
+    security   a check is taken out of a function that keeps somebody out, or a part of one
+    general    a condition is negated, an operator exchanged, or a statement left out
+
+A test file first runs without mistakes, to see which of its tests pass and come to which places. Then each mistake is
+tried with these tests alone, the quickest first. All runs in a copy of the checkout, with processes, a network and a
+/tmp of its own. build/mistakes.json tells which test noticed what.
 """
 
 import argparse
 import ast
 import contextlib
-import random
+import copy
+import hashlib
+import json
+import os
 import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+import tomllib
+from collections import Counter
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from queue import SimpleQueue
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-ROOT = Path(__file__).parent.parent
-_LONGEST = 900.0
-"""Seconds that the tests may take; by then a mistake has been noticed."""
-_NOT_COPIED = (".git", "build", "*.egg-info", "__pycache__", ".*_cache", ".hypothesis", ".venv")
-_OPERATORS: dict[type[ast.AST], ast.cmpop | ast.boolop | ast.operator] = {
-    ast.Lt: ast.LtE(),
-    ast.LtE: ast.Lt(),
-    ast.Gt: ast.GtE(),
-    ast.GtE: ast.Gt(),
-    ast.Eq: ast.NotEq(),
-    ast.NotEq: ast.Eq(),
-    ast.In: ast.NotIn(),
-    ast.NotIn: ast.In(),
-    ast.Is: ast.IsNot(),
-    ast.IsNot: ast.Is(),
-    ast.And: ast.Or(),
-    ast.Or: ast.And(),
-    ast.Add: ast.Sub(),
-    ast.Sub: ast.Add(),
-}
+ROOT = Path(__file__).resolve().parent.parent
+PACKAGE = Path("src/appswitch")
+RESULTS = ROOT / "build/mistakes.json"
+#: Kind → the share that must be noticed.
+WANTED = {"listed": 1.0, "security": 1.0, "general": 0.95}
+
+_OPPOSITES = [
+    (ast.Lt, ast.LtE),
+    (ast.Gt, ast.GtE),
+    (ast.Eq, ast.NotEq),
+    (ast.In, ast.NotIn),
+    (ast.Is, ast.IsNot),
+    (ast.And, ast.Or),
+    (ast.Add, ast.Sub),
+]
+_OPERATORS: dict[type, type] = {old: new for pair in _OPPOSITES for old, new in (pair, pair[::-1])}
+
+#: The copy takes the checkout's place, where its .venv expects it. What a run has started ends with this shell.
+_APART = """
+mount -t tmpfs tmp /tmp
+mount -t tmpfs -o mode=755 run /run
+mkdir -p "$0"
+mount --no-canonicalize --bind . "$0"
+mount -o remount,bind,ro /
+ip link set lo up
+ip link add eth0 up type veth peer name eth1
+ip link set eth1 up
+ip address add 192.0.2.1/24 dev eth0
+ulimit -d 4000000
+cd "$0"
+.venv/bin/python -m pytest -q -p pytest_timeout -p mistakes_plugin -p no:cacheprovider --tb=line "$@" || exit
+"""
+#: For the copy's package. It needs no descriptor, and works in every process of a switch.
+_MARK = """
+import os as _os
+def mark(number, mkdir=_os.mkdir):
+    try:
+        mkdir(f"/tmp/reached/{number}")
+    except OSError:
+        pass
+"""
+
+Plan = dict[str, Any]
+Node = ast.expr | ast.stmt
 
 
 class Mistake(NamedTuple):
-    """These characters of a file (from 0) get another text."""
+    """A node of a source gets another text. `name` stays the same when lines move."""
 
-    file: Path
-    line: int
-    begin: int
-    end: int
+    name: str
+    kind: str
+    source: str
+    node: Node
     text: str
-    what: str
-
-    def __str__(self) -> str:
-        return f"{self.file}:{self.line}: {self.what}"
+    tests: list[str]
 
 
-def mistakes(file: Path, source: str) -> Iterator[Mistake]:
-    """All that can be made in a source file."""
-    starts = [0]
-    for line in source.splitlines(keepends=True):
-        starts.append(starts[-1] + len(line.encode()))
-    data = source.encode()
-
-    def changed(node: ast.expr | ast.stmt, new: str, what: str) -> Mistake:
-        assert node.end_lineno is not None
-        assert node.end_col_offset is not None
-        begin = starts[node.lineno - 1] + node.col_offset
-        end = starts[node.end_lineno - 1] + node.end_col_offset
-        old = " ".join(data[begin:end].decode().split())
-        return Mistake(file, node.lineno, begin, end, new, f"{what}: {old[:90]}")
-
-    def exchanged(node: ast.Compare | ast.BoolOp | ast.BinOp) -> Iterator[Mistake]:
-        old = node.ops[0] if isinstance(node, ast.Compare) else node.op
-        if type(old) not in _OPERATORS:
-            return
-        new = ast.parse(ast.unparse(node), mode="eval").body
-        if isinstance(new, ast.Compare):
-            new.ops[0] = _OPERATORS[type(old)]  # type: ignore[assignment]
-        elif isinstance(new, ast.BoolOp | ast.BinOp):
-            new.op = _OPERATORS[type(old)]  # type: ignore[assignment]
-        yield changed(node, f"({ast.unparse(new)})", f"{type(old).__name__} exchanged")
-
-    for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.If | ast.While | ast.IfExp):
-            yield changed(node.test, f"(not ({ast.unparse(node.test)}))", "negated")
-        if isinstance(node, ast.Compare | ast.BoolOp | ast.BinOp):
-            yield from exchanged(node)
-        documents = isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
-        if isinstance(node, ast.Raise | ast.Expr) and not documents:
-            yield changed(node, "pass", "left out")
+def slips(node: ast.AST) -> Iterator[tuple[Node, str]]:
+    """The general mistakes that can be made here."""
+    if isinstance(node, ast.If | ast.While | ast.IfExp):
+        yield node.test, f"not ({ast.unparse(node.test)})"
+    if isinstance(node, ast.Compare):
+        first = _OPERATORS[type(node.ops[0])]()
+        yield node, ast.unparse(ast.Compare(node.left, [first, *node.ops[1:]], node.comparators))
+    if isinstance(node, ast.BoolOp | ast.BinOp) and type(node.op) in _OPERATORS:
+        new = copy.copy(node)
+        new.op = _OPERATORS[type(node.op)]()
+        yield node, ast.unparse(new)
+    if isinstance(node, ast.Raise | ast.AugAssign) or (isinstance(node, ast.Expr) and isinstance(node.value, ast.Call)):
+        yield node, "pass"
 
 
-class Copies:
-    """Copies of the checkout, lent out one at a time."""
-
-    def __init__(self, count: int, directory: Path) -> None:
-        self._free: SimpleQueue[Path] = SimpleQueue()
-        for number in range(count):
-            copy = directory / str(number)
-            shutil.copytree(ROOT, copy, ignore=shutil.ignore_patterns(*_NOT_COPIED))
-            subprocess.run(["make", "venv"], cwd=copy, check=True, capture_output=True)
-            self._free.put(copy)
-
-    def passes(self, mistake: Mistake | None, tests: list[str]) -> bool:
-        """Whether all tests pass with it."""
-        copy = self._free.get()
-        try:
-            return _pass_in(copy, mistake, tests)
-        finally:
-            self._free.put(copy)
+def gaps(node: ast.AST) -> Iterator[tuple[Node, str]]:
+    """The checks that can be taken out here."""
+    if isinstance(node, ast.If) and isinstance(node.body[-1], ast.Raise | ast.Return | ast.Continue):
+        yield node.test, "False"
+    if isinstance(node, ast.BoolOp):
+        for part in node.values:
+            yield part, str(isinstance(node.op, ast.And))
+    if isinstance(node, ast.Expr) and isinstance(node.value, ast.Call) and "check" in ast.unparse(node.value.func):
+        yield node, "pass"
 
 
-def _pass_in(copy: Path, mistake: Mistake | None, tests: list[str]) -> bool:
-    command = [".venv/bin/python", "-m", "pytest", "-x", "-q", "-p", "no:cacheprovider", *tests]
-    try:
-        with _made(copy, mistake):
-            return subprocess.run(command, cwd=copy, capture_output=True, timeout=_LONGEST).returncode == 0
-    except subprocess.TimeoutExpired:
-        return False
+def _nodes(source: str) -> Iterator[tuple[str, Node]]:
+    """All that is in functions, each with the outermost one's name."""
+
+    def below(parent: ast.AST, function: str) -> Iterator[tuple[str, Node]]:
+        for node in ast.iter_child_nodes(parent):
+            if isinstance(node, ast.JoinedStr | ast.Assert | ast.arguments):
+                continue
+            if function and isinstance(node, Node):
+                yield function, node
+            yield from below(node, function or (node.name if isinstance(node, ast.FunctionDef) else ""))
+
+    return below(ast.parse((ROOT / PACKAGE / f"{source}.py").read_bytes()), "")
 
 
-@contextlib.contextmanager
-def _made(copy: Path, mistake: Mistake | None) -> Iterator[None]:
-    """While this lasts it is there."""
-    if mistake is None:
+def _name(source: str, function: str, node: Node, text: str) -> str:
+    return f"{source} {function}: {ast.unparse(node)[:70]} -> {text[:70]}"
+
+
+def possible(plan: Plan, kind: str) -> Iterator[Mistake]:
+    """All of a kind that can be drawn."""
+    seen: Counter[str] = Counter()
+    for source, entry in plan["sources"].items():
+        nodes, checks = list(_nodes(source)), entry.get("checks", [])
+        if missing := set(checks) - {function for function, _ in nodes}:
+            sys.exit(f"{source} has no {', '.join(missing)}: correct mistakes.toml")
+        for function, place in nodes:
+            if function in checks if kind == "security" else function not in checks and entry.get("general", True):
+                for node, text in gaps(place) if kind == "security" else slips(place):
+                    name = _name(source, function, node, text)
+                    seen[name] += 1
+                    name += f" ({seen[name]})" if seen[name] > 1 else ""
+                    yield Mistake(name, kind, source, node, text, entry["tests"])
+
+
+def listed(plan: Plan) -> Iterator[Mistake]:
+    for place, old, text, *tests in plan["listed"]:
+        source, _, wanted = place.partition(" ")
+        same = [(at, node) for at, node in _nodes(source) if wanted in ("", at) and ast.unparse(node) == old]
+        if not same:
+            sys.exit(f"{place} has no `{old}`: correct mistakes.toml")
+        for function, node in dict(reversed(same)).items():
+            name = _name(source, function, node, text)
+            yield Mistake(name, "listed", source, node, text, tests or plan["sources"][source]["tests"])
+
+
+def draw(plan: Plan, seed: int) -> list[Mistake]:
+    """By a hash of each name: a change of the source leaves the rest of the draw as it is."""
+    found = {mistake.name: mistake for mistake in listed(plan)}
+    for kind, count in plan["counts"].items():
+        others = [mistake for mistake in possible(plan, kind) if mistake.name not in found]
+        others.sort(key=lambda mistake: hashlib.sha256(f"{seed} {mistake.name}".encode()).digest())
+        found |= {mistake.name: mistake for mistake in others[:count]}
+    return list(found.values())
+
+
+def _span(data: bytes, node: Node) -> tuple[int, int]:
+    assert node.end_lineno is not None
+    assert node.end_col_offset is not None
+    lengths = list(map(len, data.splitlines(keepends=True)))
+    return sum(lengths[: node.lineno - 1]) + node.col_offset, sum(lengths[: node.end_lineno - 1]) + node.end_col_offset
+
+
+def made(data: bytes, mistake: Mistake) -> bytes:
+    """The source with it."""
+    begin, end = _span(data, mistake.node)
+    text = f"({mistake.text})" if isinstance(mistake.node, ast.expr) else mistake.text
+    return data[:begin] + text.encode() + data[end:]
+
+
+def marked(data: bytes, nodes: dict[int, Node]) -> bytes:
+    """The source as it is, but that it tells the number of each of these nodes that it comes to."""
+    pieces = []
+    for number, node in nodes.items():
+        begin, end = _span(data, node)
+        call = f"__import__('appswitch').mark({number})"
+        if isinstance(node, ast.expr):
+            pieces += [(begin, -end, f"({call} or ("), (end, 0, "))")]
+        else:
+            pieces.append((begin, -len(data), f"{call}; "))
+    for at, _, text in sorted(pieces, reverse=True):
+        data = data[:at] + text.encode() + data[at:]
+    return data
+
+
+class Copy:
+    """A copy of the checkout, to make mistakes in."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        shutil.copytree(ROOT, path, symlinks=True, ignore=shutil.ignore_patterns(".git", ".*_cache", ".hypothesis"))
+        self._write("__init__", self._read("__init__") + _MARK.encode())
+
+    def try_all(self, mistakes: list[Mistake], file: str) -> Iterator[tuple[Mistake, str]]:
+        """Those that a test of this file notices, each with how it failed."""
+        places: dict[str, dict[int, Node]] = {}
+        for number, mistake in enumerate(mistakes):
+            places.setdefault(mistake.source, {})[number] = mistake.node
+        path, _, words = file.partition(" ")
+        with self._changed({source: marked(self._read(source), nodes) for source, nodes in places.items()}):
+            tests = self._run(f"tests/{path}.py", "-k", words)
+        if not tests:
+            print(f"no test has run: {file}")
+        for test in tests:
+            if test["failure"]:
+                print(f"left out, for it fails without a mistake: {test['name']}: {test['failure']}")
+        sound = sorted((test for test in tests if not test["failure"]), key=lambda test: test["seconds"])
+        for number, mistake in enumerate(mistakes):
+            if reaching := [test for test in sound if number in test["reached"]]:
+                (self._path / "chosen.json").write_text(json.dumps(reaching))
+                with self._changed({mistake.source: made(self._read(mistake.source), mistake)}):
+                    tried = self._run(f"tests/{path}.py", "--chosen=chosen.json")
+                yield from ((mistake, f"{test['name']}: {test['failure']}") for test in tried if test["failure"])
+
+    def _run(self, *words: str) -> list[dict[str, Any]]:
+        told = self._path / "outcomes.jsonl"
+        told.write_text("")
+        apart = ["unshare", "--net", "--pid", "--kill-child", "--mount-proc", "sh", "-ec", _APART, str(ROOT)]
+        environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": "tools"}
+        subprocess.run([*apart, *words], cwd=self._path, env=environment, stdout=subprocess.DEVNULL)
+        return [json.loads(line) for line in told.read_text().splitlines()]
+
+    @contextlib.contextmanager
+    def _changed(self, sources: dict[str, bytes]) -> Iterator[None]:
+        before = {source: self._read(source) for source in sources}
+        for source, data in sources.items():
+            ast.parse(data)  # what is no Python would count as noticed
+            self._write(source, data)
         yield
-        return
-    file = copy / mistake.file
-    data = file.read_bytes()
-    _write(file, data[: mistake.begin] + mistake.text.encode() + data[mistake.end :])
-    try:
-        yield
-    finally:
-        _write(file, data)
+        for source, data in before.items():
+            self._write(source, data)
+
+    def _read(self, source: str) -> bytes:
+        return (self._path / PACKAGE / f"{source}.py").read_bytes()
+
+    def _write(self, source: str, data: bytes) -> None:
+        """What Python has compiled of it goes: it is taken for current when time and size are the same."""
+        file = self._path / PACKAGE / f"{source}.py"
+        file.write_bytes(data)
+        for compiled in file.parent.glob(f"__pycache__/{file.stem}.*.pyc"):
+            compiled.unlink()
 
 
-def _write(file: Path, data: bytes) -> None:
-    """What Python has compiled of it goes: it is taken for current when time and size are the same."""
-    file.write_bytes(data)
-    for compiled in file.parent.glob(f"__pycache__/{file.stem}.*.pyc"):
-        compiled.unlink()
+def _files(mistakes: Iterable[Mistake]) -> list[str]:
+    """Their test files; those first that stand first in their lists."""
+    places = sorted((place, file) for mistake in mistakes for place, file in enumerate(mistake.tests))
+    last = {file: place for place, file in places}
+    return sorted(last, key=last.__getitem__)
+
+
+def report(drawn: list[Mistake], noticed: dict[str, str], harmless: dict[str, str]) -> bool:
+    """Whether enough were noticed."""
+    enough = True
+    for kind, share in WANTED.items():
+        of_kind = [mistake for mistake in drawn if mistake.kind == kind]
+        good = sum(mistake.name in noticed for mistake in of_kind)
+        missed = [mistake for mistake in of_kind if mistake.name not in noticed and mistake.name not in harmless]
+        count = good + len(missed)
+        print(f"{kind}: {good} of {count} noticed; {len(of_kind) - count} more change no behaviour")
+        for mistake in sorted(missed):
+            print(f"  {mistake.name}  (line {mistake.node.lineno})")
+        enough &= good >= share * count
+    return enough
 
 
 def main() -> int:
-    words = sys.argv[1:]
-    at = words.index("--") if "--" in words else len(words)
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--count", type=int, default=20, help="how many mistakes are drawn")
     parser.add_argument("--seed", type=int, default=1, help="by what they are drawn")
-    parser.add_argument("--jobs", type=int, default=2, help="how many are tried at a time")
-    parser.add_argument("source", nargs="+", type=Path, help="files, relative to the checkout")
-    wish, tests = parser.parse_args(words[:at]), words[at + 1 :]
-    found = [mistake for file in wish.source for mistake in mistakes(file, (ROOT / file).read_text())]
-    drawn = random.Random(wish.seed).sample(found, min(wish.count, len(found)))
-    with tempfile.TemporaryDirectory(prefix="as-mistakes-") as directory, ThreadPoolExecutor(wish.jobs) as pool:
-        copies = Copies(wish.jobs, Path(directory))
-        if not copies.passes(None, tests):
-            print("the tests fail without a mistake")
-            return 2
-        passed = list(pool.map(lambda mistake: copies.passes(mistake, tests), drawn))
-    unnoticed = [mistake for mistake, without in zip(drawn, passed, strict=True) if without]
-    print(*unnoticed, sep="\n")
-    print(f"{len(drawn) - len(unnoticed)} of {len(drawn)} mistakes were noticed")
-    return 1 if unnoticed else 0
+    parser.add_argument("--again", action="store_true", help="try only those that the last run has not noticed")
+    parser.add_argument("--kind", choices=WANTED, help="only mistakes of this kind")
+    parser.add_argument("--tests", action="append", metavar="WORD", help="only test files with this in their names")
+    parser.add_argument("source", nargs="*", help="only sources that begin so, such as dns/")
+    wish = parser.parse_args()
+    if os.geteuid() != 0:
+        parser.error("it takes root, as the tests of users' rights do")
+    plan = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
+    drawn = [mistake for mistake in draw(plan, wish.seed) if mistake.source.startswith(tuple(wish.source) or "")]
+    drawn = [mistake for mistake in drawn if wish.kind in (None, mistake.kind)]
+    noticed: dict[str, str] = json.loads(RESULTS.read_text()) if wish.again and RESULTS.exists() else {}
+    RESULTS.parent.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix="as-mistakes-") as directory:
+        checkout = Copy(Path(directory, "copy"))
+        for file in _files(drawn):
+            settled = noticed | plan["harmless"]
+            left = [mistake for mistake in drawn if file in mistake.tests and mistake.name not in settled]
+            if left and any(word in file for word in wish.tests or [""]):
+                found = {mistake.name: failure for mistake, failure in checkout.try_all(left, file)}
+                print(f"{file}: {len(found)} of {len(left)}", flush=True)
+                noticed |= found
+                RESULTS.write_text(json.dumps(noticed, indent=1))
+    return 0 if report(drawn, noticed, plan["harmless"]) else 1
 
 
 if __name__ == "__main__":
