@@ -50,7 +50,7 @@ def row(case: Case, results: Results, versions: Versions, notes: list[str]) -> l
             continue
         reason = judged(result, native if lane != NATIVE else None)
         if reason:
-            remark = f" ({case.remark})" if case.remark else ""
+            remark = f" ({case.remark})" if case.remark and not any(case.remark in note for note in notes) else ""
             notes.append(f"{case.program.name}, {case.name}, {lane}: {reason}{remark}")
             cells.append(f"**fails** [{len(notes)}]")
         else:
