@@ -85,8 +85,8 @@ bool handle_accept(struct call *call)
     Object listener = lookup(core.listeners_by_cookie, cookie_of(sock));
     if (!listener || flags & ~(SOCK_NONBLOCK | SOCK_CLOEXEC))
         return false;
-    Object last = GET(listener, accepted_by), thread = caller_thread(call);
-    if (as_int(item(last, 0)) != call->raw.pid || as_unsigned(item(last, 1)) != call->raw.data.instruction_pointer)
+    Object thread = caller_thread(call), place = lookup(GET(listener, accepted_by), thread);
+    if (!place || as_unsigned(place) != call->raw.data.instruction_pointer)
         PYTHON(at_accept, core.worker, call->program, call_object(call), listener, integer(flags));
     if (contains(GET(listener, waiting), thread)) {
         METHOD(core.accepting, forget_waiter, listener, thread);

@@ -11,7 +11,7 @@ from appswitch.trap.worker import Worker
 SOURCES: int
 
 def attach(worker: Worker, support: ModuleType, /) -> None:
-    """Work on this worker from now on; `support` is trap.core_support."""
+    """Work on this worker for the life of the process; `support` is trap.core_support."""
 
 def run(
     programs: dict[int, Program], declined: Callable[[Program, Call], None], ended: Callable[[Program], None], /

@@ -20,6 +20,7 @@ from appswitch.trap.worker import Worker
 
 #: In a row of the table: its program leaves the transport to us, and would not outlive the signal.
 AUTO_TCP = "auto-tcp"
+_THREADS_KEPT = 256
 _UNKNOWN = Dispositions(0, 0)
 
 
@@ -57,14 +58,15 @@ def at_listen(call: Call, asked: str) -> str:
 
 def at_accept(worker: Worker, program: Program, call: Call, listener: Listener, flags: int) -> None:
     """Who accepts may be another process than the one that called listen(), or another program since."""
-    who = call.tid, call.ip
-    if listener.accepted_by == who:
+    if listener.accepted_by.get(call.tid) == call.ip:
         return
-    listener.accepted_by = who
+    if len(listener.accepted_by) >= _THREADS_KEPT:
+        listener.accepted_by.clear()
+    listener.accepted_by[call.tid] = call.ip
     row = listener.row
     if row.transport not in (options.AUTO, AUTO_TCP) or worker.listeners.get(listener.cookie) is not listener:
         return
-    found = _of(*who)
+    found = _of(call.tid, call.ip)
     # As inetd(8) does: it waits for its children, and the connection stays open when they become another program.
     inherited = not flags & SOCK_CLOEXEC and not found.are_default(signal.SIGCHLD)
     passes_on = inherited and listener.holder[0] in (0, program.group(call.tid))

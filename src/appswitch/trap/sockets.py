@@ -114,7 +114,7 @@ class Listener:
     `held`: while they wait, `number` is a copy of the Unix listener: as natively, a call that waits keeps it open.
     `windows`: which headers of other hosts have come to it since its epoch was chosen.
     `admitted`: by their patterns. Of a header like these the compiled core checks the MAC and the counter alone.
-    `accepted_by`, `kills`: who called accept() last, and whether a Unix pair could kill one who did (sigpipe.py).
+    `accepted_by`: threads that have called accept(), and from where; `kills`: a Unix pair could kill one (sigpipe.py).
     """
 
     cookie: int
@@ -136,7 +136,7 @@ class Listener:
     armed: bool = False
     held: bool = False
     windows: Windows = field(default_factory=Windows)
-    accepted_by: tuple[int, int] = (0, 0)
+    accepted_by: dict[int, int] = field(default_factory=dict)
     kills: bool = False
     admitted: dict[bytes, Admitted] = field(default_factory=dict)
 
