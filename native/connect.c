@@ -39,7 +39,8 @@ static Object decide(Object program, struct name to)
     Object destination = item(name_object(to), 0), port = integer(ntohs(to.port));
     if (IS(GET(program, options), wait_for))
         destination = PYTHON(meant, core.worker, program, destination, port);
-    Object known = lookup(FINAL(GET(GET(core.worker, decisions), _known)), TUPLE(GET(program, number), destination, port));
+    Object known =
+        lookup(FINAL(GET(GET(core.worker, decisions), _known)), TUPLE(GET(program, number), destination, port));
     if (known) {
         Object reading = CALL(FINAL(GET(GET(GET(core.worker, table), _env), begin))), version = METHOD(reading, id);
         METHOD(reading, abort);

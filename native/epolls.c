@@ -1,4 +1,4 @@
-/* A socket that is in an epoll before connect(), as nginx has it: in one epoll of its own process, under its own number.
+/* A socket that is in an epoll before connect(), as in nginx: in one epoll of its own process, under its own number.
  * trap/epolls.py finds the epolls, and takes all other cases.
  */
 #include "core.h"

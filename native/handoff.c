@@ -36,7 +36,8 @@ bool carrier_send(int carrier, int end, const struct note *note)
     control.head.cmsg_type = SCM_RIGHTS;
     memcpy(control.room + CMSG_LEN(0), &end, sizeof end);
     struct iovec data = {(void *)note, sizeof *note};
-    struct msghdr message = {.msg_iov = &data, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};
+    struct msghdr message = {
+        .msg_iov = &data, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};
     bool sent = sendmsg(carrier, &message, MSG_NOSIGNAL) >= 0;
     close_now(carrier);
     return sent;
@@ -69,7 +70,8 @@ int carrier_receive(int carrier, struct note *note)
 {
     union one_descriptor control;
     struct iovec data = {note, sizeof *note};
-    struct msghdr message = {.msg_iov = &data, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};
+    struct msghdr message = {
+        .msg_iov = &data, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};
     ssize_t size = is_of_switch(carrier) ? recvmsg(carrier, &message, MSG_DONTWAIT | MSG_CMSG_CLOEXEC) : -1;
     if (size < 0)
         return receive_in_python(carrier, note);

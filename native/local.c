@@ -99,8 +99,8 @@ static bool swap(struct attempt *attempt, int ours)
     checked(-errno);
     if (attempt_close_last(attempt))
         return true;
-    long old = as_int(PYTHON(swap_dups, call->program, call_object(call), keep(PyBytes_FromString(attempt->description)),
-                             integer(ours), integer(attempt->epoll)));
+    long old = as_int(PYTHON(swap_dups, call->program, call_object(call),
+                             keep(PyBytes_FromString(attempt->description)), integer(ours), integer(attempt->epoll)));
     if (old >= 0)
         attempt->sock = own(old);
     return old < 0;

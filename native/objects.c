@@ -135,7 +135,8 @@ Py_ssize_t length(Object container)
 
 Object item(Object sequence, Py_ssize_t index)
 {
-    return keep(new_reference(PyList_CheckExact(sequence) ? PyList_GetItem(sequence, index) : PyTuple_GetItem(sequence, index)));
+    return keep(new_reference(PyList_CheckExact(sequence) ? PyList_GetItem(sequence, index)
+                                                          : PyTuple_GetItem(sequence, index)));
 }
 
 Object pop_last(Object list)

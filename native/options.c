@@ -47,7 +47,8 @@ bool handle_setsockopt(struct call *call)
 /* Is SO_ERROR the kernel's to tell: no connect() waits for its service, and this one has no instances left to try? */
 static bool error_is_native(const struct call *call)
 {
-    Object held = FINAL(GET(GET(core.worker, table_waiters), held)), remote = FINAL(GET(GET(core.worker, remote_connects), _by_cookie));
+    Object held = FINAL(GET(GET(core.worker, table_waiters), held)),
+           remote = FINAL(GET(GET(core.worker, remote_connects), _by_cookie));
     if (!length(held) && !length(remote))
         return true;
     int sock = caller_copy(call, INT_ARGUMENT(call, 0));

@@ -11,7 +11,8 @@ bool is_untimed(int listener)
 
 void waiter_park(const struct call *call, Object listener, int fd)
 {
-    Object thread = caller_thread(call), by_thread = FINAL(GET(core.pending, by_thread)), free = FINAL(GET(core.pending, _free));
+    Object thread = caller_thread(call), by_thread = FINAL(GET(core.pending, by_thread)),
+           free = FINAL(GET(core.pending, _free));
     bool prepared = IS(listener, armed) && contains(FINAL(GET(core.accepting, _lives)), caller_process(call)) &&
                     length(free) && as_int(item(free, length(free) - 1)) < GET_INT(core.pending, _room);
     if (!prepared || contains(by_thread, thread) || !is_untimed(fd)) {
