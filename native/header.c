@@ -50,7 +50,7 @@ static bool is_authentic(Object ring, const uint8_t *data, size_t size)
     return !difference;
 }
 
-/* Does `data` begin with a fresh, authentic header of a pattern that Python has let in to this row under these keys?
+/* Does `data` begin with a fresh header under today's first key, of a pattern that Python has let in to this row?
  * Then it counts as seen, and its size is returned. Else 0: Python finds out what is wrong, if anything is.
  */
 size_t header_check(const uint8_t *data, size_t size, Object listener, struct note *note)
@@ -66,7 +66,7 @@ size_t header_check(const uint8_t *data, size_t size, Object listener, struct no
     memcpy(pattern, data, whole);
     fill_in(pattern, 0, 0);
     Object known = lookup(GET(listener, admitted), bytes_of(pattern, whole - MAC_SIZE)), ring = GET(core.hosts, ring);
-    if (!known || GET(known, row) != GET(listener, row) || GET(known, ring) != ring)
+    if (!known || GET(known, row) != GET(listener, row) || ring == Py_None)
         return 0;
     if (!is_authentic(ring, data, whole - MAC_SIZE))
         return 0;

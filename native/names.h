@@ -31,4 +31,4 @@
         X(SEND_BUFFER) X(SHORTEST) X(TCP_ONLY) X(Call) X(End) X(Note) X(Reach) X(WaitingCall) X(acceptor_for) \
         X(arrival) X(at_accept) X(exchange_dups) X(follow_remote) X(go_on_remote) X(host_family) X(inherit) X(kills) \
         X(meant) X(memory) X(never_lent) X(pattern) X(put_back) X(real_address) X(remote_options) X(swap_dups) \
-        X(to_waiting_call) X(unix_is_wanted) X(unix_options) X(wait_in_accept)
+        X(to_waiting_call) X(unix_is_wanted) X(unix_options) X(wait_in_accept) X(Program)

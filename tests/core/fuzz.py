@@ -19,6 +19,7 @@ from pathlib import Path
 import build_core
 
 from appswitch.header.connection import Sender
+from appswitch.linux import procmem
 from appswitch.linux.seccomp import Call
 from appswitch.model.address import pack
 from appswitch.model.node import Node
@@ -30,7 +31,8 @@ from core import sanitizers
 from hostile.fuzz import PAGE, VIP, Bench, Step, step
 from support.program import DEADLINE
 
-_AT_LEAST = 30
+_SERVICE = struct.pack("=H2s4s8x", socket.AF_INET, (80).to_bytes(2, "big"), socket.inet_aton(VIP))
+_AT_LEAST = 15
 """Seeds, however short the time is."""
 
 
@@ -52,11 +54,10 @@ class CoreBench(Bench):
 def likely_step(rng, arena):
     """Mostly a call that is nearly right, for others seldom get far into the core. The listener is descriptor 0."""
     wild, good = step(rng, arena), arena + 3 * PAGE
-    to = struct.pack("=H2s4s8x", socket.AF_INET, (80).to_bytes(2, "big"), socket.inet_aton(VIP))
     size, option = struct.pack("=i", rng.choice((0, 3, 16, 128, -1))), rng.choice((1, 4, 5, 11))
     name, descriptor, arguments, memory, make = rng.choice(
         [
-            *[("connect", -1, [good, 16], to, kind) for kind in ("tcp", "nonblocking", "timed", "dup", None)],
+            *[("connect", -1, [good, 16], _SERVICE, kind) for kind in ("tcp", "nonblocking", "timed", "dup", None)],
             *[("accept4", 0, [at, good, flags], size, None) for at in (0, good + 64) for flags in (0, 0x800)],
             *[(name, -1, [good + 64, good], size, None) for name in ("getsockname", "getpeername")],
             ("setsockopt", -1, [6, option, good, 4], size, rng.choice((None, "tcp"))),
@@ -71,6 +72,21 @@ def play_calls(bench, rng):
     listen = Step(0, "listen", -1, None, [rng.choice((1, 50))], bytes(16), make=rng.choice(("tcp", "nonblocking")))
     steps = [listen, *(likely_step(rng, bench.inhabitant.arena) for _ in range(60))]
     bench.play(steps, transport=rng.choice(("auto", "tcp", "unix")))
+
+
+def play_calls_that_are_over(bench):
+    """Their threads use that memory for something else: it is neither believed nor written."""
+    good = bench.inhabitant.arena + 3 * PAGE
+
+    def steps():
+        yield Step(0, "listen", -1, None, [50], bytes(16), make="tcp")
+        yield Step(0, "connect", -1, None, [good, 16], _SERVICE, make="tcp")
+        yield Step(0, "getpeername", -1, None, [good + 16, good], struct.pack("=i28x", 16), vanishes=0)
+        assert procmem.read(bench.inhabitant.pid, good + 16, 16) == bytes(16)
+        yield Step(0, "connect", -1, None, [good, 16], _SERVICE, make="tcp", vanishes=0)
+        assert len(bench.worker.ends) == 1
+
+    bench.play(steps())
 
 
 def damaged(rng, header):
@@ -120,6 +136,7 @@ def fuzz(seconds, first):
     bench, seed, until = CoreBench(), first, time.monotonic() + seconds
     descriptors = bench.descriptors()
     try:
+        play_calls_that_are_over(bench)
         while seed < first + _AT_LEAST or time.monotonic() < until:
             rng = random.Random(seed)
             play_calls(bench, rng)

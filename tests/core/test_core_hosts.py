@@ -68,6 +68,7 @@ def test_an_answer_that_takes_its_time(pair, known):
     wait_until(pair[1].parked, lambda: "a connect() that waits")
     pair[0].namespace.pass_all()
     client.end()
+    assert pair[1].ask("status")["restarts"] == 0, "the worker itself has waited"
     talk(server, client)
 
 

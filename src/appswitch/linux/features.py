@@ -4,8 +4,6 @@ Each can be left out, for tests: the environment variable APPSWITCH_WITHOUT, rea
 and `appswitch run`, names them with commas between. The bindings ask `left_out` where they would first use one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """seccomp user notification (seccomp_unotify(2)): installing a filter, receiving calls, answering them."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

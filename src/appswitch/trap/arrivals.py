@@ -224,7 +224,7 @@ def _remember(listener: Listener, header: Header, ring: KeyRing) -> None:
     if len(listener.admitted) >= _ADMITTED_KEPT:
         listener.admitted.clear()
     key = pattern(ring, client, server, port, tags, instance, epoch, sender)
-    listener.admitted[key] = Admitted(header, listener.row, ring)
+    listener.admitted[key] = Admitted(header, listener.row)
 
 
 def _bring(worker: Worker, listener: Listener, sock: _socket.socket, note: Note) -> bool:

@@ -19,7 +19,6 @@ from socket import SOL_SOCKET
 from typing import Final, NamedTuple
 
 from appswitch.header.connection import Header
-from appswitch.header.keys import KeyRing
 from appswitch.header.window import Windows
 from appswitch.linux.sockopt import (
     SO_BINDTODEVICE,
@@ -95,11 +94,10 @@ class End:
 
 
 class Admitted(NamedTuple):
-    """A header that has passed all checks, and all that these rested on."""
+    """A header that has passed all checks, and the row that these rested on."""
 
     header: Header
     row: Service
-    ring: KeyRing
 
 
 @dataclass(slots=True)
