@@ -124,3 +124,11 @@ def test_a_decision_is_of_one_program(switch, actor_on):
     actor_on(switch, ip="10.1.5.1", tags=["group=1"])("greet(listen(80), 'in')")
     friend, stranger = actor_on(switch, tags=["group=1"]), actor_on(switch, tags=["group=2"])
     assert [one("outcome('10.1.5.1', 80)") for one in (friend, stranger) * 2] == ["in", "EACCES"] * 2
+
+
+def test_sockets_of_a_program_s_own_namespace_are_left_to_python(switch, actor_on):
+    program = actor_on(switch, ip="10.1.6.1")
+    program("l = listen(80); call('10.1.6.1', 80)")
+    assert program("ctypes.CDLL(None).unshare(0x40000000 | (0x10000000 if os.geteuid() else 0))") == 0
+    assert program("outcome('10.1.6.1', 80)") == "ENETUNREACH"
+    assert counted(switch, lambda: program("socket().setsockopt(IPPROTO_TCP, TCP_NODELAY, 1)"))["by_python"] == 1

@@ -185,7 +185,7 @@ class Play:
         return result
 
     def port_of(self, process: _Process, slot: int, file: File) -> int:
-        if not file.port:
+        if not file.port and not self.differs("disconnected_name", file.state == "disconnected"):
             name = process.act("getsockname", slot)
             file.port = name[1] if isinstance(name, list) else 0
         return file.port
