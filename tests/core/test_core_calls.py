@@ -131,4 +131,5 @@ def test_sockets_of_a_program_s_own_namespace_are_left_to_python(switch, actor_o
     program("l = listen(80); call('10.1.6.1', 80)")
     assert program("ctypes.CDLL(None).unshare(0x40000000 | (0x10000000 if os.geteuid() else 0))") == 0
     assert program("outcome('10.1.6.1', 80)") == "ENETUNREACH"
-    assert counted(switch, lambda: program("socket().setsockopt(IPPROTO_TCP, TCP_NODELAY, 1)"))["by_python"] == 1
+    program("s = socket()")
+    assert counted(switch, lambda: program("s.setsockopt(IPPROTO_TCP, TCP_NODELAY, 1)"))["by_python"] == 1

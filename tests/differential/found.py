@@ -110,4 +110,13 @@ FOUND: dict[str, Program] = {
         [0, "connect", 5, "own", 1],
         [1, "exit"],
     ],
+    "the priority that goes with a listener's IP_TOS": [
+        [1, "socket", 1, "v6", False],
+        [1, "setsockopt", 1, 0, 1, "10000000"],
+        [1, "listen", 1, 1],
+        [0, "socket", 4, "v4", True],
+        [0, "connect", 4, "own", 1],
+        [1, "accept", 1, 5, 0],
+        [1, "getsockopt", 5, 1, 12, 4],
+    ],
 }

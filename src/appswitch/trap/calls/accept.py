@@ -190,6 +190,7 @@ def inherit(listener: Listener, end: int, kind: int) -> Options:
         options.pop(_DEFER_ACCEPT, None)
         if kind != UNIX:
             set_again(sock, options)
+            sock.setsockopt(SOL_SOCKET, socket.SO_PRIORITY, 0)  # IP_TOS sets it, but not by inheritance
     return options
 
 
