@@ -267,6 +267,8 @@ def report(drawn: list[Mistake], noticed: dict[str, str], harmless: dict[str, st
     enough = True
     for kind, share in WANTED.items():
         of_kind = [mistake for mistake in drawn if mistake.kind == kind]
+        if not of_kind:
+            continue
         good = sum(mistake.name in noticed for mistake in of_kind)
         missed = [mistake for mistake in of_kind if mistake.name not in noticed and mistake.name not in harmless]
         count = good + len(missed)

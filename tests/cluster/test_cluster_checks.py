@@ -1,12 +1,16 @@
 """What another host says, with one thing wrong at a time."""
 
+import contextlib
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from appswitch.cluster import replica, rows, wire
+from appswitch.cluster import replica, rows, wear, wire
+from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.replica import Replica
 from appswitch.cluster.wire import CHANGE, HEAD, pack
+from appswitch.table.store import Table
 
 SERVICE_KEY, CLAIMS_KEY = b"s" + bytes(27), b"c" + bytes(16)
 #: Of each field a right value, then wrong ones.
@@ -84,3 +88,33 @@ def test_a_message_that_comes_twice_is_no_reason_to_ask_its_host() -> None:
     assert not here.behind()
     here.message(pack([HEAD, "b", 4, 1]))
     assert list(here.behind()) == ["b"]
+
+
+def test_news_is_passed_on_once() -> None:
+    here, head = Replica("a", 1), pack([HEAD, "b", 5, 3])
+    assert [here.message(head).broadcasts for _ in range(2)] == [[head], []]
+
+
+def test_a_host_outdoes_a_message_of_its_earlier_start() -> None:
+    here = Replica("a", 1)
+    assert here.message(pack([HEAD, "a", 5, 3])).broadcasts == [here.head()]
+    assert here.version("a") > (5, 3)
+
+
+def test_states_are_read_up_to_their_limits() -> None:
+    state = ["b", 1, 1, [[b"k", bytes(wire.VALUE)]]]
+    assert len(wire.read_states(pack([state] * 2), 1, 9)) == 2
+    with pytest.raises(wire.Malformed, match="more than 1 hosts"):
+        wire.read_states(pack([state] * 3), 1, 9)
+
+
+def test_a_keys_wear_is_told_in_steps_and_heard(tmp_path: Path) -> None:
+    step, there, here = wear.LIMIT // 256, wear.Wear({}), wear.Wear({})
+    there.add("key", step, 1)
+    assert there.to_tell("key") == step
+    with contextlib.closing(Table(str(tmp_path / "table"))) as table:
+        mirror = Mirror(table, "a", 1, pytest.fail, pytest.fail, here.heard)
+        mirror.alive("b")
+        mirror.message(pack([CHANGE, "b", 1, 1, [[rows.WEAR, pack(["key", step])]]]))
+        mirror.write()
+    assert here.of("key") == step

@@ -1,11 +1,15 @@
-"""What is around a message: label, checksum, compression."""
+"""The edges of envelopes, messages and probes."""
 
 import msgpack
 import pytest
 
+from appswitch.gossip import serf, wire
+from appswitch.gossip.broadcasts import Broadcasts
 from appswitch.gossip.envelope import Envelope, add_crc
 from appswitch.gossip.refused import Refused
 from appswitch.gossip.seal import OVERHEAD, KeyRing
+from appswitch.gossip.settings import LAN
+from gossip.test_gossip_probes import Alone
 
 PLAIN = Envelope("", None, 1400)
 
@@ -35,3 +39,34 @@ def test_what_is_shorter_than_a_seal_is_not_opened() -> None:
     for length in range(OVERHEAD):
         with pytest.raises(Refused, match="not a sealed box"):
             keys.open(keys.seal(b"", b"")[:length], b"")
+
+
+def test_a_message_that_fills_the_room_fills_the_packet() -> None:
+    for envelope in (PLAIN, Envelope("label", KeyRing([bytes(32)]), 1400)):
+        assert len(envelope.wrap(bytes(envelope.room), crc=True)) == 1400
+
+
+def test_a_flag_is_no_number() -> None:
+    with pytest.raises(Refused, match="neither true nor false"):
+        wire.Fields({b"Nack": 1}).flag(b"Nack")
+
+
+def test_half_a_message_is_not_relayed() -> None:
+    with pytest.raises(Refused, match="nothing to be relayed: "):
+        serf._relayed(b"\x81")
+
+
+def test_a_cleared_queue_holds_nothing() -> None:
+    queue = Broadcasts(9, 99)
+    queue.add(b"news", "b")
+    queue.clear()
+    assert (len(queue), queue.octets, queue.holds("b"), queue.has_fresh) == (0, 0, False, False)
+
+
+@pytest.mark.parametrize(("version", "streams"), [(2, 0), (3, 1)])
+def test_a_probe_begins_after_a_while_and_tries_tcp_from_version_3_on(version: int, streams: int) -> None:
+    alone = Alone(1, versions=bytes([1, version, 2, 1, 1, 1]))
+    began, _ = alone.begin()
+    assert 0 < began <= LAN.probe_interval
+    alone.run(began + LAN.probe_timeout + 0.001)
+    assert len(alone.streams) == streams

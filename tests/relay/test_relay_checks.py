@@ -61,3 +61,8 @@ def test_another_hosts_datagram_needs_an_identity_a_socket_and_no_loopback() -> 
     assert refusal(source=pack("::1"), destination=pack("::1")) == (Reason.NOBODY, "")
     program.identity = None
     assert refusal() == (Reason.NOBODY, "")
+
+
+def test_a_fragment_header_without_offset_or_more_is_a_whole_packet() -> None:
+    packet = ipv6(44, bytes([59]) + bytes(7))
+    assert (packet.partial, packet.transport) == (False, b"")

@@ -6,7 +6,7 @@ import pytest
 
 from appswitch.model.identity import Refusal
 from appswitch.switch import wire
-from appswitch.switch.registry import Registry, check_request
+from appswitch.switch.registry import COMMAND_KEPT, WAITS, Registry, check_request
 from support.modes import MYSELF
 from switch.test_switch_registry import RANGE, claim
 
@@ -43,3 +43,16 @@ def test_no_hostname_takes_another_programs_name() -> None:
     claim(registry, 0, name="web")
     with pytest.raises(Refusal, match="the hostname 'web' is a name of"):
         claim(registry, name="mine", hostname="web")
+
+
+def test_other_hosts_are_told_which_names_are_shared() -> None:
+    registry = Registry(RANGE, ["db-*"])
+    for name in ("db-1", "web", None):
+        assert [told.open for told in registry._claims(claim(registry, name=name))] == [name == "db-1"]
+
+
+def test_a_request_may_go_up_to_its_limits() -> None:
+    word = "x" * COMMAND_KEPT
+    assert check_request({"argv": [word], "options": {"wait_for": ["db"] * WAITS}}).argv == (word,)
+    with pytest.raises(Refusal, match="at most"):
+        check_request({"options": {"wait_for": ["db"] * (WAITS + 1)}})
