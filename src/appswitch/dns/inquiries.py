@@ -77,6 +77,7 @@ class _Inquiry:
     step: float
     patience: float
     deadline: float
+    latest: float
     begin_over_tcp: bool
     clients: list[_Client] = field(default_factory=list)
     pending: dict[int, _Attempt] = field(default_factory=dict)
@@ -156,7 +157,7 @@ class Inquiries:
             return self.failed(attempt, now)
         if answer.truncated and inquiry.over_tcp:
             effects = self._abandon(attempt)
-            inquiry.deadline = max(inquiry.deadline, now + inquiry.patience)
+            inquiry.deadline = min(now + inquiry.patience, inquiry.latest)
             return effects + self._send(inquiry, known.server, True, now)
         if answer.rcode in _CANNOT_TELL:
             # As the C library does: this server cannot tell, another may.
@@ -228,6 +229,7 @@ class Inquiries:
             step=patience / (len(turns) + 1),
             patience=patience,
             deadline=now + patience,
+            latest=now + 2 * patience,  # once for UDP and once for TCP, however many servers ask for that
             begin_over_tcp=host.over_tcp,
         )
         self._open[key] = inquiry
