@@ -167,6 +167,11 @@ def link_local(seed: bytes) -> bytes:
     return MAPPED + bytes((169, 254, 1 + number // 256, number % 256))
 
 
+def is_shared(name: str | None, patterns: Iterable[str]) -> bool:
+    """May every user join this name?"""
+    return name is not None and any(fnmatchcase(name, pattern) for pattern in patterns)
+
+
 def assign(
     *,
     name: str | None,
@@ -210,9 +215,10 @@ def assign(
             attempt += 1
             vip = derived_vip(name, network, attempt)
         derived = True
-    open_to_all = name is not None and any(fnmatchcase(name, pattern) for pattern in shared)
+    claims = list(live.get(vip, ()))
+    # A shared name opens the address that it lives at, and no other one.
+    open_to_all = is_shared(name, shared) and any(is_shared(claim.name, shared) for claim in claims)
     if uid != 0 and not open_to_all:
-        claims = list(live.get(vip, ()))
         joined = any(claim.uid == uid for claim in claims)
         for claim in claims:
             # root may have joined this user's programs: they are still this user's

@@ -8,7 +8,6 @@ import os
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
-from fnmatch import fnmatchcase
 from typing import Any, Protocol
 
 from appswitch.model import balance, exposure, policy
@@ -24,6 +23,7 @@ from appswitch.model.identity import (
     check_name,
     check_tags,
     derived_vip,
+    is_shared,
     resolver_address,
 )
 from appswitch.model.number import whole
@@ -346,13 +346,10 @@ class Registry:
     def _claims(self, entry: Entry) -> list[Claim]:
         """To its address: by its name, and by its hostname if that is another."""
         who, hostname = entry.identity, entry.hostname
-        claims = [Claim(who.name, who.vip, who.uid, who.derived, self._is_shared(who.name))]
+        claims = [Claim(who.name, who.vip, who.uid, who.derived, is_shared(who.name, self._shared))]
         if hostname not in (None, who.name):
-            claims.append(Claim(hostname, who.vip, who.uid, False, self._is_shared(hostname)))
+            claims.append(Claim(hostname, who.vip, who.uid, False, is_shared(hostname, self._shared)))
         return claims
-
-    def _is_shared(self, name: str | None) -> bool:
-        return name is not None and any(fnmatchcase(name, pattern) for pattern in self._shared)
 
     def release(self, number: int) -> Entry | None:
         """Give the identity up."""
