@@ -1,7 +1,7 @@
 # Every target works from a bare clone: it does its own set-up first.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help venv core lock another demo demo-cluster test test-no-core oldest compat differential soak suites fuzz fuzz-traps lint bench bench-cluster bench-udp sim clean
+.PHONY: help venv core lock another demo demo-cluster test test-no-core oldest compat differential soak suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers test-new-docker sim clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -29,6 +29,7 @@ help: ## Show this list
 # Who may not write goes on without.
 venv: $(INSTALLED) ## Make .venv with .venv/bin/appswitch, and the compiled core where a C compiler is there
 	@$(VENV_PYTHON) tools/build_core.py
+	@$(VENV_PYTHON) tools/build_runtime.py
 	@$(VENV_PYTHON) -m compileall -q src >/dev/null || true
 
 # PYTHON=/path/to/python3 chooses another interpreter than the one that .venv was made with.
@@ -67,6 +68,11 @@ test: core ## Run every test; installs the programs they need from Debian when i
 test-no-core: ## The tests of trapped calls again, with Python alone
 	@APPSWITCH_WITHOUT=core $(MAKE) --no-print-directory test \
 	  PYTEST_ARGS="--one-mode tests/trap tests/service tests/hostile tests/security $(PYTEST_ARGS)"
+
+test-new-docker: venv ## Docker's tests with Debian 13's Docker 26, or with the programs in DOCKER_DIR (as root)
+	@tools/debian-packages.sh --for-tests >/dev/null
+	@folder="$(DOCKER_DIR)" && folder="$${folder:-$$(tools/new-docker.sh build/new-docker)}" && \
+	  DOCKER_DIR="$$folder" $(VENV_PYTHON) -m pytest tests/containers/test_docker*.py tests/containers/new_docker.py $(PYTEST_ARGS)
 
 oldest: venv ## Try the oldest versions of the libraries that pyproject.toml allows
 	@tools/debian-packages.sh gcc libc6-dev python3-dev >/dev/null
@@ -116,9 +122,14 @@ bench-udp: venv ## Measure UDP beside native loopback and a bridge; writes docs/
 	@tools/debian-packages.sh sockperf iperf iproute2 gcc libc6-dev >/dev/null
 	@$(VENV_PYTHON) -m bench.udp $(BENCH_ARGS)
 
+bench-containers: venv ## Measure Docker's bridge beside AppSwitch (as root); writes docs/container-benchmarks.md
+	@tools/debian-packages.sh docker.io busybox-static iproute2 iperf nginx-light wrk redis-server redis-tools gcc libc6-dev >/dev/null
+	@$(VENV_PYTHON) tools/build_runtime.py
+	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.containers $(BENCH_ARGS)
+
 sim: venv ## Simulate up to 5,000 hosts (about 2 minutes on 2 cores); writes docs/scale.md
 	@$(VENV_PYTHON) -m bench.scale $(SIM_ARGS)
 
 clean: ## Remove .venv and everything that was generated
-	rm -rf $(VENV) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache src/*.egg-info src/appswitch/trap/*.so
+	rm -rf $(VENV) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache src/*.egg-info src/appswitch/trap/*.so src/appswitch/container/bin
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

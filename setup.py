@@ -2,11 +2,22 @@
 
 import os
 import sys
+from pathlib import Path
 
 from setuptools import Extension, setup
+from setuptools.command.build_py import build_py
 
 sys.path[:0] = [os.path.abspath("src"), os.path.abspath("tools")]
 import build_core  # noqa: E402
+import build_runtime  # noqa: E402
+
+
+class BuildWithRuntime(build_py):
+    def run(self) -> None:
+        super().run()
+        if not self.editable_mode:
+            build_runtime.build(Path(self.build_lib))
+
 
 core = Extension(
     build_core.core.MODULE,
@@ -16,4 +27,4 @@ core = Extension(
     py_limited_api=True,
     optional=True,
 )
-setup(ext_modules=[core], options={"bdist_wheel": {"py_limited_api": "cp311"}})
+setup(ext_modules=[core], cmdclass={"build_py": BuildWithRuntime}, options={"bdist_wheel": {"py_limited_api": "cp311"}})

@@ -37,9 +37,16 @@ vsftpd          vsftpd
 serf            serf
 prometheus-alertmanager  prometheus-alertmanager
 libpython3.11-testsuite  -
+docker.io       dockerd
+containerd      containerd
+runc            runc
+podman          podman
+docker-compose  docker-compose
+containernetworking-plugins  -
 '
 services='nginx redis-server iperf3 serf prometheus-alertmanager postgresql haproxy apache2 apache-htcacheclean mariadb
-  memcached nats-server ssh rsync vsftpd named inetutils-inetd epmd'
+  memcached nats-server ssh rsync vsftpd named inetutils-inetd epmd docker containerd podman podman-restart podman-auto-update
+  cni-dhcp'
 
 say() { printf '%s\n' "$*" >&2; }
 
@@ -72,7 +79,7 @@ renew() {
 
 # Runs as root, perhaps through sudo, which is why it is a mode of this script.
 install_quietly() {
-  local policy=/usr/sbin/policy-rc.d service new_services=()
+  local policy=/usr/sbin/policy-rc.d service unit new_services=()
   log=$(mktemp)
   made_policy=
   trap 'rm -f "$log" $made_policy' EXIT
@@ -105,6 +112,9 @@ install_quietly() {
     has_service "$service" || continue
     if command -v systemctl >/dev/null; then
       systemctl --quiet disable "$service.service" || true
+      for unit in "$service".{socket,timer}; do
+        [[ ! -e /lib/systemd/system/$unit ]] || systemctl --quiet disable "$unit" || true
+      done
     else
       update-rc.d "$service" disable || true
     fi

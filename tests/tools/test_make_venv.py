@@ -16,7 +16,7 @@ case "$*" in
   *base_prefix*) echo "$(dirname "$(readlink -f "$0")")" ;;
   "-m venv "*) mkdir -p "$3/bin" && ln -s "$(readlink -f "$0")" "$3/bin/python" ;;
   "-m pip "*--constraint*) ! grep gone requirements-dev.txt ;;
-  "-m "*) ;;
+  "-m "* | tools/build_*) ;;
   *) exec {sys.executable} "$@" ;;
 esac
 """

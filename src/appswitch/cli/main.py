@@ -32,6 +32,7 @@ COMMANDS = {
     "join": "make the running switch a member of a cluster",
     "members": "the hosts of the cluster",
     "leave": "take the switch out of its cluster",
+    "container": "add the runtime to Docker, Podman or containerd",
     "config": "settings, and where each comes from",
     "version": "print the version",
 }

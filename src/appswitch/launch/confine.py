@@ -89,6 +89,10 @@ def confine(plan: Plan) -> Handover:
             f"system calls cannot be trapped ({error.strerror}): the kernel must have seccomp user notification "
             "(Linux 5.14 or later), and a container around this must allow seccomp(2)"
         ) from None
+    return handover(listener, around, diags)
+
+
+def handover(listener: int, around: namespace_setup.ProgramNamespace, diags: list[int]) -> Handover:
     acceptors = [fd for fd in (around.acceptor_v4, around.acceptor_v6, around.acceptor_mapped) if fd >= 0]
     return Handover(
         [listener, around.device_fd, *acceptors, *diags, *around.dns, *around.route],

@@ -99,6 +99,17 @@ def build(plan: Plan) -> ProgramNamespace:
         raise SetupError(error.errno, str(error)) from None
     for name, value in host_values:
         _write_sysctl(name, value, needed=False)
+    made = furnish(plan)
+    if plan.hostname:
+        with _Step(f"take the hostname {plan.hostname}", "leave --hostname out"):
+            namespace.name(plan.hostname)
+    with _Step(f"cover the host's resolver by {plan.resolv_conf}", "see that this user may read that file"):
+        host_files.begin(plan.resolv_conf, plan.aside, os.uname().nodename, plan.addresses[0])
+    return made
+
+
+def furnish(plan: Plan) -> ProgramNamespace:
+    """Give the empty network namespace that this process is in its devices, addresses and sockets. SetupError."""
     with _Step("give the program ports below 1024", "mount /proc/sys writable, or run appswitch as root"):
         _write_sysctl("net/ipv4/ip_unprivileged_port_start", "0", needed=plan.user)  # root may anyway
     with _Step("make a network device", "see that this kernel has its tun or its veth module"):
@@ -125,11 +136,6 @@ def build(plan: Plan) -> ProgramNamespace:
     with _Step("listen for DNS queries on the program's loopback", _NO_REMEDY):
         addresses = [address for address in _DNS_ADDRESSES if ipv6 or ":" not in address]
         dns = [_bound_socket(address, _DNS_PORT, socket.SOCK_DGRAM) for address in addresses]
-    if plan.hostname:
-        with _Step(f"take the hostname {plan.hostname}", "leave --hostname out"):
-            namespace.name(plan.hostname)
-    with _Step(f"cover the host's resolver by {plan.resolv_conf}", "see that this user may read that file"):
-        host_files.begin(plan.resolv_conf, plan.aside, os.uname().nodename, plan.addresses[0])
     return ProgramNamespace(end.kind, end.fd, end.ifindex, acceptor_v4, acceptor_v6, acceptor_mapped, dns, routes)
 
 

@@ -21,7 +21,7 @@ from functools import partial
 from appswitch.dns.forward import Poller
 from appswitch.linux.udp_diag import UdpSocket
 from appswitch.model import relay_messages
-from appswitch.model.address import MAPPED
+from appswitch.model.address import MAPPED, is_loopback
 from appswitch.model.relay_messages import Answer, Bound, WhoListens, WillBind
 from appswitch.model.service import UDP, Service, instance_number
 from appswitch.relay.host_socket import PeerRelays
@@ -46,6 +46,7 @@ class BoundPorts:
     """`closed` is told of a program and a port that nobody has bound any more.
 
     `asked` is given workers' questions about listeners (`who_listens`), which come the same way, and what answers them.
+    `served` is told of a program and all ports that it serves beyond its loopback.
     """
 
     def __init__(
@@ -57,7 +58,9 @@ class BoundPorts:
         sharing: Loopback,
         closed: Callable[[Program, int], None],
         asked: Callable[[WhoListens, Callable[[Answer], None]], None] = lambda question, answer: None,
+        served: Callable[[Program, list[int]], None] = lambda program, ports: None,
     ) -> None:
+        self._served = served
         self._asked, self._loopback = asked, sharing
         self._poller, self._table, self._hosts, self._closed = poller, table, hosts, closed
         #: Programs with the cookies of sockets that they bound to a port of their choice.
@@ -177,13 +180,16 @@ class BoundPorts:
         named = self._named[program]
         named.intersection_update(item.cookie for item in sockets)
         wanted: dict[tuple[bytes, int], UdpSocket] = {}
-        chosen = []
+        chosen, served = [], []
         for item in sorted(sockets):
             if item.cookie in named or item.port not in _EPHEMERAL:
                 address = MAPPED + item.address if len(item.address) == 4 else item.address
                 chosen.append(Socket(address, item.port, item.dual))
+                if not item.connected and not is_loopback(address):
+                    served.append(item.port)
                 if not item.connected and item.port != _DNS_PORT:
                     wanted.setdefault((address, item.port), item)
+        self._served(program, served)
         watched = self._loopback.bound(program, chosen)
         if len(wanted) > MOST:
             log.warning("%s has %d UDP ports bound: %d are told of", program.name, len(wanted), MOST)

@@ -26,6 +26,7 @@ from appswitch.relay import packets
 from appswitch.relay.bound_ports import BoundPorts
 from appswitch.relay.burst import Burst
 from appswitch.relay.egress_conversations import EgressConversations
+from appswitch.relay.engine_ports import EnginePorts, Outsider
 from appswitch.relay.flows import Change, Flows, Hop, Key, Owner
 from appswitch.relay.host_socket import OtherHost, PeerRelays
 from appswitch.relay.local import Local
@@ -69,6 +70,7 @@ class Datagrams:
         self._hosts = PeerRelays(poller, stats, lambda found, at: self._remote.arrived(found, at, time.monotonic()))
         self._listening = ListenerQuestions(self._hosts, table, stats)
         self._loopback = Loopback(run_dir)
+        self._engine_ports = EnginePorts(poller, self._flows, write, self._is_virtual)
         self._bound = BoundPorts(
             poller,
             table,
@@ -77,6 +79,7 @@ class Datagrams:
             self._loopback,
             lambda program, port: self._flows.port_closed(program.id, port),
             self._listening.ask,
+            self._engine_ports.follow,
         )
         self._programs: dict[Owner, Program] = {}
         self._under: dict[bytes, list[Program]] = {}
@@ -98,6 +101,9 @@ class Datagrams:
         )
         self._asking = TakerQuestions(self._hosts, table, stats, self._found, self._nobody)
         self._remote.told = self._told
+
+    def _is_virtual(self, address: bytes) -> bool:
+        return address in self._virtual or self._table.lookup(address, 0, UDP)[1]
 
     def _told(self, said: Datagram, now: float) -> None:
         if len(said.payload) == ABOUT_TCP + 1:
@@ -130,6 +136,7 @@ class Datagrams:
     def detach(self, program: Program) -> None:
         """It has ended: nobody is held to it. Before its descriptors are closed."""
         self._bound.detach(program)
+        self._engine_ports.follow(program, ())
         self._loopback.detach(program)
         self._asking.leave(program)
         self._bursts.pop(program.id, None)
@@ -213,6 +220,8 @@ class Datagrams:
                 payloads = [payload]
             for payload in payloads:
                 self._remote.send(to, payload, packets.traffic_class(packet))
+        elif isinstance(to, Outsider):
+            to.send(packet.payloads)
         else:
             self._egress.send(program, packet, hop, now)
 

@@ -10,6 +10,7 @@ from appswitch.linux import device
 from appswitch.linux.udp_diag import UdpDiag
 from appswitch.linux.vnet import FINISHED, Unfinished
 from appswitch.model.address import is_v4
+from appswitch.model.container import Container
 from appswitch.model.identity import Identity
 from appswitch.model.service import UDP, Service, instance_number
 from appswitch.relay.packets import Whole
@@ -49,6 +50,7 @@ class Program:
         self.turn = -1
         #: Until when conversations wait for the relay to have nothing left of what it sent (`offload`); 0: none do.
         self.settling = 0.0
+        self.container = Container(*message["container"]) if "container" in message else None
         self.fd = fds[0]
         self.sockets: list[socket.socket] = []
         self.diag: UdpDiag | None = None
@@ -61,13 +63,17 @@ class Program:
             for sock in self.sockets:
                 sock.detach()
             raise
+        #: Of a container: a socket in its engine's namespace.
+        self.engine = self.sockets.pop() if self.container else None
         if routed:
             self.route = self.sockets.pop()
         if asked:
             self.diag = UdpDiag(self.sockets.pop())
 
     def close_netlink(self) -> None:
-        """Close `diag` and `route`."""
+        """Close `diag`, `route` and `engine`."""
+        if self.engine is not None:
+            self.engine.close()
         if self.diag is not None:
             self.diag.socket.close()
         if self.route is not None:

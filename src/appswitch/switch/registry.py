@@ -12,6 +12,7 @@ from typing import Any, Protocol
 
 from appswitch.model import balance, exposure, policy
 from appswitch.model.address import unpack
+from appswitch.model.container import Container
 from appswitch.model.exposure import Place
 from appswitch.model.identity import (
     Claim,
@@ -66,7 +67,7 @@ class Entry:
     `since`: seconds since the epoch; `device`: the kind of its device; `fds`: our duplicates, by what they are.
     `places`: the ports of this host that are its own or shared with its like, one for each of `fds["ports"]`.
     `fenced`: why it has a worker that serves nobody else's programs (`supervisor.isolation`). `hostname`: its own, if
-    any, which is another name of its address.
+    any, which is another name of its address. With `container`, `fds["engine"]` is a socket in the engine's namespace.
     """
 
     number: int
@@ -82,6 +83,7 @@ class Entry:
     places: list[Place] = field(default_factory=list)
     fenced: str = ""
     hostname: str | None = None
+    container: Container | None = None
 
     def document(self) -> dict[str, Any]:
         """All of it but the descriptors themselves, for the supervisor after this one."""
@@ -98,6 +100,7 @@ class Entry:
             "places": self.places,
             "fenced": self.fenced,
             "hostname": self.hostname,
+            "container": self.container,
         }
 
     @classmethod
@@ -109,6 +112,7 @@ class Entry:
         entry = cls(number, identity, options, tuple(document["argv"]), document["pid"], True, document["since"])
         entry.worker, entry.device = document["worker"], document["device"]
         entry.fenced, entry.hostname = document.get("fenced", ""), document.get("hostname")
+        entry.container = Container(*document["container"]) if document.get("container") else None
         entry.places = [Place(*place) for place in document["places"]]
         rest = iter(fds)
         entry.fds = {kind: list(itertools.islice(rest, count)) for kind, count in document["fds"].items()}

@@ -23,12 +23,14 @@ from appswitch.linux import priority, procfs, ptrace, seccomp, signalfd
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.seccomp import Call
 from appswitch.linux.storage import reserve
+from appswitch.model.container import Container
 from appswitch.model.exposure import Place
 from appswitch.model.identity import Identity
 from appswitch.model.node import Node
 from appswitch.table.counters import Counters
 from appswitch.trap import core, core_support, sockets, waiting_calls
 from appswitch.trap.calls import HANDLERS
+from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.options import ProgramOptions, WorkerSettings
 from appswitch.trap.program import Program
 from appswitch.trap.reactions import ListenerReactions
@@ -153,10 +155,12 @@ class Loop:
                 os.close(fd)
             return
         listener, diag, *rest = fds
+        engine = EngineNetwork(Container(*message["container"]), rest.pop()) if "container" in message else None
         trace = rest.pop(0) if message["traced"] else -1
         ports, acceptors = rest[: len(places)], rest[len(places) :]
         what = message["number"], identity, ProgramOptions.of(message["options"]), listener, diag, acceptors
         program = Program(*what) if trace < 0 else self._traced(what, trace)
+        program.engine = engine
         seccomp.prefer_sync_wake_up(listener)
         self._worker.programs[program.number] = program
         if not isinstance(program, TracedProgram):

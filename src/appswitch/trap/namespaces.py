@@ -14,6 +14,7 @@ from socket import socket
 
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux.view import View
+from appswitch.trap import engine_network
 from appswitch.trap.program import Failure, made_by_programs, namespace_of
 
 _SIOCGIFINDEX = 0x8933
@@ -44,7 +45,7 @@ def is_nested(sock: View) -> bool:
     if nested is None:
         if len(made_by_programs) >= _REMEMBERED:
             made_by_programs.clear()
-        nested = made_by_programs[namespace] = namespace != _of_host() and not _has_device(sock)
+        nested = made_by_programs[namespace] = not _is_outside(namespace) and not _has_device(sock)
     return nested
 
 
@@ -52,7 +53,11 @@ def is_of_host(sock: View) -> bool:
     """Is it a socket that connect() put in, or that the program was given by others? NestedNamespace."""
     if is_nested(sock):
         raise NestedNamespace
-    return namespace_of(sock) == _of_host()
+    return _is_outside(namespace_of(sock))
+
+
+def _is_outside(namespace: bytes) -> bool:
+    return namespace == _of_host() or namespace in engine_network.known
 
 
 def _has_device(sock: View) -> bool:

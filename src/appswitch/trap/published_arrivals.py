@@ -6,6 +6,8 @@ address is seen. `--expose` is the permission: a client from outside has no tags
 A port is listened to while a listener of one of its programs takes connections, and shut down otherwise: it stays bound
 then (`switch.published_ports`). When all queues are full no more is taken from it, so that the kernel's own queue fills
 and clients see what they would see natively.
+
+A container's ports are published in its engine's namespace, too: each is bound there while the program listens.
 """
 
 from __future__ import annotations
@@ -22,9 +24,9 @@ from socket import SO_REUSEADDR, SOL_SOCKET
 from appswitch.linux.sockopt import SO_ACCEPTCONN
 from appswitch.linux.view import View, release, view
 from appswitch.model.address import is_any, pack
-from appswitch.model.exposure import PATIENCE, Place, unanswered
+from appswitch.model.exposure import ANY4, ANY6, PATIENCE, Place, unanswered
 from appswitch.model.identity import Identity
-from appswitch.model.service import Service
+from appswitch.model.service import TCP, Service
 from appswitch.trap import handoff, real_port
 from appswitch.trap.backlog_waiters import RETRY
 from appswitch.trap.calls import accept
@@ -49,13 +51,14 @@ Taken = tuple[_socket.socket, str, int]
 class PublishedPort:
     """A published port, shared by this worker's programs that publish it; `handle` is not 0 while it is watched.
 
-    `held`: a connection that was taken when every queue was full.
+    `held`: a connection that was taken when every queue was full. `only`: the program in whose engine's namespace the
+    port is; 0 for one of the host's.
     """
 
-    __slots__ = ("handle", "held", "place", "programs", "seen", "sock", "takers", "vip")
+    __slots__ = ("handle", "held", "only", "place", "programs", "seen", "sock", "takers", "vip")
 
-    def __init__(self, place: Place, vip: bytes, fd: int) -> None:
-        self.place, self.vip = place, vip
+    def __init__(self, place: Place, vip: bytes, fd: int, only: int = 0) -> None:
+        self.place, self.vip, self.only = place, vip, only
         self.sock: View = view(fd)
         self.programs: set[int] = set()
         self.handle = 0
@@ -72,12 +75,12 @@ class PublishedPorts:
     """The published ports of one worker's programs."""
 
     def __init__(self) -> None:
-        self._gates: dict[tuple[bytes, Place], PublishedPort] = {}
+        self._gates: dict[tuple[bytes, Place, int], PublishedPort] = {}
 
     def publish(self, worker: Worker, program: Program, places: list[Place], fds: list[int]) -> None:
         """A program's ports, as sockets that are bound and ours from now on; its listeners may be there already."""
         for place, fd in zip(places, fds, strict=True):
-            key = program.identity.vip, place
+            key = program.identity.vip, place, 0
             gate = self._gates.get(key)
             if gate is None:
                 gate = self._gates[key] = PublishedPort(place, program.identity.vip, fd)
@@ -86,34 +89,60 @@ class PublishedPorts:
             gate.programs.add(program.number)
             gate.seen = -1
             self._open_or_shut(worker, gate)
+        if program.engine is not None:
+            for row in worker.table.services(program.number, TCP):
+                self.changed(worker, row)
         if places:
             worker.events.after(time.monotonic() + PATIENCE, lambda: _tell_of_unanswered(worker, program))
 
     def forget(self, worker: Worker, program: Program) -> None:
         """It has ended, and its rows are gone."""
-        for key, gate in [item for item in self._gates.items() if program.number in item[1].programs]:
+        for gate in [gate for gate in self._gates.values() if program.number in gate.programs]:
             gate.programs.discard(program.number)
             if not gate.programs:
-                del self._gates[key]
-                self._unwatch(worker, gate)
-                if gate.held is not None:
-                    gate.held[0].close()
-                release(gate.sock)
+                self._close(worker, gate)
+
+    def _close(self, worker: Worker, gate: PublishedPort) -> None:
+        del self._gates[gate.vip, gate.place, gate.only]
+        gate.programs.clear()
+        self._unwatch(worker, gate)
+        if gate.held is not None:
+            gate.held[0].close()
+        release(gate.sock)
 
     def changed(self, worker: Worker, row: Service) -> None:
         """A listener has come or gone."""
-        for gate in self._gates.values():
-            if gate.vip == row.vip and gate.place.port == row.port:
-                self._open_or_shut(worker, gate)
+        self._bind_for_container(worker, row)
+        for gate in [gate for gate in self._gates.values() if gate.vip == row.vip and gate.place.port == row.port]:
+            self._open_or_shut(worker, gate)
+
+    def _bind_for_container(self, worker: Worker, row: Service) -> None:
+        program = worker.programs.get(row.program)
+        if program is None or program.engine is None or not program.engine.container.opens(row.port, "tcp"):
+            return
+        for place in (Place(address, row.port, row.port) for address in (ANY4, ANY6)):
+            key = row.vip, place, row.program
+            if place.is_for(row) and key not in self._gates:
+                try:
+                    self._gates[key] = PublishedPort(place, row.vip, program.engine.bind(place), row.program)
+                except OSError as error:
+                    log.error("%s of %s is not open at its engine's address: %s", place, row.name, error.strerror)
+                else:
+                    self._gates[key].programs.add(row.program)
 
     # open or shut -----------------------------------------------------------------------------------
 
     def _open_or_shut(self, worker: Worker, gate: PublishedPort) -> None:
         """Listen, and take what comes, while one of ours takes it; shut when nobody does, in other workers neither."""
+        if not gate.programs:
+            return  # closed meanwhile
         takers = self._takers(worker, gate)
         if any(worker.listeners.get(row.cookie) for row in takers):
             if self._listen(gate) and gate.held is None:
                 self._watch(worker, gate)
+            return
+        if gate.only:
+            self._close(worker, gate)
             return
         self._unwatch(worker, gate)
         if takers or not gate.listens:
@@ -179,7 +208,7 @@ class PublishedPorts:
             sock = _socket.socket(_INET, _STREAM, 0, fd)
             real_port.reset_when_lost(sock)
             taken = sock, address[0], address[1]
-            if not self._admit(worker, gate, taken):
+            if not self._admit(worker, gate, taken) or not gate.programs:
                 return
 
     def _admit(self, worker: Worker, gate: PublishedPort, taken: Taken) -> bool:
@@ -238,6 +267,8 @@ def _tell_of_unanswered(worker: Worker, program: Program) -> None:
 
 def _publishes(worker: Worker, number: int, gate: PublishedPort) -> bool:
     """Has this program, of this worker or another, published its service here?"""
+    if gate.only:
+        return number == gate.only
     program = worker.programs.get(number)
     if program is not None:
         exposures = program.options.expose

@@ -25,7 +25,7 @@ from appswitch.model.egress import Virtual
 from appswitch.model.service import Service, instance_number
 from appswitch.table.counters import Counters
 from appswitch.table.store import Table
-from appswitch.trap import handoff
+from appswitch.trap import engine_network, handoff
 from appswitch.trap.backlog_waiters import BacklogWaiters
 from appswitch.trap.decisions import Decisions
 from appswitch.trap.events import Events
@@ -229,7 +229,7 @@ class Worker:
                     live |= cookies
             live |= self.ends.newest(unsure)
         if kinds.intersection(OF_HOST):
-            live |= sock_diag.tcp_cookies(self.diag)
+            live |= sock_diag.tcp_cookies(self.diag) | engine_network.tcp_cookies()
         return live
 
 

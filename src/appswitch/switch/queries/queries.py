@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import Any
 
 from appswitch import __version__
-from appswitch.linux import features, namespace, procfs, sock_diag
+from appswitch.linux import features, namespace, other_namespace, procfs, sock_diag
 from appswitch.model.address import show, unpack
 from appswitch.model.identity import Tags
 from appswitch.model.service import TCP, UDP, Service
@@ -26,7 +26,7 @@ from appswitch.switch.registry import Entry
 from appswitch.table import counters
 from appswitch.table.store import Table
 from appswitch.trap import core, sigpipe
-from appswitch.trap.sockets import KINDS, OF_HOST, UNIX, End, read_ends
+from appswitch.trap.sockets import INGRESS, KINDS, OF_HOST, UNIX, End, read_ends
 
 Row = dict[str, Any]
 _PROTOCOLS = {TCP: "tcp", UDP: "udp"}
@@ -290,10 +290,14 @@ def live_connections(ends: list[End], names: dict[int, str], live: Callable[[int
 
 
 def _live(view: View, kind: int) -> set[int]:
+    found: set[int] = set()
+    for entry in view.entries:
+        if entry.container and kind == INGRESS:
+            with other_namespace.of_socket(entry.fds["engine"][0]), sock_diag.open_socket() as netlink:
+                found |= sock_diag.tcp_cookies(netlink)
     if kind == UNIX or kind in OF_HOST:
         with sock_diag.open_socket() as netlink:
-            return sock_diag.unix_cookies(netlink) if kind == UNIX else sock_diag.tcp_cookies(netlink)
-    found: set[int] = set()
+            return sock_diag.unix_cookies(netlink) if kind == UNIX else found | sock_diag.tcp_cookies(netlink)
     ask_programs(view, view.entries, lambda netlink: found.update(sock_diag.tcp_cookies(netlink)))
     return found
 

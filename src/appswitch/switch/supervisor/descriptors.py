@@ -22,6 +22,7 @@ _COUNTS: dict[str, tuple[int, ...]] = {
     "dns": tuple(range(9)),
     "route": (0, 1),
     "trace": (0, 1),
+    "engine": (0, 1),
 }
 _TUN = os.makedev(10, 200)  # /dev/net/tun (Documentation/admin-guide/devices.txt)
 _INET = (socket.AF_INET, socket.AF_INET6)
@@ -30,6 +31,7 @@ _NETLINK_ROUTE, _NETLINK_SOCK_DIAG = 0, 4
 _SOCKETS = {
     "acceptors": (_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP),
     "diags": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_SOCK_DIAG),
+    "engine": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_SOCK_DIAG),
     "dns": (_INET, socket.SOCK_DGRAM, socket.IPPROTO_UDP),
     "route": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_ROUTE),
 }

@@ -68,7 +68,8 @@ class HostFiles:
             self._begin()
 
     def _begin(self) -> None:
-        entries = list(self._registry.entries.values())
+        # Never a container's mount namespace: the files there are of its own making.
+        entries = [entry for entry in self._registry.entries.values() if entry.container is None]
         self._again = self._running
         if self._running or not entries:
             return

@@ -31,7 +31,7 @@ def to_relay(entry: Entry, *, answer: bool) -> tuple[wire.Message, list[int]]:
         "route": bool(route),
         "answer": answer,
     }
-    return message, [*entry.fds["device"], *entry.fds["dns"], *diags, *route]
+    return _with_container(entry, message, [*entry.fds["device"], *entry.fds["dns"], *diags, *route])
 
 
 def to_worker(entry: Entry, *, again: bool) -> tuple[wire.Message, list[int]]:
@@ -48,7 +48,13 @@ def to_worker(entry: Entry, *, again: bool) -> tuple[wire.Message, list[int]]:
         message["again"] = True
     ports = entry.fds.get("ports", [])
     fds = [*entry.fds["listener"], entry.fds["diags"][0], *entry.fds["trace"], *ports, *entry.fds["acceptors"]]
-    return message, fds
+    return _with_container(entry, message, fds)
+
+
+def _with_container(entry: Entry, message: wire.Message, fds: list[int]) -> tuple[wire.Message, list[int]]:
+    if entry.container is None:
+        return message, fds
+    return message | {"container": entry.container}, [*fds, *entry.fds["engine"]]
 
 
 def _who(entry: Entry) -> dict[str, Any]:

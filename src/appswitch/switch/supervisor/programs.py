@@ -15,7 +15,7 @@ from appswitch.model.service import program_of
 from appswitch.switch import published_ports, wire
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.registry import Entry, Request, check_request
-from appswitch.switch.supervisor import descriptors, introductions
+from appswitch.switch.supervisor import containers, descriptors, introductions
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import Context
@@ -81,7 +81,9 @@ class Programs:
         try:
             request = check_request(message)
             uid = self._user(request, client)
-            entry = self._claim(request, uid, client.pid)
+            pid, container = containers.registered(client, message)
+            entry = self._claim(request, uid, pid)
+            entry.container = container
             self._take_ports(entry, client.uid)
         except Refusal as refusal:
             raise SwitchError(str(refusal)) from None

@@ -45,6 +45,7 @@ class QueryProcesses:
             return
         view, fd = self._view(), client.sock.fileno()
         keep = [fd, *(entry.fds["diags"][1] for entry in view.entries)]
+        keep += [fd for entry in view.entries for fd in entry.fds.get("engine", ())]
         try:
             pid = self._forks.fork("appswitch-ask", partial(_answer, fd, view, message), keep, signal.SIGTERM)
         except OSError as error:

@@ -29,7 +29,7 @@ from appswitch.switch.queries import queries
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Registry
 from appswitch.switch.settings import Settings
-from appswitch.switch.supervisor import cluster, control, descriptors, run_dir_watch
+from appswitch.switch.supervisor import cluster, containers, control, descriptors, run_dir_watch
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.children import Children
 from appswitch.switch.supervisor.cluster import Cluster
@@ -80,6 +80,7 @@ class Supervisor:
             self._control,
         )
         self._shutdown = Shutdown(context)
+        self._serve_runtime = partial(containers.serve_runtime, context)
         self._cluster = Cluster(context, settings.memory or f"{settings.run_dir}.cluster")
         self._isolation = Isolation(self._workers, self._add_worker, self._registry, self._children)
         self._programs = Programs(context, self._cluster, self._isolation, self._shutdown)
@@ -257,6 +258,8 @@ class Supervisor:
         descriptors.close_all(fds)
         if operation == "register":
             self._programs.register(client, message)
+        elif operation == "container":
+            self._serve_runtime(client, message)
         elif operation == "down":
             self._shutdown.down(client, message)
         elif operation == "upgrade":

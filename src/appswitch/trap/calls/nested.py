@@ -121,7 +121,7 @@ def setsockopt(worker: Worker, program: Program, call: Call, sock: Borrowed) -> 
     if is_netfilter(level, name) or ((level, name) in _PRIVILEGED and not administers()):
         raise Failure(errno.EPERM)
     value = program.read_value(call, call.a3, min(length, LARGEST))
-    with acting_as(program.identity.uid):
+    with acting_as(program.acting_uid):
         make("setsockopt", sock.fileno(), level, name, value, len(value))
     program.reply(call)
 

@@ -121,7 +121,7 @@ def setsockopt(worker: Worker, program: Program, call: Call) -> None:
         program.reply(call)
         return
     try:
-        taken = worker.option_oracle.set(family, listening, level, name, value, program.identity.uid)
+        taken = worker.option_oracle.set(family, listening, level, name, value, program.acting_uid)
     except OSError as error:
         raise Failure(error.errno or errno.ENOPROTOOPT) from None
     if taken is not None:

@@ -1,0 +1,96 @@
+"""`appswitch container`: make the runtime known to a container engine, or take it out again."""
+
+from __future__ import annotations
+
+import difflib
+import os
+import shlex
+import shutil
+from pathlib import Path
+
+from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
+from appswitch.container import install
+from appswitch.container.engine_settings import ENGINES, edited
+from appswitch.model.identity import Refusal
+from appswitch.model.number import whole
+from appswitch.switch import client, paths
+from appswitch.switch.paths import SwitchError
+
+_FOLDER, _WAIT, _WAIT_MOST = "/usr/local/libexec/appswitch", "20", 600
+
+
+def main(values: Values) -> int:
+    if len(values.words) != 2 or values.words[0] not in ("install", "uninstall") or values.words[1] not in ENGINES:
+        raise UsageError(f"say install or uninstall, and the engine: {', '.join(ENGINES)}")
+    try:
+        _change(values, values.words[1], adding=values.words[0] == "install")
+    except Refusal as refusal:
+        raise SwitchError(str(refusal)) from None
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        remedy = "run this with sudo" if isinstance(error, PermissionError) else "see --config and --dir"
+        raise SwitchError(f"cannot use {error.filename or 'the disk'} ({error.strerror}): {remedy}") from None
+    return 0
+
+
+def _change(values: Values, name: str, *, adding: bool) -> None:
+    engine = ENGINES[name]
+    file = Path(os.path.realpath(values.one("--config") or engine.file))
+    folder = Path(os.path.realpath(values.one("--dir") or _FOLDER))
+    contents = _runtime_files(values, folder) if adding else {}
+    before = file.read_bytes() if file.exists() else b""
+    try:
+        after = edited(engine, before, str(folder / install.RUNTIME) if adding else None)
+    except ValueError as error:
+        raise SwitchError(f"{file} cannot be changed ({error}): mend it, then try again") from None
+    if not values.flag("--dry-run"):
+        install.write(contents | ({file: after} if after != before else {}))
+    old, new = (data.decode().splitlines() for data in (before, after))
+    print("\n".join(difflib.unified_diff(old, new, str(file), str(file), lineterm="")) or f"{file} stays as it is.")
+    if values.flag("--dry-run"):
+        print("Nothing was written (--dry-run).")
+        return
+    if engine.reload and after != before:
+        print(f"Have the engine read it: sudo {engine.reload}")
+    if adding:
+        config = f" --config {shlex.quote(str(file))}" if values.one("--config") else ""
+        print(f"The runtime is in {folder}. Containers need root's switch: sudo appswitch up")
+        print(f"To undo this: sudo appswitch container uninstall {name}{config}")
+    else:
+        print(f"Remove {folder} when no container uses the runtime any more.")
+
+
+def _runtime_files(values: Values, folder: Path) -> dict[Path, bytes]:
+    wait = whole(values.one("--wait") or _WAIT, 0, _WAIT_MOST)
+    if wait is None:
+        raise UsageError(f"--wait takes a number of seconds from 0 to {_WAIT_MOST}")
+    runc = shutil.which(values.one("--runc") or "runc", path=f"{os.environ.get('PATH') or os.defpath}:/usr/sbin")
+    if runc is None or os.path.basename(runc) == install.RUNTIME:
+        raise SwitchError("runc is not found: install it, or give its path with --runc")
+    run_dir = client.home(values.one("--run-dir"), os.environ, 0)
+    paths.check_path(run_dir)
+    return install.files(folder, run_dir.control, os.path.abspath(runc), wait)
+
+
+COMMAND = Command(
+    "container",
+    "install | uninstall ENGINE [OPTIONS]",
+    "Add the runtime `appswitch` to the settings of docker, podman or containerd, or take it out.",
+    (
+        Option("--config", "FILE", "the engine's settings (default: its usual file in /etc)"),
+        Option("--dir", "DIR", f"where the runtime goes (default: {_FOLDER})"),
+        Option("--runc", "FILE", "the runc that it calls (default: the one on the path)"),
+        Option("--wait", "SECONDS", f"how long a container waits for a switch that is not up (default: {_WAIT})"),
+        Option("--dry-run", help="show the change, and write nothing"),
+        RUN_DIR,
+    ),
+    main,
+    """
+    sudo appswitch container install docker
+    docker run -d --runtime appswitch --name web --label appswitch.tag.group=1 nginx
+
+It shows what it changes, and keeps all other settings. It does not restart the engine.""",
+    words=True,
+    mixed=True,
+)

@@ -1,0 +1,93 @@
+"""An engine's settings file with the runtime in it, or without. All else in the file stays. Pure."""
+
+from __future__ import annotations
+
+import json
+import re
+import tomllib
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+_BEGIN, _END = "# begin: appswitch container install", "# end: appswitch container install"
+_OURS = re.compile(f"{_BEGIN}\n.*?{_END}\n?", re.DOTALL)
+_CRI = {2: "io.containerd.grpc.v1.cri", 3: "io.containerd.cri.v1.runtime"}
+_SHIM = 'runtime_type = "io.containerd.runc.v2"'
+
+
+class Engine(NamedTuple):
+    """`edit`: text and the runtime's path (None: without it) → text. `reload`: what makes the engine read the file."""
+
+    file: str
+    edit: Callable[[str, str | None], str]
+    reload: str
+
+
+def edited(engine: Engine, data: bytes, runtime: str | None) -> bytes:
+    """Line ends are kept; a byte order mark, which engines refuse, is not. ValueError says what is wrong with it."""
+    try:
+        text = engine.edit(data.decode("utf-8-sig").replace("\r\n", "\n"), runtime)
+    except UnicodeDecodeError:
+        raise ValueError("it is not UTF-8") from None
+    return (text.replace("\n", "\r\n") if b"\r\n" in data else text).encode()
+
+
+def _table(document: Any, *keys: str) -> dict[str, Any]:
+    if not isinstance(document, dict):
+        raise ValueError(f"it has {document!r:.40} where a table of settings belongs")
+    return _table(document.get(keys[0], {}), *keys[1:]) if keys else document
+
+
+def _docker(text: str, runtime: str | None) -> str:
+    before = _table(json.loads(text if text.strip() else "{}"))
+    runtimes = {name: entry for name, entry in _table(before, "runtimes").items() if name != "appswitch"}
+    if runtime:
+        runtimes["appswitch"] = {"path": runtime}
+    elif before.get("default-runtime") == "appswitch":
+        raise ValueError("appswitch is its default-runtime")
+    if runtimes == _table(before, "runtimes"):
+        return text
+    after = {key: value for key, value in (before | {"runtimes": runtimes}).items() if key != "runtimes" or value}
+    indent = re.search(r'^[ \t]+(?=")', text, re.MULTILINE)
+    return json.dumps(after, indent=indent[0] if indent else 2, ensure_ascii=False) + "\n"
+
+
+def _podman(text: str, runtime: str | None) -> str:
+    text = _OURS.sub("", text)
+    if not runtime:
+        return text
+    entry = f'appswitch = ["{runtime}"]'
+    if table := re.search(r"^\s*\[engine\.runtimes\].*\n", text, re.MULTILINE):
+        return _joined(text[: table.end()], [entry], text[table.end() :])
+    return _joined(text, ["[engine.runtimes]", entry])
+
+
+def _containerd(text: str, runtime: str | None) -> str:
+    text = _OURS.sub("", text)
+    if not runtime:
+        return text
+    text = text if text.strip() else "version = 2\n"
+    settings = tomllib.loads(text)
+    if settings.get("version") not in tuple(_CRI):
+        raise ValueError("it has neither `version = 2` nor `version = 3`")
+    plugin = _CRI[settings["version"]]
+    runtimes = _table(settings, "plugins", plugin, "containerd", "runtimes")
+    prefix = f'plugins."{plugin}".containerd.runtimes'
+    lines = [] if runtimes else [f"[{prefix}.runc]", _SHIM]  # the first one that is named replaces the default
+    lines += [f"[{prefix}.appswitch]", _SHIM, 'pod_annotations = ["appswitch.*"]']
+    lines += [f"[{prefix}.appswitch.options]", f'BinaryName = "{runtime}"']
+    if _table(runtimes, "runc", "options").get("SystemdCgroup"):
+        lines.append("SystemdCgroup = true")
+    return _joined(text, lines)
+
+
+def _joined(before: str, lines: list[str], after: str = "") -> str:
+    text = before + "\n" * (before[-1:] not in ("", "\n")) + "\n".join([_BEGIN, *lines, _END, after])
+    tomllib.loads(text)
+    return text
+
+
+ENGINES = {
+    "docker": Engine("/etc/docker/daemon.json", _docker, "systemctl reload docker"),
+    "podman": Engine("/etc/containers/containers.conf.d/appswitch.conf", _podman, ""),
+    "containerd": Engine("/etc/containerd/config.toml", _containerd, "systemctl restart containerd"),
+}

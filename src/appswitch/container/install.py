@@ -1,0 +1,63 @@
+"""The runtime's files, put where an engine may run them as root."""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+import tempfile
+from pathlib import Path
+
+from appswitch.model.identity import Refusal
+
+RUNTIME = "appswitch-runc"
+PROGRAMS = (RUNTIME, "appswitch-init")
+#: Where tools/build_runtime.py puts them.
+BUILT = Path(__file__).with_name("bin")
+
+
+def files(folder: Path, control: str, runc: str, wait: int) -> dict[Path, bytes]:
+    """What the runtime's folder is to hold. `wait`: seconds, for a switch at `control`. Refusal."""
+    for path in (str(folder), control, runc):
+        if re.search(r'["\\]', path) or not path.isprintable():
+            raise Refusal(f"the path {path!r} has a quote, a backslash or a control character: choose another")
+    if not all((BUILT / name).exists() for name in PROGRAMS):
+        raise Refusal("the container runtime was not built: install gcc and libc6-dev, then install AppSwitch again")
+    _check_private(folder)
+    settings = f"{control}\n{runc}\n{wait}\n".encode()
+    return {folder / "settings": settings} | {folder / name: (BUILT / name).read_bytes() for name in PROGRAMS}
+
+
+def _check_private(folder: Path) -> None:
+    for path in filter(Path.exists, (folder, *folder.parents)):
+        found = path.stat()
+        sticky = found.st_mode & stat.S_ISVTX and path != folder
+        writers = stat.S_IWOTH | (stat.S_IWGRP if found.st_gid else 0)
+        if found.st_uid not in (0, os.geteuid()) or (found.st_mode & writers and not sticky):
+            raise Refusal(
+                f"others can write to {path}, and the engine runs what is there as root: choose another --dir"
+            )
+
+
+def write(contents: dict[Path, bytes]) -> None:
+    """Replace these files when all of them could be written. One that exists keeps its owner and mode. OSError."""
+    staged: dict[Path, Path] = {}
+    try:
+        for path, data in contents.items():
+            path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
+            fd, name = tempfile.mkstemp(dir=path.parent, prefix=".appswitch-")
+            staged[path] = Path(name)
+            with open(fd, "wb") as file:
+                file.write(data)
+                file.flush()
+                os.fchmod(fd, 0o755 if path.name in PROGRAMS else 0o644)
+                if path.exists():
+                    old = path.stat()
+                    os.fchown(fd, old.st_uid, old.st_gid)
+                    os.fchmod(fd, stat.S_IMODE(old.st_mode))
+                os.fsync(fd)
+        for path, new in staged.items():
+            new.replace(path)
+    finally:
+        for new in staged.values():
+            new.unlink(missing_ok=True)

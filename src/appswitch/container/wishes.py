@@ -1,0 +1,133 @@
+"""A container's name, tags and options, from what was said by whoever runs it. Its image has no say. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from appswitch.model import policy
+from appswitch.model.address import unpack
+from appswitch.model.container import Container
+from appswitch.model.identity import Identity, Refusal, check_name, check_tags
+from appswitch.model.number import whole
+
+_PREFIX, _TAG = "appswitch.", "tag."
+_SINGLE, _LISTS = ("transport", "balance", "egress", "wait-timeout"), ("wait-for", "expose")
+_KEYS = ("name", "ip", "ports", *_SINGLE, *_LISTS)
+_PORTS_MOST = 2048
+POD = "pod "
+
+
+@dataclass(frozen=True, slots=True)
+class Facts:
+    """What an engine knows of a container.
+
+    `labels` include the image's; `image_labels` is None when these cannot be read. `owner`: its pod or Compose project.
+    `published`: ports that the engine publishes, as 80/tcp; `expose`: those that it leaves to us. `internal`: its
+    networks do not lead outside. `folder`: where the engine keeps files that the container may write.
+    """
+
+    name: str
+    annotations: Mapping[str, str] = field(default_factory=dict)
+    labels: Mapping[str, str] = field(default_factory=dict)
+    image_labels: Mapping[str, str] | None = None
+    owner: str = ""
+    published: Sequence[str] = ()
+    expose: Sequence[str] = ()
+    internal: bool = False
+    folder: str = ""
+
+
+class Wishes(NamedTuple):
+    """`request`: as `appswitch run` makes it. `name_given`: by appswitch.name. The rest: see `Container`."""
+
+    request: dict[str, Any]
+    name_given: bool
+    owner: str
+    ports: Sequence[str] | None
+
+
+def ours(pairs: Mapping[str, str]) -> dict[str, str]:
+    """The labels or annotations that are meant for AppSwitch, without the prefix. Refusal."""
+    for key, value in pairs.items():
+        if value and key.lower().startswith(_PREFIX) and not key.startswith(_PREFIX):
+            raise Refusal(f"{key[:80]} is not known: write {_PREFIX} in lower case")
+    return {key[len(_PREFIX) :]: value for key, value in pairs.items() if key.startswith(_PREFIX)}
+
+
+def decide(facts: Facts) -> Wishes:
+    """Refusal when something is unknown or ambiguous."""
+    said = _said(facts)
+    for key in said:
+        if key not in _KEYS and not key.startswith(_TAG):
+            raise Refusal(f"{_PREFIX}{key[:80]} is not known: after {_PREFIX} write tag.KEY, {', '.join(_KEYS)}")
+    tags = [f"{key[len(_TAG) :]}={value}" for key in said if key.startswith(_TAG) for value in _split(said[key])]
+    options: dict[str, Any] = {"egress": "deny"} if facts.internal else {}
+    options |= {key.replace("-", "_"): said[key] for key in _SINGLE if key in said}
+    options |= {key.replace("-", "_"): _split(said.get(key, "")) for key in _LISTS}
+    options["expose"] += facts.expose
+    request = {"name": said.get("name", facts.name), "ip": said.get("ip"), "tags": tags, "options": options}
+    # Any program can connect to the engine's address: with all ports open there, a group would keep nobody out.
+    ports = said.get("ports", "none" if _TAG + policy.GROUP in said else "all")
+    return Wishes(request, "name" in said, facts.owner, _ports(ports, facts.published))
+
+
+def _said(facts: Facts) -> dict[str, str]:
+    """Annotations and labels together. An empty value is none."""
+    said, labels = ours(facts.annotations), ours(facts.labels)
+    for key, value in labels.items():
+        shown = _PREFIX + key[:80]
+        doubtful = facts.image_labels is None or facts.image_labels.get(_PREFIX + key) == value
+        if not value or (doubtful and key in said):
+            continue
+        if facts.image_labels is None:
+            raise Refusal(f"the label {shown} may be the image's, which cannot be read: give it with --annotation")
+        if doubtful:
+            raise Refusal(
+                f"the image has the label {shown}, and an image may not choose its identity: "
+                f"give another value, or none with --label {shown}="
+            )
+        if said.setdefault(key, value) != value:
+            raise Refusal(f"{shown} has one value as a label and another as an annotation: give only one")
+    return {key: value for key, value in said.items() if value}
+
+
+def _split(text: str) -> list[str]:
+    return [part.strip() for part in text.split(",")] if text else []
+
+
+def _ports(text: str, published: Sequence[str]) -> list[str] | None:
+    if text == "all":
+        return None
+    found = set(published)
+    for part in [] if text == "none" else _split(text):
+        number, _, protocol = part.partition("/")
+        if whole(number, 1, 65535) is None or protocol not in ("", "tcp", "udp"):
+            raise Refusal(f"{_PREFIX}ports takes all, none, or a list such as 80,53/udp, not {text[:80]!r}")
+        found.add(f"{int(number)}/{protocol or 'tcp'}")
+    if len(found) > _PORTS_MOST:
+        raise Refusal(f"more than {_PORTS_MOST} single ports cannot be opened: give {_PREFIX}ports=all")
+    return sorted(found)
+
+
+def address(wishes: Wishes, running: Sequence[tuple[Identity, Container]]) -> str | None:
+    """The address to ask for: its own, or its pod's. Refusal if it would join another's service by chance."""
+    name, tags = check_name(wishes.request["name"]), check_tags(wishes.request["tags"])
+    wanted: str | None = wishes.request["ip"]
+    for who, other in running:
+        if other.owner == wishes.owner:
+            if wishes.owner.startswith(POD):
+                wanted = wanted or unpack(who.vip)
+        elif who.name == name and not wishes.name_given and policy.check(tags, who.tags).allowed:
+            raise Refusal(
+                f"the name {name!r} is in use by {other.owner or 'another container'}: give {_PREFIX}name, "
+                f"the same to share its clients or another, or a {_PREFIX}tag.group of its own"
+            )
+    return wanted
+
+
+def reworded(sentence: str) -> str:
+    """A refusal of the switch's, with the options of `appswitch run` as a container has them."""
+    return re.sub(rf"--({'|'.join(_KEYS)})\b", rf"{_PREFIX}\1", sentence).replace("--tag ", _PREFIX + _TAG)

@@ -1,0 +1,55 @@
+"""Requests that concern containers. They are root's alone: the switch writes files and enters namespaces for them."""
+
+from __future__ import annotations
+
+import os
+import select
+from functools import partial
+
+from appswitch.container import init
+from appswitch.model.container import Container
+from appswitch.switch import container_runtime, published_ports, wire
+from appswitch.switch.paths import SwitchError
+from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.control import Client
+
+
+def serve_runtime(context: Context, client: Client, message: wire.Message) -> None:
+    """Hand the connection of `appswitch-runc` to a process of its own. SwitchError."""
+    _check_root(client)
+    if message.get("version") != container_runtime.VERSION:
+        raise SwitchError("the runtime is of another version than the switch: run `appswitch container install` again")
+    init.seccomp_filter()  # built once, here
+    entries = [
+        entry for entry in context.registry.attached() if entry.container and not published_ports.has_ended(entry)
+    ]
+    fd = client.sock.fileno()
+    work = partial(container_runtime.serve, fd, context.run_dir, entries)
+    try:
+        pid = context.forks.fork("appswitch-oci", work, [fd, *(fd for entry in entries for fd in entry.fds["engine"])])
+    except OSError as error:
+        raise SwitchError(f"the switch cannot start a process for the container ({error}): try again") from None
+    context.control.drop(client)
+    pidfd = os.pidfd_open(pid)
+
+    def reap(_: int) -> None:
+        if os.waitid(os.P_PIDFD, pidfd, os.WEXITED | os.WNOHANG) is not None:
+            context.loop.close_later([pidfd])
+
+    context.loop.watch(pidfd, select.EPOLLIN, reap)
+
+
+def registered(client: Client, message: wire.Message) -> tuple[int, Container | None]:
+    """For which process an identity is asked, and its container. SwitchError."""
+    if "container" not in message:
+        return client.pid, None
+    _check_root(client)
+    match message:
+        case {"pid": int(pid), "container": [str(id_), str(owner), str(address), (list() | None) as ports]}:
+            return pid, Container(id_, owner, address, ports)
+    raise SwitchError("the request's container is not as this switch knows it: start it through its engine")
+
+
+def _check_root(client: Client) -> None:
+    if client.uid != 0 or os.geteuid() != 0:
+        raise SwitchError("containers need an engine and a switch that run as root: rootless ones are not served")

@@ -1,0 +1,33 @@
+"""Builds the two static programs of the container runtime, unless they are current. setup.py does so for wheels.
+
+Without a C compiler it says so and succeeds: all but containers works without them.
+"""
+
+import os
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+_ROOT = Path(__file__).parents[1]
+_FLAGS = ("-std=gnu11", "-Os", "-static", "-s", "-fstack-protector-strong", "-Wall", "-Wextra", "-Wconversion")
+
+
+def build(package_root: Path = _ROOT / "src") -> None:
+    folder = package_root / "appswitch/container/bin"
+    for source in (_ROOT / "native/container").glob("*.c"):
+        target = folder / f"appswitch-{source.stem}"
+        if target.exists() and target.stat().st_mtime >= source.stat().st_mtime:
+            continue
+        try:
+            folder.mkdir(parents=True, exist_ok=True)
+            new = target.with_suffix(".new")
+            subprocess.run([*shlex.split(os.environ.get("CC") or "cc"), *_FLAGS, "-o", new, source], check=True)
+            new.replace(target)
+        except (OSError, subprocess.CalledProcessError):
+            print("The container runtime is not built: that takes gcc and libc6-dev. All else works.", file=sys.stderr)
+            return
+
+
+if __name__ == "__main__":
+    build()
