@@ -1,0 +1,87 @@
+#!/usr/bin/python3 -IS
+"""probe ACTION [ARG]...: what BusyBox cannot do in a container."""
+
+import ctypes
+import errno
+import fcntl
+import os
+import select
+import socket
+import sys
+
+
+def serve(port, address="0.0.0.0"):
+    """Tell clients of TCP and UDP their address and ours, whenever they send something."""
+    listener, udp = socket.create_server((address, int(port))), socket.socket(type=socket.SOCK_DGRAM)
+    udp.bind((address, int(port)))
+    watched = [listener, udp]
+    while True:
+        for sock in select.select(watched, [], [])[0]:
+            if sock is listener:
+                watched.append(listener.accept()[0])
+            elif sock is udp:
+                said, peer = udp.recvfrom(100)
+                print(said.decode(), flush=True)
+                udp.sendto(peer[0].encode(), peer)
+            elif sock.recv(100):
+                sock.send(f"{sock.getpeername()[0]} {sock.getsockname()[0]}\n".encode())
+            else:
+                watched.remove(sock)
+                sock.close()
+
+
+def ask(protocol, host, port):
+    with socket.socket(type=socket.SOCK_DGRAM if protocol == "udp" else socket.SOCK_STREAM) as sock:
+        sock.connect((host, int(port)))
+        sock.send(b"asked")
+        while protocol == "udp" and not select.select([sock], [], [], 1)[0]:
+            sock.send(b"asked")
+        print(sock.recv(100).decode().strip())
+
+
+def send_from(source, host, port):
+    with socket.socket(type=socket.SOCK_DGRAM) as sock:
+        sock.bind((source, 0))
+        sock.sendto(source.encode(), (host, int(port)))
+
+
+def rights(mark):
+    """All that tells what this process may do."""
+    with open("/proc/self/status") as status, open("/proc/self/uid_map") as users:
+        print(*(line for line in status if line.startswith(("Cap", "NoNew", "Uid", "Gid", "Groups", "SigBlk"))))
+        print(users.read())
+    print(os.listdir("/proc/self/fd"), sorted(item for item in os.environ.items() if item[0] != "HOSTNAME"))
+    libc = ctypes.CDLL(None, use_errno=True)
+    for number in (272, 317, 444, 446):  # unshare, seccomp and Landlock's, with arguments that none takes
+        libc.syscall(*map(ctypes.c_long, (number, -1, -1, -1, 0, 0, int(mark))))
+        print(number, errno.errorcode[ctypes.get_errno()])
+
+
+def transparent():
+    """Set an option that takes CAP_NET_RAW or CAP_NET_ADMIN, on a socket whose options the switch sets."""
+    socket.create_server(("", 99)).setsockopt(socket.IPPROTO_IP, socket.IP_TRANSPARENT, 1)
+
+
+def reuse(port):
+    """Take a connection from outside, and try to use its socket in the engine's namespace."""
+    sock = socket.create_server(("", int(port))).accept()[0]
+    ctypes.CDLL(None).connect(sock.fileno(), bytes(16), 16)
+    try:
+        sock.bind(("", 9999))
+    finally:
+        print(sorted(_devices(sock)))
+
+
+def _devices(sock):
+    for name in ("as0", "eth0"):
+        try:
+            fcntl.ioctl(sock, 0x8933, name.encode().ljust(40, b"\0"))  # SIOCGIFINDEX
+            yield name
+        except OSError:
+            pass
+
+
+try:
+    globals()[sys.argv[1]](*sys.argv[2:])
+except OSError as error:
+    print(errno.errorcode.get(error.errno, error))

@@ -1,0 +1,104 @@
+"""The runtime's decisions, and its checks that no engine here brings about."""
+
+import json
+import os
+from pathlib import Path
+
+import pytest
+
+from appswitch.container import command_line, engines, init, spec, wishes
+from appswitch.container.wishes import Facts
+from appswitch.model.identity import Refusal
+
+GROUP = "appswitch.tag.group"
+CONFIG = {"process": {"args": ["true"]}, "linux": {}, "mounts": [{"destination": "/proc", "type": "proc"}]}
+
+
+@pytest.mark.parametrize(
+    ("facts", "tags"),
+    [
+        (Facts("a", {GROUP: "1, 2"}), ["group=1", "group=2"]),
+        (Facts("a", {}, {GROUP: "1"}, {GROUP: "admin"}), ["group=1"]),
+        (Facts("a", {GROUP: "1"}, {GROUP: "admin"}, {GROUP: "admin"}), ["group=1"]),
+        (Facts("a", {GROUP: ""}, {GROUP: "admin"}, None), []),
+    ],
+)
+def test_tags_are_those_that_the_user_gave(facts: Facts, tags: list[str]) -> None:
+    assert wishes.decide(facts).request["tags"] == tags
+
+
+@pytest.mark.parametrize(
+    ("facts", "sentence"),
+    [
+        (Facts("a", {GROUP: "1"}, {GROUP: "2"}, {}), "give only one"),
+        (Facts("a", {}, {GROUP: "1"}, None), "may be the image's"),
+        (Facts("a", {}, {GROUP: "admin", "Appswitch.tag.group": "x"}, {"Appswitch.tag.group": "x"}), "lower case"),
+        (Facts("a", {"appswitch.group": "1"}), "not known"),
+        (Facts("a", {"appswitch.ports": "80/sctp"}), "takes all, none"),
+    ],
+)
+def test_what_is_ambiguous_or_unknown_is_refused(facts: Facts, sentence: str) -> None:
+    with pytest.raises(Refusal, match=sentence):
+        wishes.decide(facts)
+
+
+@pytest.mark.parametrize(
+    ("image", "value"),
+    [
+        ('{"CONFIG": {"label\\u017f": {"KEY": "admin"}}}', "admin"),
+        ('{"config": {"Labels": {}}, "config": {"Labels": {"KEY": "admin"}}}', "admin"),
+        ('{"config": {"Labels": {"KEY": "admin,\\ud800"}}}', "admin,\ufffd"),
+    ],
+)
+def test_an_image_cannot_hide_a_label_by_json_that_go_reads_otherwise(tmp_path: Path, image: str, value: str) -> None:
+    container = {"Name": "/a", "Driver": "vfs", "Image": "sha256:1", "NetworkSettings": {}}
+    files = {
+        "image/vfs/imagedb/content/sha256/1": image.replace("KEY", GROUP),
+        "containers/id/config.v2.json": json.dumps(container | {"Config": {"Labels": {GROUP: value}}}),
+        "containers/id/hostconfig.json": '{"NetworkMode": "default"}',
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    mount = spec.file_mount(f"{tmp_path}/containers/id/hosts", "/etc/hosts")
+    with pytest.raises(Refusal, match="image"):
+        wishes.decide(engines.facts("id", tmp_path, {"mounts": [mount]}))
+
+
+def test_a_container_of_dockers_does_not_run_without_its_labels() -> None:
+    with pytest.raises(Refusal, match="cannot be found"):
+        engines.facts("id", Path("/run/moby/id"), CONFIG | {"linux": {"namespaces": [{"type": "network"}]}})
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"mounts": []},
+        {"mounts": [*CONFIG["mounts"], {"destination": "/proc/", "type": "bind"}]},
+        {"hooks": {"startContainer": [{"path": "/bin/sh"}]}},
+    ],
+)
+def test_nothing_of_the_image_runs_with_lent_capabilities(change: spec.Document) -> None:
+    spec.changed(CONFIG, 3, [])
+    with pytest.raises(Refusal):
+        spec.changed(CONFIG | change, 3, [])
+
+
+def test_the_c_library_does_not_see_the_images_variables() -> None:
+    process = spec.with_init({"args": [], "env": ["GLIBC_TUNABLES=x", "A=1"]}, 3)
+    assert process["env"] == ["APPSWITCH_HIDDEN_GLIBC_TUNABLES=x", "A=1"]
+
+
+def test_the_program_that_a_container_gets_cannot_be_written(tmp_path: Path) -> None:
+    (tmp_path / "init").write_text("program")
+    fds = init.descriptors(tmp_path / "init")
+    with pytest.raises(PermissionError):
+        Path(f"/proc/self/fd/{fds[2]}").write_text("other")
+    for fd in fds:
+        os.close(fd)
+
+
+@pytest.mark.parametrize("line", ["exec id sh", "exec id", "create", "create --preserve-fds x id"])
+def test_a_command_line_that_no_engine_makes_is_refused(line: str) -> None:
+    with pytest.raises(Refusal):
+        command_line.parse(line.split())

@@ -1,0 +1,90 @@
+"""`appswitch container`, and whom runtime and switch serve."""
+
+import json
+import os
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from appswitch.container.engine_settings import ENGINES, edited
+from support.switch import Switch
+
+pytestmark = pytest.mark.usefixtures("runtime")
+
+CRI = 'plugins."io.containerd.grpc.v1.cri".containerd.runtimes'
+FILES = {
+    "docker": '{\n    "debug": true\n}\n',
+    "podman": '# mine\n[engine.runtimes]\nkata = ["/kata"]\n',
+    "containerd": f"version = 2 # mine\n[{CRI}.runc.options]\nSystemdCgroup = true\n",
+}
+ASK = """
+import socket, sys
+sock = socket.socket(socket.AF_UNIX)
+sock.connect(sys.argv[1])
+sock.send(len(sys.argv[2]).to_bytes(4, "big") + sys.argv[2].encode())
+print(sock.recv(999))
+"""
+
+
+def container(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
+    places = ["--config", folder / "daemon.json", "--dir", folder / "runtime"]
+    command = [Path(sys.executable).with_name("appswitch"), "container", *places, "--runc", "true", *words]
+    return subprocess.run(command, capture_output=True, text=True, env={"PATH": os.defpath})
+
+
+@pytest.mark.parametrize("engine", FILES)
+@pytest.mark.parametrize(("mark", "end"), [(b"", "\n"), (b"\xef\xbb\xbf", "\r\n")])
+def test_settings_are_kept_and_the_change_can_be_repeated_and_undone(engine: str, mark: bytes, end: str) -> None:
+    before = FILES[engine].replace("\n", end).encode()
+    after = edited(ENGINES[engine], mark + before, "/ours")
+    assert "/ours" in str((json if engine == "docker" else tomllib).loads(after.decode()))
+    assert after.count(b"SystemdCgroup") == 2 * before.count(b"SystemdCgroup")
+    assert edited(ENGINES[engine], after, "/ours") == after
+    assert edited(ENGINES[engine], after, None) == before
+
+
+def test_it_shows_the_change_and_how_to_undo_it(tmp_path: Path) -> None:
+    file = tmp_path / "daemon.json"
+    file.write_text(FILES["docker"])
+    file.chmod(0o600)
+    assert '+    "runtimes"' in container(tmp_path, "install", "docker", "--dry-run").stdout
+    assert list(tmp_path.iterdir()) == [file]
+    assert f"container uninstall docker --config {file}" in container(tmp_path, "install", "docker").stdout
+    assert '-    "runtimes"' in container(tmp_path, "uninstall", "docker").stdout
+    assert (file.read_text(), file.stat().st_mode & 0o777) == (FILES["docker"], 0o600)
+
+
+@pytest.mark.parametrize(("data", "cause"), [(b"{,}", "line 1"), (b"[]", "table"), ("{}".encode("utf-16"), "UTF-8")])
+def test_a_damaged_file_is_refused_with_the_cause(tmp_path: Path, data: bytes, cause: str) -> None:
+    (tmp_path / "daemon.json").write_bytes(data)
+    done = container(tmp_path, "install", "docker")
+    assert (done.returncode, done.stderr.count("\n")) == (1, 1)
+    assert cause in done.stderr
+    assert not (tmp_path / "runtime").exists()
+
+
+def test_the_runtime_is_not_put_where_others_can_replace_it(tmp_path: Path) -> None:
+    tmp_path.chmod(0o777)
+    assert "others can write" in container(tmp_path, "install", "docker").stderr
+
+
+def test_what_would_start_a_process_past_the_switch_is_refused(tmp_path: Path) -> None:
+    container(tmp_path, "install", "docker", "--run-dir", str(tmp_path.parent), "--wait", "0")
+    for command in ("run", "restore", "create"):
+        line = [tmp_path / "runtime/appswitch-runc", "--log", tmp_path / command, command, "id"]
+        assert subprocess.run(line, env={"LISTEN_FDS": "1"}, capture_output=True).returncode == 1
+        assert "this runtime has no" in json.loads((tmp_path / command).read_text())["msg"]
+
+
+def test_only_root_has_containers(switch: Switch, python: str, tmp_path: Path) -> None:
+    person = switch.mode.program_owner
+    for request in ({"op": "container"}, {"op": "register", "pid": 1, "container": ["id", "", "", None]}):
+        asking = switch.start([python, "-c", ASK, f"{switch.run_dir}/control.sock", json.dumps(request)], "ask", person)
+        assert asking.wait() == 0
+        assert ("run as root" in asking.output()) == (person.uid != 0)
+    container(tmp_path, "install", "docker", "--run-dir", str(switch.run_dir))
+    said = subprocess.run([tmp_path / "runtime/appswitch-runc", "create"], capture_output=True, text=True).stderr
+    assert ("is not root's" if switch.mode.switch_owner.uid else "does not know this command line") in said
