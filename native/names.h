@@ -7,7 +7,7 @@
         X(receiver) X(remote_connects) X(source_ports) X(table) X(table_waiters) \
     /* Events */ X(_at_rest) X(_begin) X(_callbacks) X(_epoll) X(_nothing) X(_serve_timers) X(_timers) X(guard) \
     /* Program */ X(_fdinfo) X(_groups) X(_namespace) X(_pidfds) X(acceptors) X(copy) X(description) X(epolls) \
-        X(group) X(identity) X(listener) X(number) X(options) X(refused) X(touch) X(touched) \
+        X(group) X(identity) X(listener) X(number) X(options) X(refused) X(touch) X(touched) X(acting_uid) \
     /* Epolls */ X(_large) X(_round) X(spares) \
     /* ProgramOptions, Identity */ X(transport) X(wait_for) X(tags) X(uid) \
     /* Decisions, Reach */ X(_known) X(count) X(order) X(destination) X(instances) X(source) \

@@ -19,7 +19,7 @@ static Object value_after(const struct call *call, Object end)
         return bytes_of(&(int){value != 0}, sizeof value);
     return lookup(FINAL(GET(GET(core.worker, option_oracle), _answers)),
                   TUPLE(GET(end, family), Py_False, integer(IPPROTO_TCP), integer(name), bytes_of(&value, sizeof value),
-                        GET(GET(call->program, identity), uid)));
+                        GET(call->program, acting_uid)));
 }
 
 bool handle_setsockopt(struct call *call)

@@ -23,7 +23,7 @@ from appswitch.linux import priority, procfs, ptrace, seccomp, signalfd
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.seccomp import Call
 from appswitch.linux.storage import reserve
-from appswitch.model.container import Container
+from appswitch.model.container import NOBODY, Container
 from appswitch.model.exposure import Place
 from appswitch.model.identity import Identity
 from appswitch.model.node import Node
@@ -160,7 +160,8 @@ class Loop:
         ports, acceptors = rest[: len(places)], rest[len(places) :]
         what = message["number"], identity, ProgramOptions.of(message["options"]), listener, diag, acceptors
         program = Program(*what) if trace < 0 else self._traced(what, trace)
-        program.engine = engine
+        if engine is not None:
+            program.engine, program.acting_uid = engine, NOBODY
         seccomp.prefer_sync_wake_up(listener)
         self._worker.programs[program.number] = program
         if not isinstance(program, TracedProgram):

@@ -15,7 +15,6 @@ from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_COOKIE, SO_NETNS_COOKIE
 from appswitch.linux.view import View, view
-from appswitch.model.container import NOBODY
 from appswitch.model.identity import Identity
 from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.epolls import Epolls
@@ -114,11 +113,8 @@ class Program:
         self.epolls = Epolls(self.group)
         self._fdinfo: dict[tuple[int, int], int] = {}
         self.engine: EngineNetwork | None = None
-
-    @property
-    def acting_uid(self) -> int:
-        """With whose rights options are set for it."""
-        return self.identity.uid if self.engine is None else NOBODY
+        #: With whose rights options are set for it.
+        self.acting_uid = identity.uid
 
     def close(self) -> None:
         if self.engine is not None:
