@@ -48,6 +48,11 @@ def pytest_configure(config: pytest.Config) -> None:
 #: Files of few tests that take long, the longest first. Begun last they would leave the other processes without work.
 _LONG = (
     "compat/test_quick.py",
+    "containers/test_docker_network.py",
+    "containers/test_docker.py",
+    "containers/test_docker_rights.py",
+    "containers/test_podman.py",
+    "core/test_core_build.py",
     "hosts/test_hosts_serf.py",
     "hosts/test_hosts_join.py",
     "hosts/test_hosts_keys.py",
