@@ -43,7 +43,12 @@ def test_status_and_version_tell_which_one_runs(new_switch, actor_on, without, r
     assert re.search(f"^core +{words}", switch.cli("status"), re.MULTILINE)
     version = switch.control("version", status=0)
     assert re.fullmatch(r"appswitch \S+\n", version.stdout)
-    assert re.match(f"core: {words}", version.stderr)
+    assert switch.cli("version", "-o", "json")["core"] == status["core"]
+    ours, terminal = os.openpty()
+    with open(ours) as screen, open(terminal, "w") as output:
+        subprocess.run(version.args, env=switch.environment(), stdout=output, check=True)
+        assert screen.readline() == version.stdout
+        assert re.match(f"core: {words}", screen.readline())
 
 
 def test_a_core_that_is_old_damaged_or_missing_is_told_of(tmp_path):
@@ -53,10 +58,10 @@ def test_a_core_that_is_old_damaged_or_missing_is_told_of(tmp_path):
 
     def said(*words, **env):
         env = os.environ | {"PYTHONPATH": str(tmp_path / "src")} | env
-        return subprocess.run(words, env=env, check=True, capture_output=True, text=True).stderr
+        return subprocess.check_output(words, env=env, stderr=subprocess.STDOUT, text=True)
 
-    version = Path(sys.executable).with_name("appswitch"), "version"
-    assert said(*version) == "core: compiled\n"
+    version = Path(sys.executable).with_name("appswitch"), "version", "-o", "json"
+    assert '"compiled": true' in said(*version)
     (tmp_path / "native/loop.c").write_text("/* another version */")
     assert "its sources have changed since it was built: run `make venv`" in said(*version)
     built.write_text("damaged")

@@ -2,20 +2,28 @@
 
 from __future__ import annotations
 
-import sys
+import json
+import os
 
 from appswitch import __version__
 from appswitch.cli.main import leave_out_features, show
-from appswitch.cli.options import Command, Values
+from appswitch.cli.options import OUTPUT, Command, Values
 from appswitch.trap import core
 
 
-def main(_: Values) -> int:
+def main(values: Values) -> int:
     leave_out_features()
-    status = show(f"appswitch {__version__}")
-    if status == 0 and sys.stderr is not None:
-        print(f"core: {core.in_words(core.why_not())}", file=sys.stderr)  # scripts read the one line above
-    return status
+    if values.get("output") == "json":
+        return show(json.dumps({"version": __version__, "core": core.document()}))
+    for_people = f"\ncore: {core.in_words(core.why_not())}" if os.isatty(1) else ""  # scripts rely on one line
+    return show(f"appswitch {__version__}{for_people}")
 
 
-COMMAND = Command("version", "", "Print the version; on standard error, whether it has the compiled core.", (), main)
+COMMAND = Command(
+    "version",
+    "[OPTIONS]",
+    "Print the version. On a terminal, and in JSON, also whether it has the compiled core.",
+    (OUTPUT,),
+    main,
+    "\nJSON: {version, core: {compiled, reason (why not, or null)}}",
+)

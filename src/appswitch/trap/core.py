@@ -35,6 +35,11 @@ def why_not() -> str | None:
     return None
 
 
+def document() -> dict[str, object]:
+    """For JSON."""
+    return {"compiled": why_not() is None, "reason": why_not()}
+
+
 def in_words(reason: str | None) -> str:
     """For people, from what `why_not` said."""
     return "compiled" if reason is None else f"Python, without the compiled one, because {reason}"

@@ -58,7 +58,7 @@ def status(view: View, table: Table) -> Row:
     total = summed(_each_counter(view.run_dir.stats))
     return {
         "version": __version__,
-        "core": {"compiled": core.why_not() is None, "reason": core.why_not()},
+        "core": core.document(),
         "run_dir": view.run_dir.path,
         "log": view.run_dir.log if logfile.is_ours(view.run_dir.log) else None,
         "uptime_s": round(time.monotonic() - view.started, 1),
