@@ -13,7 +13,7 @@ from appswitch.trap import core
 
 def main(values: Values) -> int:
     leave_out_features()
-    if values.get("output") == "json":
+    if values.one("--output") == "json":
         return show(json.dumps({"version": __version__, "core": core.document()}))
     for_people = f"\ncore: {core.in_words(core.why_not())}" if os.isatty(1) else ""  # scripts rely on one line
     return show(f"appswitch {__version__}{for_people}")
