@@ -160,14 +160,16 @@ def test_a_socket_of_the_host_instead_of_another(
     assert canary.connections() == 0
 
 
+@pytest.mark.parametrize("transport", ["unix", "tcp"])
 def test_an_end_of_a_connection_instead_of_another(
-    shared: Switch, program: Path, service: tuple[str, int], canary: Canary
+    shared: Switch, program: Path, service: tuple[str, int], canary: Canary, transport: str
 ) -> None:
     words = [service[0], str(service[1]), *canary.words, "end"]
-    with prying(shared, [program, "outside", TRIES, *words]) as pry:
+    with prying(shared, [program, "outside", TRIES, *words], options=["--transport", transport]) as pry:
         seen = pry.seen
-        assert (seen["host names"], seen["SIOCGSKNS"]["done"]) == (0, 0)
-        assert seen["connect"]["done"] == seen["listen"]["done"] == seen["plain"]["done"] == 0
+        assert (seen["host names"], seen["SIOCGSKNS"]["done"], seen["connect"]["done"]) == (0, 0, 0)
+        if transport == "unix":  # a TCP end is of the program's own namespace: once disconnected it may be bound there
+            assert seen["listen"]["done"] == seen["plain"]["done"] == 0
         assert listening_on_host([pry.pid]) == []
     assert canary.connections() == 0
 
