@@ -13,7 +13,7 @@ _FLAGS = ("-O0", "-fno-lto", "-fsanitize=address,undefined", "-fno-sanitize-reco
 
 def install(place: Path, sources=build_core.SOURCES) -> dict[str, str]:
     """Put one there. Returns the environment in which Python uses it, and ends at the first finding."""
-    shutil.copytree(Path(appswitch.__file__).parent, place / "appswitch")
+    shutil.copytree(Path(appswitch.__file__).parent, place / "appswitch", ignore=shutil.ignore_patterns("*.pyc.*"))
     build_core.build(place / "appswitch" / "trap" / build_core.FILE_NAME, sources, _FLAGS)
     library = subprocess.check_output([*build_core.COMPILER, "-print-file-name=libasan.so"], text=True).strip()
     return {

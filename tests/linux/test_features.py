@@ -20,7 +20,7 @@ def test_names_that_are_no_feature_are_refused() -> None:
     features.leave_out(" tun,, landlock ")
     assert features.left_out(features.TUN)
     assert features.left_out(features.LANDLOCK)
-    with pytest.raises(ValueError, match="APPSWITCH_WITHOUT names 'tunn', which is none of addfd-send, landlock"):
+    with pytest.raises(ValueError, match="APPSWITCH_WITHOUT names 'tunn', which is none of addfd-send, core, landlock"):
         features.leave_out("tun,tunn")
     assert features.left_out(features.LANDLOCK), "nothing has changed"
 

@@ -21,7 +21,7 @@ _COMMAND = "import sys; sys.path.insert(0, sys.argv.pop(1)); from appswitch.cli.
 
 def install(place: Path, version: str, **changes: str) -> Path:
     """A copy of AppSwitch that calls itself another version; `changes`: what is appended to modules of its switch."""
-    shutil.copytree(OURS, place / "appswitch", ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copytree(OURS, place / "appswitch", ignore=shutil.ignore_patterns("*.pyc.*"))  # those are being written
     init = place / "appswitch" / "__init__.py"
     init.write_text(f"{init.read_text()}\n__version__ = {version!r}\n")
     for module, text in changes.items():

@@ -17,7 +17,10 @@ from appswitch.trap.published_arrivals import PublishedPorts
 def test_a_program_that_does_not_serve_what_it_publishes_is_told_of_in_time(caplog: pytest.LogCaptureFixture) -> None:
     exposure = Exposure("127.0.0.1", 8098, 81)
     program: Any = SimpleNamespace(
-        number=7, identity=Identity("web", pack("100.64.1.1"), (), 0), options=SimpleNamespace(expose=(exposure,))
+        engine=None,
+        number=7,
+        identity=Identity("web", pack("100.64.1.1"), (), 0),
+        options=SimpleNamespace(expose=(exposure,)),
     )
     timers: list[tuple[float, Any]] = []
     worker: Any = SimpleNamespace(
