@@ -18,8 +18,9 @@ from .procs import Unavailable
 
 CASE = "stores"
 REDIS, PIPELINED, REDIS_NEW = "redis, GET", "redis, GET, 16 pipelined", "redis, GET, new connection for each"
+REDIS_BY_ADDRESS = "redis, the same by address"
 PG, PG_NEW = "pgbench -S", "pgbench -S, new connection for each"
-REDIS_CELLS, PG_CELLS = (REDIS, PIPELINED, REDIS_NEW), (PG, PG_NEW)
+REDIS_CELLS, PG_CELLS = (REDIS, PIPELINED, REDIS_NEW, REDIS_BY_ADDRESS), (PG, PG_NEW)
 CELLS = REDIS_CELLS + PG_CELLS
 NATIVE, BRIDGE, APPSWITCH = "native loopback", "veth + bridge", Lab.APPSWITCH
 CLIENTS = 16
@@ -88,7 +89,8 @@ def _compare(lab: Lab, cells: Sequence[str], server: Serve, port: int, ask: Ask,
         process = lab.procs.spawn(switch.run(*server("0.0.0.0", port), name=name), err=errors("own"), env=switch.env)
         own.callback(lab.procs.stop, process)
         switch.wait_service(name, process)
-        return lambda cell: parse(lab.procs.run(switch.run(*ask(lab, cell, name, port)), env=switch.env))
+        hosts = dict.fromkeys(cells, name) | {REDIS_BY_ADDRESS: switch.address(name)}
+        return lambda cell: parse(lab.procs.run(switch.run(*ask(lab, cell, hosts[cell], port)), env=switch.env))
 
     with ExitStack() as stack:
         variants: dict[str, Measure] = {}
@@ -106,8 +108,8 @@ def redis(lab: Lab) -> Serve:
 
 def _ask_redis(lab: Lab, cell: str, host: str, port: int) -> list[str]:
     # So many that a run takes about as long as wrk's.
-    count = round(lab.settings.requests_s * {REDIS: 20_000, PIPELINED: 200_000, REDIS_NEW: 2_000}[cell])
-    more = {REDIS: [], PIPELINED: ["-P", "16"], REDIS_NEW: ["-k", "0"]}[cell]
+    count = round(lab.settings.requests_s * {REDIS: 20_000, PIPELINED: 200_000}.get(cell, 2_000))
+    more = {REDIS: [], PIPELINED: ["-P", "16"]}.get(cell, ["-k", "0"])
     command = ["redis-benchmark", "-h", host, "-p", str(port), "-t", "get", "-c", str(CLIENTS), "-n", str(count)]
     return [*command, "--csv", *more]
 

@@ -142,7 +142,8 @@ def _requests(run: Run) -> str:
 Over kept connections servers answer {with_kept} times as many requests as natively; with a new connection for each,
 {with_new} times. So let clients, pools and proxies keep theirs: nginx makes a new one to the server behind it for each
 request, unless its `upstream` says `keepalive`. (wrk with {web.CONNECTIONS} connections, a file of {len(web.BODY)}
-bytes; redis-benchmark with {stores.CLIENTS} clients, pgbench with {stores.PG_CLIENTS}; unpinned.)
+bytes; redis-benchmark with {stores.CLIENTS} clients, pgbench with {stores.PG_CLIENTS}; unpinned.) Under AppSwitch
+clients call their server by name, elsewhere by address. redis-benchmark looks a name up anew for each connection.
 """
 
 

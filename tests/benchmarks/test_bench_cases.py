@@ -78,6 +78,9 @@ class Switch:
     def wait_service(self, name: str, server: object) -> None:
         pass
 
+    def address(self, name: str) -> str:
+        return "100.64.1.1"
+
     def pids(self) -> dict[int, str]:
         return {os.getpid(): "worker-0", os.getppid(): "relay"}
 
