@@ -201,3 +201,20 @@ def test_a_switch_in_a_directory_that_others_can_write_to_is_not_used(tmp_path: 
         assert connection is not None
         with connection:
             pass
+
+
+def test_a_file_that_a_query_makes_meanwhile_goes_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    run_dir = RunDir(str(tmp_path / "run"))
+    lock = daemon.occupy(run_dir, UID)
+    assert lock is not None
+    paths.furnish(run_dir)
+
+    def too_late(path: str, **_: object) -> None:
+        monkeypatch.undo()
+        Path(path, "diag.lock").touch()
+        os.rmdir(path)
+
+    monkeypatch.setattr(os, "rmdir", too_late)
+    paths.remove(run_dir, lock)
+    os.close(lock)
+    assert not os.path.exists(run_dir.path)

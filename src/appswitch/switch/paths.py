@@ -254,12 +254,16 @@ def remove(run_dir: RunDir, lock: int) -> None:
             keep(run_dir)
         except OSError:
             pass  # no room, or nothing may be put there
-    try:
-        wipe(run_dir, keep_log=False)
-        os.unlink(run_dir.lock)
-        os.rmdir(run_dir.path)
-    except (OSError, SwitchError):
-        pass
+    for _ in range(3):  # a process that still answers a query may make a lock file meanwhile
+        try:
+            wipe(run_dir, keep_log=False)
+            os.unlink(run_dir.lock)
+            os.rmdir(run_dir.path)
+        except SwitchError:
+            continue
+        except OSError:
+            pass
+        return
 
 
 def _keep_log(run_dir: RunDir) -> None:
