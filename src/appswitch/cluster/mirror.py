@@ -16,7 +16,7 @@ from appswitch.cluster.ring import Ring
 from appswitch.model.address import MAPPED, unpack
 from appswitch.model.identity import Claim
 from appswitch.model.service import Service
-from appswitch.table import codec
+from appswitch.table import codec, poke
 from appswitch.table.store import AT_ONCE, Table
 
 log = logging.getLogger("appswitch.router")
@@ -65,6 +65,7 @@ class Mirror:
             if told := _told_claims(claims):
                 wanted[rows.claims_key(vip)] = rows.claims_value(told)
         wanted[rows.INFO] = self._info()
+        wanted |= self._records("")
         if self.me in self.rings:
             wanted[rows.RING] = rows.ring_value(self.rings[self.me])
         gone = dict.fromkeys(key for key in self.replica.rows(self.me) if key not in wanted and key != rows.WEAR)
@@ -78,6 +79,8 @@ class Mirror:
                 row = self._table.service(key)
                 told = rows.service_value(row) if row is not None and rows.published(row) else None
                 changes[_replicated(key)] = told
+            elif key == poke.RECORDS:
+                changes |= dict.fromkeys(filter(rows.record_name, self.replica.rows(self.me))) | self._records("")
             elif len(key) == _VIP_SIZE:
                 claims = _told_claims(self._table.own_claims(key))
                 changes[rows.claims_key(key)] = rows.claims_value(claims) if claims else None
@@ -92,6 +95,9 @@ class Mirror:
     def set_wear(self, key: str, count: int) -> list[bytes]:
         """So many packets a key has sealed by this host's count; what everybody is to be told."""
         return self._take(self.replica.change({rows.WEAR: rows.wear_value(key, count)}))
+
+    def _records(self, host: str) -> dict[bytes, bytes]:
+        return {rows.record_key(name): value for name, value in self._table.records.of_host(host).items()}
 
     def _info(self) -> bytes:
         return rows.info_value(self._table.program_count(), self._table.relay(""))
@@ -147,7 +153,7 @@ class Mirror:
         known = self.replica.rows(host)
         there = {_replicated(key) for key in self._table.host_keys(host)}
         there |= {rows.claims_key(vip) for vip in self._table.vips_of_host(host)}
-        there.add(rows.INFO)
+        there |= {rows.INFO, *self._records(host)}
         self._pending.setdefault(host, {}).update(dict.fromkeys(there - known.keys()) | known)
 
     def write(self) -> bool:
@@ -203,6 +209,12 @@ class Mirror:
             self._heard(self.rings[host])
         elif key == rows.WEAR and value is not None:
             self._worn(*rows.wear(value))
+        elif (name := rows.record_name(key)) is not None:
+            checked = None
+            try:
+                checked = None if value is None else rows.record(value)
+            finally:
+                self._table.records.apply(host, {name: checked})
         # else of a later version
 
     def _warn(self, vip: bytes) -> None:

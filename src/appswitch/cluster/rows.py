@@ -5,6 +5,7 @@
     i                                           the host: {"programs": count, "relay": [address, port, life]}
     k                                           the cluster's keys as the host has them (`ring`)
     w                                           [name of a key, how many packets it has sealed] (`wear`)
+    r + kind, "/", key                          a record (`table.records`)
 
 Lists may grow at their end in later versions; what follows the known fields is ignored. What comes in was written
 by another host, and is checked before it is a row.
@@ -24,9 +25,11 @@ from appswitch.cluster.ring import Ring
 from appswitch.model.balance import METHODS, ROUND_ROBIN
 from appswitch.model.identity import TAGS_MOST, Claim, Tags
 from appswitch.model.service import Place, Service
+from appswitch.table import records
 
 _KEY = struct.Struct("!16sBHQ")
 _SERVICE, _CLAIMS, INFO, RING, WEAR = b"s", b"c", b"i", b"k", b"w"
+_RECORD = b"r"
 _NAME, _TEXT = 255, 64
 _U32, _U63 = 1 << 32, 1 << 63
 #: Claims to one virtual IP on one host.
@@ -92,6 +95,24 @@ def ring_value(ring: Ring) -> bytes:
 
 def wear_value(key: str, count: int) -> bytes:
     return _pack([key, count])
+
+
+def record_key(name: records.Name) -> bytes:
+    return _RECORD + "/".join(name).encode()
+
+
+def record_name(key: bytes) -> records.Name | None:
+    """None for any other key than a record's."""
+    if not key.startswith(_RECORD):
+        return None
+    kind, _, rest = key[1:].decode(errors="replace").partition("/")
+    return (kind, rest) if records.is_name(kind, rest) and record_key((kind, rest)) == key else None
+
+
+def record(value: bytes) -> bytes:
+    """The same bytes. Malformed when they cannot be read."""
+    _unpack(value)
+    return value
 
 
 def vip_of_claims(key: bytes) -> bytes | None:

@@ -12,6 +12,8 @@ from collections.abc import Sequence
 from appswitch.table.codec import pack, unpack
 
 NAME = "router.sock"
+#: In place of a key: one of this host's records has changed.
+RECORDS = b"records"
 #: More keys than this are not listed: the router compares everything then.
 KEYS = 200
 _FLAGS = int(socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)

@@ -14,6 +14,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 import lmdb
@@ -36,7 +37,8 @@ from appswitch.table.codec import (
     vip_of_key,
 )
 from appswitch.table.generations import Generations
-from appswitch.table.poke import NAME, Poke
+from appswitch.table.poke import NAME, RECORDS, Poke
+from appswitch.table.records import Records
 from appswitch.table.writing import Writer, no_room
 
 MAP_SIZE = 1 << 30  # address space, not memory: LMDB touches only what is used
@@ -69,7 +71,7 @@ class Table:
         self._env: Final = lmdb.open(
             path,
             map_size=MAP_SIZE,
-            max_dbs=16,
+            max_dbs=24,
             max_readers=512,
             subdir=True,
             sync=False,
@@ -94,6 +96,7 @@ class Table:
         self._members = self._env.open_db(b"members", create=make)
         self._relays = self._env.open_db(b"relays", create=make)
         self._poke = Poke(os.path.join(os.path.dirname(os.path.abspath(path)), NAME))
+        self.records = Records(self._env, path, self._writer, partial(self._poke, [RECORDS]), make=make)
 
     def close(self) -> None:
         self._env.close()
@@ -146,7 +149,8 @@ class Table:
             return
         with self._env.begin() as txn:
             own = (self._services, self._own, self._programs, self._denials, self._members, self._relays)
-            stats = [txn.stat(database) for database in (*own, *self._claims.databases, self._generations.database)]
+            parts = (*self._claims.databases, self._generations.database, self.records.database)
+            stats = [txn.stat(database) for database in (*own, *parts)]
         if sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats) >= last:
             raise OSError(errno.ENOSPC, "it is full")
 
@@ -285,7 +289,7 @@ class Table:
             found |= {str(unpack(value)[0]) for value in txn.cursor(self._relays).iternext(keys=False)}
             for value in one_of_each_host(txn.cursor(self._services), host_of_key):
                 found.add(read_service(value).host)
-        return found - {""}
+        return (found | self.records.hosts()) - {""}
 
     def counts(self) -> Counter[str]:
         """How many rows each other host has."""
@@ -315,6 +319,7 @@ class Table:
             self.replace_host_rows(host, [])
             self.apply_host_claims(host, dict.fromkeys(self.vips_of_host(host), ()))
             self.set_relay(host, None)
+            self.records.apply(host, dict.fromkeys(self.records.of_host(host)))
         self.set_members(dict.fromkeys(self.members()))
         self.set_own_name("")
 

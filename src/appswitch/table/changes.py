@@ -1,0 +1,43 @@
+"""Waking the processes that wait for records of a kind to change. Each has a FIFO in the table's directory."""
+
+from __future__ import annotations
+
+import errno
+import os
+from contextlib import suppress
+
+
+class Watcher:
+    """`fd` is readable after a change. Call `clear`, then read the records. `directory`: the table's."""
+
+    def __init__(self, directory: str, kind: str) -> None:
+        name = f"{_prefix(kind)}{os.urandom(8).hex()}"
+        unopened, self._path = f"{directory}/new.{name}", f"{directory}/{name}"
+        os.mkfifo(unopened, 0o600)
+        self.fd = os.open(unopened, os.O_RDWR | os.O_NONBLOCK)
+        os.rename(unopened, self._path)  # only now: `wake` removes a FIFO that nobody has open
+
+    def clear(self) -> None:
+        with suppress(BlockingIOError):
+            os.read(self.fd, 1 << 16)
+
+    def close(self) -> None:
+        os.close(self.fd)
+        with suppress(FileNotFoundError):
+            os.unlink(self._path)
+
+
+def wake(directory: str, kind: str) -> None:
+    """Never blocks."""
+    for path in [f"{directory}/{name}" for name in os.listdir(directory) if name.startswith(_prefix(kind))]:
+        try:
+            with open(os.open(path, os.O_WRONLY | os.O_NONBLOCK), "wb", buffering=0) as fifo:
+                fifo.write(b"\0")
+        except OSError as error:
+            if error.errno == errno.ENXIO:  # its process has died
+                with suppress(FileNotFoundError):
+                    os.unlink(path)
+
+
+def _prefix(kind: str) -> str:
+    return f"watcher.{kind}."

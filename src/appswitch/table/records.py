@@ -1,0 +1,107 @@
+"""Records: small values that a host tells all members, by kind and key. They go when their host does.
+
+A value is whatever MessagePack holds. Another host's may be of any form: who reads one checks it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+from appswitch.table import changes
+from appswitch.table.codec import host_id, pack, unpack
+from appswitch.table.writing import Writer
+
+#: Bytes of a key and of a packed value.
+KEY_MOST, VALUE_MOST = 200, 65_000
+_KIND = re.compile(r"[a-z_-]{1,32}")
+
+Name = tuple[str, str]
+"""Kind and key."""
+
+
+class Record(NamedTuple):
+    """`host`: its author; "" is this one."""
+
+    host: str
+    key: str
+    value: Any
+
+
+def is_name(kind: str, key: str) -> bool:
+    return bool(_KIND.fullmatch(kind)) and len(key.encode()) <= KEY_MOST
+
+
+class Records:
+    """On the environment of a `Table` in `directory`. `tell_router` is called when one of this host's has changed."""
+
+    def __init__(
+        self, env: Any, directory: str, writer: Writer, tell_router: Callable[[], None], *, make: bool
+    ) -> None:
+        self._env, self._directory, self._writer, self._tell_router = env, directory, writer, tell_router
+        self.database = env.open_db(b"records", create=make)
+
+    def put(self, kind: str, key: str, value: Any) -> None:
+        """Write one of this host's; None deletes it. ValueError when it is too large, OSError without room."""
+        packed = None if value is None else pack(value)
+        if not is_name(kind, key) or len(packed or b"") > VALUE_MOST:
+            raise ValueError(f"no record can be of kind {kind!r} with such a key and value")
+        if self.apply("", {(kind, key): packed}):
+            self._tell_router()
+
+    def get(self, kind: str, key: str, host: str = "") -> Any:
+        """Its value; None when there is none."""
+        with self._env.begin() as txn:
+            stored = txn.get(_key(kind, key, host), db=self.database)
+        return None if stored is None else unpack(unpack(stored)[-1])
+
+    def of_kind(self, kind: str) -> list[Record]:
+        """Those of all hosts, this one's first."""
+        return [Record(host, key, unpack(value)) for host, _, key, value in self._below(f"{kind}/".encode())]
+
+    def watch(self, kind: str) -> changes.Watcher:
+        return changes.Watcher(self._directory, kind)
+
+    # for the router
+
+    def of_host(self, host: str) -> dict[Name, bytes]:
+        """Packed."""
+        wanted = host_id(host)
+        with self._env.begin() as txn:
+            keys = txn.cursor(self.database).iternext(values=False)
+            its = [unpack(txn.get(key, db=self.database)) for key in keys if key.partition(b"/")[2].startswith(wanted)]
+        return {(kind, key): value for _, kind, key, value in its}
+
+    def hosts(self) -> set[str]:
+        return {host for host, *_ in self._below(b"")}
+
+    def apply(self, host: str, values: Mapping[Name, bytes | None]) -> bool:
+        """Write a host's packed values; None deletes one. Whether anything has changed."""
+        changed = set()
+        with self._writer.transaction() as txn:
+            for (kind, key), value in values.items():
+                place, stored = _key(kind, key, host), None if value is None else pack([host, kind, key, value])
+                if txn.get(place, db=self.database) == stored:
+                    continue
+                changed.add(kind)
+                if stored is None:
+                    txn.delete(place, db=self.database)
+                else:
+                    txn.put(place, stored, db=self.database)
+        for kind in changed:
+            changes.wake(self._directory, kind)
+        return bool(changed)
+
+    def _below(self, prefix: bytes) -> Iterator[tuple[str, str, str, bytes]]:
+        with self._env.begin() as txn:
+            cursor = txn.cursor(self.database)
+            if cursor.set_range(prefix):
+                for key, stored in cursor:
+                    if not key.startswith(prefix):
+                        return
+                    yield unpack(stored)
+
+
+def _key(kind: str, key: str, host: str) -> bytes:
+    return f"{kind}/".encode() + host_id(host) + key.encode()
