@@ -11,7 +11,7 @@ from containers.dockerd import HTTPD, PLAIN, RUN
 from containers.images import BOX
 from containers.machine import Machine
 from support.hosts import Hosts
-from support.modes import Person
+from support.modes import MYSELF, Person
 from support.program import DEADLINE, wait_until
 
 PROBE = Path(__file__).parent / "src/probe.py"
@@ -96,7 +96,41 @@ def test_networks_without_a_way_out_have_none(docker: Machine, hosts: Hosts) -> 
     assert docker.until("curl -s http://127.0.0.1:8080/") == "hello"
     assert docker.sh(f"docker exec none {outside}") == "EACCES"
     assert docker.sh(f"{RUN} --rm --network inner {BOX} sh -c '{outside}; wget -qO- none'") == "EACCES\nhello"
-    assert docker.sh(f"{RUN} --rm --network outer {BOX} {outside}").startswith(hosts[0].address)
+    assert docker.sh(f"{RUN} --rm --network outer {BOX} {outside}")[0].isdigit()
+
+
+def test_the_engines_firewall_holds_for_what_goes_out(docker: Machine, hosts: Hosts) -> None:
+    far = hosts[1]
+    server = far.start([str(PROBE), "serve", "9"], "outside", MYSELF)
+    wait_until(lambda: ask(docker, "client", far.address, 9) == [hosts[0].address] * 2, docker.logs)
+    rule = f"DOCKER-USER -d {far.address} -j REJECT"
+    docker.sh(f"sysctl -qw net.ipv4.icmp_ratelimit=0; iptables -I {rule}")
+    try:
+        assert ask(docker, "client", far.address, 9) == ask(docker, "plain", far.address, 9) == ["ECONNREFUSED"] * 2
+    finally:
+        docker.sh(f"iptables -D {rule}")
+        server.stop()
+
+
+def test_dns_goes_to_the_engines_servers_from_the_engines_network(docker: Machine, hosts: Hosts) -> None:
+    for address in ("127.0.0.1", hosts[0].address):
+        docker.sh(f"./probe resolver {address} &>/dev/null & echo $! >>resolvers")
+        docker.until(f"ss -Hlun | grep {address}:53")
+    look = f"--rm --dns {hosts[0].address} {BOX} probe look_up"
+    try:
+        assert docker.sh(f"{RUN} {look} far.test.").startswith("172.")
+        assert docker.sh(f"{RUN} --network none {look} far.test.") == "unknown"
+        docker.sh("docker network create --subnet 10.99.0.0/24 named")
+        docker.sh(f"{PLAIN} -d --network named --ip 10.99.0.9 --name neighbour {BOX}")
+        assert docker.sh(f"{RUN} --network named {look} neighbour") == "10.99.0.9"
+    finally:
+        docker.sh("kill $(cat resolvers)")
+
+
+def test_low_ports_take_the_capability_where_the_engine_says_so(docker: Machine) -> None:
+    for user, wanted in (("0", "bound"), ("1000", "EACCES")):
+        rest = f"--rm --sysctl net.ipv4.ip_unprivileged_port_start=1024 --user {user} {BOX} probe low_port"
+        assert docker.sh(f"{RUN} {rest}").split() == docker.sh(f"{PLAIN} {rest}").split() == [wanted] * 2
 
 
 def test_sysctls_hold_in_the_programs_namespace(docker: Machine) -> None:

@@ -44,8 +44,8 @@ def _of_docker(folder: Path, annotations: Document) -> Facts:
     container, host = (json.loads((folder / name).read_bytes()) for name in ("config.v2.json", "hostconfig.json"))
     if host["NetworkMode"] == "host":
         raise Refusal(spec.HOST_NETWORK)
-    if any(host.get(key) for key in ("Dns", "DnsSearch", "DnsOptions")):
-        raise Refusal("the switch answers a container's DNS questions: leave --dns, --dns-search and --dns-option out")
+    if any(host.get(key) for key in ("DnsSearch", "DnsOptions")):
+        raise Refusal("a container has the switch's resolv.conf: leave --dns-search and --dns-option out")
     data = folder.parents[1]
     labels, image_labels = container["Config"].get("Labels") or {}, _image_labels(data, container)
     name, owner = compose_name(container["Name"].lstrip("/"), labels, image_labels)

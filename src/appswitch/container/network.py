@@ -7,8 +7,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from appswitch.dns import resolv_conf
 from appswitch.launch import confine, host_files, namespace_setup
-from appswitch.linux import other_namespace, sock_diag
+from appswitch.linux import other_namespace, ports, sock_diag
 
 
 def socket_beside(pid: int) -> int:
@@ -31,15 +32,28 @@ def leads_outside(pid: int) -> bool:
     return any(words[1] == "00" and words[-1] != "lo" for words in routes)
 
 
-def furnish(pid: int, listener: int, plan: namespace_setup.Plan, sysctls: Mapping[str, str]) -> confine.Handover:
-    """Make the new namespace of a process like that of any program. `sysctls`: the container's. OSError."""
+def furnish(
+    pid: int, listener: int, engine: int, plan: namespace_setup.Plan, sysctls: Mapping[str, str]
+) -> confine.Handover:
+    """Make the new namespace of a process like that of any program. OSError.
+
+    `engine`: a socket in the engine's namespace. `sysctls`: the container's.
+    """
+    with other_namespace.of_socket(engine):
+        first_port = ports.first_unprivileged()
     with other_namespace.of_process(pid):
         for name, value in sysctls.items():
             if name.startswith("net."):
                 with suppress(FileNotFoundError):  # of a device of the engine's
                     Path("/proc/sys", name.replace(".", "/")).write_text(value)
         around = namespace_setup.furnish(plan)
+        Path(ports.FIRST_UNPRIVILEGED).write_text(str(first_port))
         return confine.handover(listener, around, [sock_diag.open_socket().detach() for _ in range(3)])
+
+
+def resolvers(of_engine: bytes) -> list[str]:
+    """The servers in the engine's resolv.conf."""
+    return [address[0] for _, address in resolv_conf.parse(of_engine.decode(errors="replace")).servers]
 
 
 def engine_address(hosts: bytes, hostname: str) -> str:

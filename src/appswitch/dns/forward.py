@@ -14,6 +14,7 @@ import socket
 import time
 from collections import deque
 from collections.abc import Callable, Hashable
+from functools import partial
 from typing import Protocol
 
 from appswitch.dns import message as m
@@ -24,6 +25,14 @@ from appswitch.dns.resolv_conf import Followed, ResolvConf, parse_server
 _DRAIN = 16  # datagrams of one socket in a turn of the loop: a shower of wrong answers must not hold it up
 
 Answer = Callable[[bytes], None]
+Heard = Callable[[bytes | None], bool]
+"""Takes a message, or None when none will come; it says whether to go on."""
+
+
+class Attempt(Protocol):
+    """A question on its way to one server."""
+
+    def close(self) -> None: ...
 
 
 class Poller(Protocol):
@@ -46,6 +55,7 @@ class Forwarder:
     """Takes queries and gives for each exactly one answer, under the query's id, possibly from its cache.
 
     `upstreams` (see `parse_server`) replaces the servers of the host's resolv.conf, which is else followed.
+    `attempt` sends a question in place of `by_socket`.
     """
 
     def __init__(
@@ -58,14 +68,16 @@ class Forwarder:
         limit: int = LIMIT,
         share: int = SHARE,
         clock: Callable[[], float] = time.monotonic,
+        attempt: Callable[[Send, Heard], Attempt] | None = None,
     ) -> None:
-        self._poller, self._stats, self._clock = poller, stats, clock
+        self._attempt = attempt or partial(by_socket, poller)
+        self._stats, self._clock = stats, clock
         self._fixed = None if upstreams is None else tuple(parse_server(text) for text in upstreams)
         self._host = host or Followed().now
         self._seen: ResolvConf | None = None
         self._asked = self._host()
         self._inquiries = Inquiries(lambda: secrets.randbits(16), Cache(), limit, share)
-        self._sockets: dict[int, _Socket] = {}
+        self._sockets: dict[int, Attempt] = {}
 
     def __len__(self) -> int:
         """Queries in flight."""
@@ -137,18 +149,23 @@ class Forwarder:
             return send.attempt in self._sockets
 
         try:
-            self._sockets[send.attempt] = (_Stream if send.over_tcp else _Datagram)(self._poller, send, heard)
+            self._sockets[send.attempt] = self._attempt(send, heard)
         except OSError:  # nobody there, out of descriptors, or a family that this host has not
             return self._inquiries.failed(send.attempt, self._clock())
         return []
 
 
+def by_socket(poller: Poller, send: Send, heard: Heard) -> Attempt:
+    """OSError when the question cannot be sent."""
+    return (_Stream if send.over_tcp else _Datagram)(poller, send, heard)
+
+
 class _Socket:
-    """One attempt's. `heard` takes a message, or None when none will come; it says whether to go on."""
+    """One attempt's."""
 
     kind: int
 
-    def __init__(self, poller: Poller, send: Send, heard: Callable[[bytes | None], bool]) -> None:
+    def __init__(self, poller: Poller, send: Send, heard: Heard) -> None:
         """Raises OSError when the question cannot be sent."""
         self._poller, self._heard = poller, heard
         family, address = send.server

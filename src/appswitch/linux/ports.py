@@ -1,4 +1,4 @@
-"""Binding to a port of a range."""
+"""Binding to a port of a range, and which ports need a privilege."""
 
 from __future__ import annotations
 
@@ -8,6 +8,14 @@ import socket
 
 #: Errors that another port may not have: it is taken, or for root alone.
 _THIS_PORT = (errno.EADDRINUSE, errno.EACCES)
+#: Shows the network namespace of whoever opens it.
+FIRST_UNPRIVILEGED = "/proc/sys/net/ipv4/ip_unprivileged_port_start"
+
+
+def first_unprivileged() -> int:
+    """Ports below it take CAP_NET_BIND_SERVICE."""
+    with open(FIRST_UNPRIVILEGED, encoding="ascii") as file:
+        return int(file.read())
 
 
 def bind_in(sock: socket.socket, address: str, port_range: tuple[int, int] | None) -> None:

@@ -82,7 +82,8 @@ class EgressSockets:
         if len(own) >= SHARE:
             self._make_room(program.id)
         assert program.identity is not None
-        sock = _socket(len(source) == 4, program.identity.uid)
+        with program.outer_network():
+            sock = _socket(len(source) == 4, program.identity.uid)
         outlet = self._of[program.id][source, port] = EgressSocket(sock, program, source, port)
         self._open[outlet] = outlet.used
         self._poller.watch(sock.fileno(), select.EPOLLIN, lambda events: self._ready(outlet, events))

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 import socket
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Protocol
 
-from appswitch.linux import device
+from appswitch.linux import device, other_namespace
 from appswitch.linux.udp_diag import UdpDiag
 from appswitch.linux.vnet import FINISHED, Unfinished
 from appswitch.model.address import is_v4
@@ -78,6 +79,10 @@ class Program:
             self.diag.socket.close()
         if self.route is not None:
             self.route.close()
+
+    def outer_network(self) -> AbstractContextManager[None]:
+        """Where its sockets to the outside are made: a container's engine's network, else the host's. OSError."""
+        return nullcontext() if self.engine is None else other_namespace.of_socket(self.engine.fileno())
 
     def may_send_from(self, address: bytes) -> bool:
         """Whether packets of this program may come from `address`.

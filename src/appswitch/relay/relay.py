@@ -42,6 +42,7 @@ from appswitch.relay.datagrams import Datagrams
 from appswitch.relay.program import Program
 from appswitch.relay.refusals import Refusals
 from appswitch.relay.resolver_file import ResolverFile
+from appswitch.relay.resolvers import Resolvers
 from appswitch.table.store import Table
 
 DNS_PORT = 53
@@ -112,7 +113,8 @@ class Relay:
         self._domain, self._virtual_range = domain, virtual_range
         self._loop = EventLoop()
         self._resolver_file = ResolverFile(run_dir, domain, virtual_range, host_file)
-        self._forwarder = Forwarder(self._loop, stats, upstreams, host=self._resolver_file.follow)
+        of_host = Forwarder(self._loop, stats, upstreams, host=self._resolver_file.follow)
+        self._resolvers = Resolvers(self._loop, stats, of_host)
         path = os.path.join(run_dir, streams.NAME)
         self._streams = streams.Streams(self._loop, path, self._resolve_stream)
         self._programs: dict[int, Program] = {}
@@ -144,14 +146,14 @@ class Relay:
 
     def _due(self) -> float | None:
         """When `_expire` must be called; None when nothing waits."""
-        timers = [self._forwarder.timeout(), self._streams.timeout()]
+        timers = [self._resolvers.timeout(), self._streams.timeout()]
         if self._datagrams is not None:
             timers.append(self._datagrams.timeout())
         timer = min((timer for timer in timers if timer is not None), default=None)
         return None if timer is None else time.monotonic() + timer
 
     def _expire(self) -> None:
-        self._forwarder.expire()
+        self._resolvers.expire()
         self._streams.expire()
         if self._datagrams is not None:
             self._datagrams.expire()
@@ -162,7 +164,7 @@ class Relay:
             self._detach(program)
         if self._datagrams is not None:
             self._datagrams.close()
-        self._forwarder.close()
+        self._resolvers.close()
         self._streams.close()
         self._loop.close()
 
@@ -214,7 +216,7 @@ class Relay:
             raise ValueError("unknown operation")
         elif old is not None:
             self._detach(old)
-            self._forwarder.forget(old.id)
+            self._resolvers.forget(old.id)
 
     def _tell(self, message: dict[str, Any]) -> None:
         self._control.send(json.dumps(message).encode(), socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
@@ -388,7 +390,7 @@ class Relay:
         elif isinstance(decision, Drop):
             deliver(None)
         else:
-            self._forwarder.submit(query, program, over_tcp, deliver)
+            self._resolvers.submit(query, program, asker, over_tcp, deliver)
 
 
 def _packet(kind: str, frame: bytes) -> packets.Packet | None:

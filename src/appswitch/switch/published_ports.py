@@ -14,12 +14,11 @@ import select
 import socket
 from collections.abc import Iterable, Iterator
 
+from appswitch.linux import ports
 from appswitch.model.exposure import ANY6, PATIENCE, Place, unanswered
 from appswitch.model.identity import Refusal
 from appswitch.model.service import Service
 from appswitch.switch.registry import Entry
-
-_FIRST_FOR_ALL = "/proc/sys/net/ipv4/ip_unprivileged_port_start"
 
 
 def rivals(entry: Entry, entries: Iterable[Entry]) -> list[Entry]:
@@ -107,7 +106,7 @@ def _taken(entries: Iterable[Entry]) -> Iterator[tuple[Entry, Place, int]]:
 
 def _bind(place: Place, uid: int, *, optional: bool) -> int | None:
     """A bound socket; None when it is `optional` and this host has no such addresses. Refusal."""
-    first = _first_for_all()
+    first = ports.first_unprivileged()
     if uid not in (0, os.geteuid()) and place.host_port < first:
         raise _privileged(place, first)
     family = socket.AF_INET6 if ":" in place.address else socket.AF_INET
@@ -147,8 +146,3 @@ def _privileged(place: Place, first: int) -> Refusal:
         f"port {place.host_port} of this host is for root alone: publish one from {first} on, such as --expose "
         f"{max(first, 8000 + place.port % 1000)}:{place.port}, or have root set net.ipv4.ip_unprivileged_port_start"
     )
-
-
-def _first_for_all() -> int:
-    with open(_FIRST_FOR_ALL, encoding="ascii") as file:
-        return int(file.read())

@@ -1,12 +1,14 @@
-"""The network namespace that its engine has given a container. No program is in it: the worker listens there."""
+"""The network namespace that its engine has given a container. No program is in it: the worker listens there,
+and connects to the outside from there.
+"""
 
 from __future__ import annotations
 
 import os
 import socket
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 
-from appswitch.linux import other_namespace, sock_diag
+from appswitch.linux import other_namespace, ports, sock_diag
 from appswitch.linux.sockopt import SO_NETNS_COOKIE
 from appswitch.model.container import Container
 from appswitch.model.exposure import Place
@@ -22,15 +24,19 @@ class EngineNetwork:
         try:
             with other_namespace.of_socket(fd):
                 self.diag = sock_diag.open_socket()
+                self.first_unprivileged_port = ports.first_unprivileged()
         finally:
             os.close(fd)
         self._cookie = self.diag.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8)
         known.setdefault(self._cookie, []).append(self)
 
+    def entered(self) -> AbstractContextManager[None]:
+        return other_namespace.of_socket(self.diag.fileno())
+
     def bind(self, place: Place) -> int:
         """A TCP socket there, bound. OSError."""
         family = socket.AF_INET6 if ":" in place.address else socket.AF_INET
-        with other_namespace.of_socket(self.diag.fileno()), socket.socket(family) as sock:
+        with self.entered(), socket.socket(family) as sock:
             sock.setblocking(False)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # an exec may take over a port just closed

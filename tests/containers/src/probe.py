@@ -45,6 +45,33 @@ def send_from(source, host, port):
         sock.sendto(source.encode(), (host, int(port)))
 
 
+def low_port():
+    for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
+        try:
+            socket.socket(type=kind).bind(("", 80))
+            print("bound")
+        except PermissionError:
+            print("EACCES")
+
+
+def resolver(address):
+    """A DNS server that gives each name the address of who asks."""
+    with socket.socket(type=socket.SOCK_DGRAM) as sock:
+        sock.bind((address, 53))
+        while True:
+            query, peer = sock.recvfrom(512)
+            question = query[12 : query.index(0, 12) + 5]
+            record = bytes.fromhex("c00c 0001 0001 00000000 0004") + socket.inet_aton(peer[0])
+            sock.sendto(query[:2] + bytes.fromhex("8180 0001 0001 0000 0000") + question + record, peer)
+
+
+def look_up(name):
+    try:
+        print(socket.gethostbyname(name))
+    except socket.gaierror:
+        print("unknown")
+
+
 def rights(mark):
     """All that tells what this process may do."""
     with open("/proc/self/status") as status, open("/proc/self/uid_map") as users:

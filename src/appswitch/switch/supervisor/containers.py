@@ -45,8 +45,8 @@ def registered(client: Client, message: wire.Message) -> tuple[int, Container | 
         return client.pid, None
     _check_root(client)
     match message:
-        case {"pid": int(pid), "container": [str(id_), str(owner), str(address), (list() | None) as ports]}:
-            return pid, Container(id_, owner, address, ports)
+        case {"pid": int(pid), "container": [str(id_), str(owner), str(address), (list() | None) as ports, list(dns)]}:
+            return pid, Container(id_, owner, address, ports, dns)
     raise SwitchError("the request's container is not as this switch knows it: start it through its engine")
 
 

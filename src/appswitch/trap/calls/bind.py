@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from socket import AF_INET, AF_INET6, AF_UNIX, IPPROTO_UDP, SO_DOMAIN, SO_TYPE, SOCK_STREAM, SOL_SOCKET
 
-from appswitch.linux import libc, sockaddr
+from appswitch.linux import capabilities, libc, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_PROTOCOL
 from appswitch.linux.view import release
@@ -96,6 +96,9 @@ def _bind_udp(worker: Worker, program: Program, call: Call, sock: Borrowed) -> N
     raw = program.read(call, call.a1, length)
     cookie = cookie_of(sock)
     port = int.from_bytes(raw[2:4], "big")
+    privileged = program.engine is not None and 0 < port < program.engine.first_unprivileged_port
+    if privileged and not capabilities.has(call.tid, capabilities.NET_BIND_SERVICE, sock.fileno()):
+        raise Failure(errno.EACCES)  # the kernel would ask for the worker's capability
     if _is_done(worker, program, sock, cookie):
         if port:
             worker.relay.udp_bound(program.number, cookie, port)  # a worker that died may not have told

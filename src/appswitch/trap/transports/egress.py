@@ -1,4 +1,4 @@
-"""Out of the table: a socket of the host's own network."""
+"""Out of the table: a socket of the host's own network, or for a container of its engine's."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import os
 import select
 import socket
 import sys
+from contextlib import nullcontext
 from socket import SOCK_STREAM, SOL_SOCKET
 
 from appswitch.linux import links, sockaddr
@@ -29,14 +30,16 @@ _SCOPE_AT = 24  # in a struct sockaddr_in6
 def join(attempt: Attempt, destination: bytes, port: int) -> None:
     """Begin the connection on a host's socket, put that into the caller, answer when it stands or fails."""
     worker, program, call = attempt.worker, attempt.program, attempt.call
-    new = _socket.socket(attempt.family, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)
+    with nullcontext() if program.engine is None else program.engine.entered():
+        address = _address(attempt.family, destination, port)
+        new = _socket.socket(attempt.family, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)
     try:
         if program.identity.uid != os.geteuid():
             os.fchown(new.fileno(), program.identity.uid, -1)  # for rules and services that go by a socket's user
         nonblocking = attempt.dress(new)
         set_again(new, attempt.options())
         fcntl.fcntl(new.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
-        code = raw_connect(new.fileno(), _address(attempt.family, destination, port))
+        code = raw_connect(new.fileno(), address)
         if code not in (0, errno.EINPROGRESS):
             raise Failure(code)
         if not nonblocking:
