@@ -12,7 +12,7 @@ from header.test_header_identity import CLIENT, row
 
 def test_a_members_datagram_of_an_unknown_version_or_kind_is_refused() -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(datagram, "VERSION", datagram.VERSION + 1)
+        patch.setattr(datagram, "VERSION", datagram.WITH_PARTY + 1)
         later = datagram.encode(GOOD, RING)
     for data in (later, datagram.encode(GOOD._replace(kind=200), RING)):
         with pytest.raises(Malformed, match="of this version"):

@@ -41,6 +41,7 @@ HEADERS = st.builds(
     epoch=BYTES8,
     sender=BYTES8,
     counter=st.integers(1, 2**64 - 1),
+    party=st.none(),
 )
 
 

@@ -33,8 +33,8 @@ def test_no_form_of_a_virtual_address_leaves_the_host() -> None:
 
 def test_a_refusal_says_which_side_has_no_group() -> None:
     grouped = (("group", "1"),)
-    assert policy.check(grouped, ()) == (False, "client has group 1, service has none")
-    assert policy.check((), grouped) == (False, "service has group 1, client has none")
+    assert policy.check(grouped, ()) == policy.Verdict(False, "client has group 1, service has none")
+    assert policy.check((), grouped) == policy.Verdict(False, "service has group 1, client has none")
     assert policy.check((("tier", "web"),), ()).allowed
 
 

@@ -1,8 +1,9 @@
 """The header of a connection between hosts: a caller's identity, for one instance, once.
 
-A PROXY header with three fields of ours: what it is for (instance, epoch) and who wrote it (sender, counter, key);
-the client's tags; and, as the last, an HMAC over all bytes before it. It is fresh because the server's host chose
-the epoch when it opened the listener, and remembers the counters since: no clock is asked, on either side.
+A PROXY header with four fields of ours: what it is for (instance, epoch) and who wrote it (sender, counter, key);
+the client's tags; its other attributes, which earlier versions neither write nor read; and, as the last, an HMAC over
+all bytes before it. It is fresh because the server's host chose the epoch when it opened the listener, and remembers
+the counters since: no clock is asked, on either side.
 """
 
 from __future__ import annotations
@@ -14,15 +15,17 @@ from typing import NamedTuple
 
 from appswitch.header import proxy2
 from appswitch.header.keys import MAC_SIZE, KeyRing
+from appswitch.header.party import parse_party, party_bytes
 from appswitch.header.refused import Malformed, Misdirected, Replayed, Stale, Unauthenticated
 from appswitch.header.window import Windows
 from appswitch.model.identity import TAGS_MOST, Tags
+from appswitch.model.party import Party
 from appswitch.model.resolve import arrives
 from appswitch.model.service import Service
 
 EPOCH_SIZE = SENDER_SIZE = 8
 #: Types that the PROXY protocol leaves to applications.
-_PROOF, _TAGS, _MAC = 0xE0, 0xE1, 0xE2
+_PROOF, _TAGS, _MAC, _PARTY = 0xE0, 0xE1, 0xE2, 0xE3
 _PROOF_VALUE = struct.Struct("!Q8s8sQ4s")
 _PROOF_FIELD = struct.Struct("!BHQ8s8sQ4s")
 _MAC_HEAD = proxy2.field(_MAC, bytes(MAC_SIZE))[:-MAC_SIZE]
@@ -45,6 +48,7 @@ class Header(NamedTuple):
     epoch: bytes
     sender: bytes
     counter: int
+    party: Party | None = None
 
 
 class Sender:
@@ -56,7 +60,15 @@ class Sender:
         self._counters: dict[bytes, int] = {}
 
     def write(
-        self, ring: KeyRing, row: Service, client: bytes, client_port: int, server: bytes, server_port: int, tags: Tags
+        self,
+        ring: KeyRing,
+        row: Service,
+        client: bytes,
+        client_port: int,
+        server: bytes,
+        server_port: int,
+        tags: Tags,
+        party: Party | None = None,
     ) -> bytes:
         """The next header to this instance."""
         count = self._counters.get(row.epoch, 0) + 1
@@ -65,27 +77,37 @@ class Sender:
             self._id = self._random(SENDER_SIZE)
         self._counters[row.epoch] = count
         return encode(
-            Header(client, client_port, server, server_port, tags, row.instance, row.epoch, self._id, count), ring
+            Header(client, client_port, server, server_port, tags, row.instance, row.epoch, self._id, count, party),
+            ring,
         )
 
 
 def encode(header: Header, ring: KeyRing) -> bytes:
     """The header as bytes, under the ring's first key. ValueError when its tags are too long."""
-    client, client_port, server, server_port, tags, instance, epoch, sender, counter = header
+    client, client_port, server, server_port, tags, instance, epoch, sender, counter, party = header
     key = ring.first
     proof = _PROOF_FIELD.pack(_PROOF, _PROOF_VALUE.size, instance, epoch, sender, counter, key.id)
+    told = b"" if party is None else proxy2.field(_PARTY, party_bytes(party))
     room = bytes(MAC_SIZE)
     data = proxy2.encode(
-        client, client_port, server, server_port, b"".join((proof, _tags_field(tags), _MAC_HEAD, room))
+        client, client_port, server, server_port, b"".join((proof, _tags_field(tags), told, _MAC_HEAD, room))
     )[:-MAC_SIZE]
     return data + key.mac(data)
 
 
 def pattern(
-    ring: KeyRing, client: bytes, server: bytes, port: int, tags: Tags, instance: int, epoch: bytes, sender: bytes
+    ring: KeyRing,
+    client: bytes,
+    server: bytes,
+    port: int,
+    tags: Tags,
+    instance: int,
+    epoch: bytes,
+    sender: bytes,
+    party: Party | None = None,
 ) -> bytes:
     """What a sender's headers of one client to one instance share: no MAC, and 0 as client's port and as counter."""
-    return encode(Header(client, 0, server, port, tags, instance, epoch, sender, 0), ring)[:-MAC_SIZE]
+    return encode(Header(client, 0, server, port, tags, instance, epoch, sender, 0, party), ring)[:-MAC_SIZE]
 
 
 def verify(data: bytes, ring: KeyRing, row: Service, windows: Windows) -> Header:
@@ -94,7 +116,7 @@ def verify(data: bytes, ring: KeyRing, row: Service, windows: Windows) -> Header
     One of the exceptions of `refused` otherwise. `windows`: of the row's epoch; the header is entered there.
     """
     client, client_port, server, server_port, fields = proxy2.decode(data)
-    proof = tags = None
+    proof = tags = told = None
     for kind, value in fields:
         if kind == _PROOF:
             if proof is not None or len(value) != _PROOF_VALUE.size:
@@ -104,6 +126,10 @@ def verify(data: bytes, ring: KeyRing, row: Service, windows: Windows) -> Header
             if tags is not None:
                 raise Malformed("two fields with tags")
             tags = value
+        elif kind == _PARTY:
+            if told is not None:
+                raise Malformed("two fields with the client's attributes")
+            told = value
     if proof is None or tags is None:
         raise Malformed("a PROXY header without an identity")
     kind, mac = fields[-1]
@@ -113,8 +139,10 @@ def verify(data: bytes, ring: KeyRing, row: Service, windows: Windows) -> Header
     instance, epoch, sender, counter, key_id = _PROOF_VALUE.unpack(proof)
     if not ring.authentic(key_id, data[: length - MAC_SIZE], mac):
         raise Unauthenticated("no key of this cluster made this header")
-    header = Header(client, client_port, server, server_port, parse_tags(tags), instance, epoch, sender, counter)
-    if instance != row.instance or not arrives(row, client, server, server_port):
+    pairs = parse_tags(tags)
+    party = None if told is None else parse_party(told, pairs)
+    header = Header(client, client_port, server, server_port, pairs, instance, epoch, sender, counter, party)
+    if instance != row.instance or not arrives(row, client, server, server_port, party):
         raise Misdirected("a header for another service or instance")
     if epoch != row.epoch:
         raise Stale("a header for an earlier opening of this listener")

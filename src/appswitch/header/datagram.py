@@ -9,6 +9,7 @@
     source, destination             16 each, as in the table
     ports                           2 each
     tags                            2 and as many bytes: the client's, in what it sends
+    party                           likewise, in version 2 only: its other attributes, for hosts that know of policies
 
 A host asks another who of its programs takes such datagrams (ASK: the payload is a number, 8 bytes). The answer (TELL)
 repeats the payload and adds a byte: DATA, and who it is in `instance`; NOBODY; or DENIED.
@@ -27,11 +28,13 @@ from typing import NamedTuple
 
 from appswitch.header.connection import parse_tags, tags_text
 from appswitch.header.keys import MAC_SIZE, KeyRing
+from appswitch.header.party import parse_party, party_bytes
 from appswitch.header.refused import Malformed, Replayed, Stale, Unauthenticated
 from appswitch.header.window import Windows
 from appswitch.model.identity import Tags
+from appswitch.model.party import Party
 
-VERSION = 1
+VERSION, WITH_PARTY = 1, 2
 #: From a client to a service, and back; nobody has the port; policy forbids it; a question, and what became of it.
 DATA, ANSWER, NOBODY, DENIED, ASK, TELL = range(6)
 #: With DATA and ANSWER: who does not know of parts takes these for malformed, and drops and counts them.
@@ -62,6 +65,7 @@ class Datagram(NamedTuple):
     port: int
     tags: Tags
     payload: bytes
+    party: Party | None = None
 
 
 class Sender:
@@ -79,13 +83,19 @@ class Sender:
 
 def encode(datagram: Datagram, ring: KeyRing) -> bytes:
     """As bytes, under the ring's first key. ValueError when the tags are too long."""
-    kind, traffic_class, to, sender, counter, instance, source, destination, source_port, port, tags, payload = datagram
+    kind, traffic_class, *fixed, tags, payload, party = datagram
     text = tags_text(tags)
     key = ring.first
-    head = _HEAD.pack(VERSION, kind, traffic_class, key.id)
-    body = _BODY.pack(to, sender, counter, instance, source, destination, source_port, port, len(text))
-    body = b"".join((body, text, payload))
+    head = _HEAD.pack(VERSION if party is None else WITH_PARTY, kind, traffic_class, key.id)
+    body = b"".join((_BODY.pack(*fixed, len(text)), text, party_field(party), payload))
     return head + key.mac(head + body) + body
+
+
+def party_field(party: Party | None) -> bytes:
+    if party is None:
+        return b""
+    told = party_bytes(party)
+    return len(told).to_bytes(2) + told
 
 
 def verify(data: bytes, ring: KeyRing, life: bytes, windows: Windows) -> Datagram:
@@ -96,7 +106,7 @@ def verify(data: bytes, ring: KeyRing, life: bytes, windows: Windows) -> Datagra
     if len(data) < SIZE:
         raise Malformed("too short for a datagram between hosts")
     version, kind, traffic_class, key_id = _HEAD.unpack_from(data)
-    if version != VERSION or kind not in _KINDS:
+    if version not in (VERSION, WITH_PARTY) or kind not in _KINDS:
         raise Malformed("not a datagram of this version")
     body = data[_BODY_AT:]
     if not ring.authentic(key_id, data[:_PROOF_AT] + body, data[_PROOF_AT:_BODY_AT]):
@@ -104,12 +114,19 @@ def verify(data: bytes, ring: KeyRing, life: bytes, windows: Windows) -> Datagra
     to, sender, counter, instance, source, destination, source_port, port, length = _BODY.unpack_from(body)
     if len(body) < _BODY.size + length:
         raise Malformed("tags that reach beyond the datagram")
-    tags = parse_tags(body[_BODY.size : _BODY.size + length])
+    end = _BODY.size + length
+    tags, party = parse_tags(body[_BODY.size : end]), None
+    if version == WITH_PARTY:
+        start = end + 2
+        end = start + int.from_bytes(body[end:start])
+        if len(body) < end:
+            raise Malformed("attributes that reach beyond the datagram")
+        party = parse_party(body[start:end], tags)
     if to != life:
         raise Stale("a datagram for an earlier life of this host's relay")
     if not windows.add(sender, counter):
         raise Replayed(f"datagram {counter} of this sender was here before, or is too old")
-    payload = body[_BODY.size + length :]
+    payload = body[end:]
     return Datagram(
-        kind, traffic_class, to, sender, counter, instance, source, destination, source_port, port, tags, payload
+        kind, traffic_class, to, sender, counter, instance, source, destination, source_port, port, tags, payload, party
     )

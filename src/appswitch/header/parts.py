@@ -9,18 +9,19 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from appswitch.header.connection import tags_text
-from appswitch.header.datagram import FIRST, LARGEST, REST, SIZE, Datagram
+from appswitch.header.datagram import FIRST, LARGEST, REST, SIZE, Datagram, party_field
+from appswitch.header.party import PARTY_MOST
 from appswitch.model.identity import TAGS_MOST
 
 #: Parts that wait for the other one at a time, of all senders together, and for how many seconds.
 MOST, WAIT = 64, 1.0
-_SURELY = LARGEST - SIZE - TAGS_MOST
+_SURELY = LARGEST - SIZE - TAGS_MOST - 2 - PARTY_MOST
 
 
 def goes_whole(whole: Datagram) -> bool:
     """Has it room in one datagram?"""
     length = len(whole.payload)
-    return length <= _SURELY or length + len(tags_text(whole.tags)) <= LARGEST - SIZE
+    return length <= _SURELY or length + len(tags_text(whole.tags)) + len(party_field(whole.party)) <= LARGEST - SIZE
 
 
 def cut(whole: Datagram, counter: int) -> tuple[Datagram, Datagram]:

@@ -1,7 +1,4 @@
-"""May this client reach this service? The default rule is that of groups.
-
-Pure: values in, a verdict out. Richer rules get their place here.
-"""
+"""Verdicts, and the group rule, which holds where no policy says otherwise (`access`). Pure."""
 
 from __future__ import annotations
 
@@ -14,10 +11,12 @@ GROUP = "group"
 
 
 class Verdict(NamedTuple):
-    """`rule` says in an operator's words which rule decided."""
+    """`rule` says in an operator's words which rule decided; `line`: of the policy, or 0. `audit`: to be told of."""
 
     allowed: bool
     rule: str
+    audit: bool = False
+    line: int = 0
 
 
 ALLOWED = Verdict(True, "group")

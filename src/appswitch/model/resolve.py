@@ -5,19 +5,32 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from appswitch.model.access import Access
 from appswitch.model.address import OWN_LINK, is_any, is_loopback, is_v4, loopback_like, show
-from appswitch.model.identity import Identity, behind
-from appswitch.model.policy import check
+from appswitch.model.identity import Identity, behind, link_local
+from appswitch.model.party import Party
+from appswitch.model.policy import Verdict
 from appswitch.model.service import Service
 
 
 @dataclass(frozen=True, slots=True)
 class Reach:
-    """Connect to one of these; `source` and `destination` are what both sides will see."""
+    """Connect to one of these; `source` and `destination` are what both sides will see. `verdicts`: one for each."""
 
     instances: Sequence[Service]
     destination: bytes
     source: bytes
+    client: Party
+    verdicts: Sequence[Verdict]
+
+
+@dataclass(frozen=True, slots=True)
+class Audited(Reach):
+    """A rule asks that such connections be told of. The compiled core leaves them to Python."""
+
+    @property
+    def rule(self) -> str:
+        return next(verdict.rule for verdict in self.verdicts if verdict.audit)
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +44,7 @@ class Deny:
 
     rule: str
     service: str
+    line: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +66,15 @@ def where(client: Identity, destination: bytes) -> tuple[bytes, bytes]:
     return behind(destination), destination
 
 
-def resolve(client: Identity, destination: bytes, port: int, rows: Sequence[Service], *, known: bool) -> Decision:
+def resolve(
+    client: Identity,
+    destination: bytes,
+    port: int,
+    rows: Sequence[Service],
+    *,
+    known: bool,
+    access: Access | None = None,
+) -> Decision:
     """`rows`: all instances under (`where()`'s virtual IP, port); `known`: whether that virtual IP is anybody's."""
     vip, shown = where(client, destination)
     own = vip == client.vip
@@ -62,14 +84,17 @@ def resolve(client: Identity, destination: bytes, port: int, rows: Sequence[Serv
     if not instances:
         return Refuse() if known or own or rows else Egress()
     # One virtual IP may have programs of several groups: the rule holds inside it too.
-    verdicts = [check(client.tags, row.tags) for row in instances]
+    access = access or Access()
+    party = access.party(client)
+    verdicts = [access.verdict(party, access.party(row), port, row.proto) for row in instances]
     allowed = [row for row, verdict in zip(instances, verdicts, strict=True) if verdict.allowed]
     if not allowed:
-        return Deny(verdicts[0].rule, instances[0].name or show(vip, port))
+        return Deny(verdicts[0].rule, instances[0].name or show(vip, port), verdicts[0].line)
     source = shown if own else client.source_for(shown)
     if is_loopback(shown):
         source = loopback_like(shown)  # 127.0.0.1 for all of 127/8, as the kernel has it
-    return Reach(allowed, shown, source)
+    kind = Audited if any(verdict.audit for verdict in verdicts) else Reach
+    return kind(allowed, shown, source, party, [verdict for verdict in verdicts if verdict.allowed])
 
 
 def _nearest(rows: Sequence[Service]) -> list[Service]:
@@ -81,11 +106,15 @@ def _nearest(rows: Sequence[Service]) -> list[Service]:
     return [row for row in rows if row.nearness == best[row.host, row.program]]
 
 
-def arrives(row: Service, client: bytes, destination: bytes, port: int) -> bool:
+def arrives(row: Service, client: bytes, destination: bytes, port: int, party: Party | None = None) -> bool:
     """Can a connection of another host be for this row, by the virtual addresses that its caller's host gives?
 
-    A loopback address stands for the virtual IP that both sides have.
+    A loopback address stands for the virtual IP that both sides have. The address of a `party` from outside stands
+    for nobody; as at a published port, its family need not be the listener's.
     """
+    if party is not None and party.outside:
+        its = behind(destination) == row.vip or destination == link_local(row.vip)
+        return its and port == row.port and not row.own_only
     loopback = is_loopback(destination)
     if port != row.port or not row.takes(destination) or not (loopback or behind(destination) == row.vip):
         return False

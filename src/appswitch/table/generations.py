@@ -7,6 +7,7 @@ from zlib import crc32
 
 #: Virtual IPs share so many places: the record stays small, and a change seldom speaks for another's address.
 PLACES = 4096
+_ALL = b"all"
 
 
 class Generations:
@@ -18,7 +19,15 @@ class Generations:
 
     def of(self, vip: bytes, txn: Any) -> int:
         """The number of a write since which nothing under this virtual IP has changed; 0 when nothing ever did."""
-        return int.from_bytes(txn.get(_place(vip), b"", db=self._places), "big")
+        return max(int.from_bytes(txn.get(_place(vip), b"", db=self._places), "big"), self.of_all(txn))
+
+    def of_all(self, txn: Any) -> int:
+        """The number of the last write that concerned every virtual IP."""
+        return int.from_bytes(txn.get(_ALL, b"", db=self._places), "big")
+
+    def all_changed(self, txn: Any) -> None:
+        """This write changes the policy, or something that it asks about."""
+        txn.put(_ALL, int(txn.id()).to_bytes(8, "big"), db=self._places)
 
     def changed(self, vip: bytes, txn: Any) -> None:
         """This write changes something under the virtual IP."""

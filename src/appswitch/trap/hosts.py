@@ -12,6 +12,7 @@ from appswitch.header.connection import Sender
 from appswitch.header.keys import KeyRing
 from appswitch.model.identity import Tags
 from appswitch.model.node import Node
+from appswitch.model.party import Party
 from appswitch.model.service import Service
 
 #: Seconds for which a host that did not answer is tried last.
@@ -70,10 +71,12 @@ class Hosts:
         """Can one connect to its real port with a header?"""
         return self.ring is not None and bool(row.real[0] and row.epoch)
 
-    def header(self, row: Service, client: tuple[bytes, int], server: tuple[bytes, int], tags: Tags) -> bytes:
+    def header(
+        self, row: Service, client: tuple[bytes, int], server: tuple[bytes, int], tags: Tags, party: Party | None = None
+    ) -> bytes:
         """The next header to this instance; only for one that `reaches` is true of."""
         assert self.ring is not None
-        return self._sender.write(self.ring, row, *client, *server, tags)
+        return self._sender.write(self.ring, row, *client, *server, tags, party)
 
     def peer(self, address: str) -> Peer:
         found = self._peers.get(address)

@@ -1,0 +1,93 @@
+"""Access control: a policy, and what it must know of the cluster's hosts. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from appswitch.model.address import is_link_local, is_loopback
+from appswitch.model.identity import Identity, Tags, behind
+from appswitch.model.party import Party
+from appswitch.model.policy import GROUP, Verdict, check
+from appswitch.model.rule_index import RuleIndex
+from appswitch.model.rules import ALLOW, AUDIT, DENY
+from appswitch.model.service import Service
+
+_KEPT = 10_000
+_ITSELF = Verdict(True, "a program may always reach itself")
+_OUTSIDE = Verdict(True, "groups do not apply to the outside")
+
+
+class Policy(NamedTuple):
+    """A document, compiled. `title` names it in verdicts; `default_line` is 0 where it states no default."""
+
+    title: str
+    rules: RuleIndex
+    default: str = GROUP
+    default_line: int = 0
+
+
+def decide(policy: Policy | None, client: Party, server: Party, port: int, protocol: int) -> Verdict:
+    """The first rule that matches decides, else the default. Without a policy the group rule decides."""
+    by_groups = _OUTSIDE if client.outside or server.outside else check(client.tags, server.tags)
+    if policy is None:
+        return by_groups
+    if client == server and None not in client:
+        return _ITSELF
+    if (rule := policy.rules.first(client, server, port, protocol)) is not None:
+        words = f"rule {rule.name!r}" if rule.name else "the rule"
+        words += f" at line {rule.line} of {policy.title}"
+        verdict = Verdict(rule.action != DENY, words, rule.action == AUDIT, rule.line)
+    elif policy.default == GROUP:
+        return by_groups
+    else:
+        words = f"the default at line {policy.default_line} of {policy.title}"
+        verdict = Verdict(policy.default == ALLOW, words, False, policy.default_line)
+    if verdict.allowed and not by_groups.allowed and (client.groups_only or server.groups_only):
+        return Verdict(False, f"{by_groups.rule}, and one side's host knows groups only")
+    return verdict
+
+
+class Access:
+    """As of one moment. `host`: this one's name.
+
+    `users` gives the names of a host's users by their numbers as text ("": of this host); None for a host that knows
+    groups only.
+    """
+
+    def __init__(
+        self,
+        policy: Policy | None = None,
+        host: str = "",
+        users: Callable[[str], Mapping[str, str] | None] = lambda _: {},
+    ) -> None:
+        self.policy, self.host, self.users = policy, host, users
+        self._verdicts: dict[tuple[Party, Party, int, int], Verdict] = {}
+
+    def verdict(self, client: Party, server: Party, port: int, protocol: int) -> Verdict:
+        question = client, server, port, protocol
+        found = self._verdicts.get(question)
+        if found is None:
+            if len(self._verdicts) >= _KEPT:
+                self._verdicts.clear()
+            found = self._verdicts[question] = decide(self.policy, *question)
+        return found
+
+    def party(self, who: Identity | Service) -> Party:
+        """Of a program of this host, or of any host's instance."""
+        host = who.host if isinstance(who, Service) else ""
+        user = (self.users(host) or {}).get(str(who.uid))
+        return Party(who.name or "", who.vip, who.tags, who.uid, user, host or self.host, False, self.groups_only(host))
+
+    def groups_only(self, host: str) -> bool:
+        """Is this host of a version that knows no policy? Its relay drops datagrams that carry a party."""
+        return bool(host) and self.users(host) is None
+
+
+def caller(told: Party | None, source: bytes, tags: Tags, vip: bytes) -> Party:
+    """The client of a header or datagram that has come for this virtual IP; earlier versions tell no party."""
+    if told is not None:
+        return told
+    # A link-local source may stand for any virtual IP of IPv6.
+    address = vip if is_loopback(source) else None if is_link_local(source) else behind(source)
+    return Party(address=address, tags=tags, groups_only=True)

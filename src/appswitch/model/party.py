@@ -1,0 +1,34 @@
+"""One side of a connection, as policy sees it."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from appswitch.model.address import unpack
+from appswitch.model.identity import Tags
+
+
+class Party(NamedTuple):
+    """None: the attribute is not known. "": it is known that there is none.
+
+    `address`: the virtual IP, or the real address of one that is `outside`. `user`: the name that `uid` has on the
+    party's own host. `groups_only`: that host is of a version which knows the group rule alone.
+    """
+
+    name: str | None = None
+    address: bytes | None = None
+    tags: Tags = ()
+    uid: int | None = None
+    user: str | None = None
+    host: str | None = None
+    outside: bool = False
+    groups_only: bool = False
+
+    @property
+    def label(self) -> str:
+        return self.name or (unpack(self.address) if self.address else "unknown")
+
+
+def outsider(address: bytes) -> Party:
+    """A client that comes by a gateway or a published port, or a destination that is not in the table."""
+    return Party(address=address, outside=True)

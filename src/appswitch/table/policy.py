@@ -1,0 +1,63 @@
+"""The policy that holds on this host, compiled, for every process that decides."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from functools import cache
+from typing import Any
+
+from appswitch.model.access import Access, Policy
+from appswitch.model.rule_index import RuleIndex
+from appswitch.table.codec import pack, unpack
+from appswitch.table.generations import Generations
+from appswitch.table.records import Records
+from appswitch.table.writing import Writer
+
+#: The kind of a record, with the key "", that each host has which knows of policies: {"1000": name of that user}.
+USERS = "users"
+_HEAD, _RULES = b"head", b"rules"
+
+
+class PolicyTable:
+    """On the environment of a `Table`. `own_name` reads this host's member name in a transaction."""
+
+    def __init__(
+        self,
+        env: Any,
+        writer: Writer,
+        generations: Generations,
+        records: Records,
+        own_name: Callable[[Any], str],
+        *,
+        make: bool,
+    ) -> None:
+        self._env, self._writer, self._generations = env, writer, generations
+        self._records, self._own_name = records, own_name
+        self.database = env.open_db(b"policy", create=make)
+        self._access, self._as_of, self._head = Access(), -1, None
+        records.in_transaction[USERS] = generations.all_changed
+
+    def access(self) -> Access:
+        """The same object, for a microsecond or two, until the policy or something that it asks about changes."""
+        with self._env.begin() as txn:
+            generation = self._generations.of_all(txn)
+            if generation != self._as_of:
+                policy, head = self._access.policy, txn.get(_HEAD, db=self.database)
+                if head != self._head:
+                    _, title, *default = unpack(head)
+                    policy = Policy(title, RuleIndex(txn.get(_RULES, db=self.database)), *default)
+                host = self._own_name(txn) or os.uname().nodename.partition(".")[0]
+                self._access, self._as_of, self._head = Access(policy, host, cache(self._users)), generation, head
+        return self._access
+
+    def put(self, title: str, rules: bytes, default: str, default_line: int) -> None:
+        """From now on this holds. `rules`: of `compile_rules`. OSError when there is no room."""
+        with self._writer.transaction() as txn:
+            txn.put(_HEAD, pack([txn.id(), title, default, default_line]), db=self.database)
+            txn.put(_RULES, rules, db=self.database)
+            self._generations.all_changed(txn)
+
+    def _users(self, host: str) -> dict[str, str] | None:
+        told = self._records.get(USERS, "", host)
+        return {uid: name for uid, name in told.items() if isinstance(name, str)} if isinstance(told, dict) else None
