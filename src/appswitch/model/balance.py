@@ -1,17 +1,31 @@
-"""In which order the instances of a service are tried."""
+"""Which instances of a service get new connections, and in which order they are tried."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+import math
+from bisect import bisect
+from collections.abc import Callable, Collection, Sequence
+from functools import lru_cache
+from hashlib import blake2b
+from itertools import accumulate, count
 from random import Random
 
 from appswitch.model.service import Service
+from appswitch.model.states import HEALTHY, OPEN, SLOW, STALLED
 
 ROUND_ROBIN = "round-robin"
 RANDOM = "random"
-#: In turn, without regard to where an instance is; the other methods take this host's instances first.
 SPREAD = "spread"
-METHODS = (ROUND_ROBIN, RANDOM, SPREAD)
+LEAST_CONNECTIONS = "least-connections"
+HASH = "hash"
+METHODS = (ROUND_ROBIN, RANDOM, SPREAD, LEAST_CONNECTIONS, HASH)
+#: These take this host's instances first.
+_NEAR_FIRST = (ROUND_ROBIN, RANDOM)
+WEIGHT_MOST = 1000
+_GOLDEN = (math.sqrt(5) - 1) / 2
+
+Connections = Callable[[Service], int]
+"""How many connections to an instance are open."""
 
 
 def method(instances: Sequence[Service]) -> str:
@@ -19,26 +33,77 @@ def method(instances: Sequence[Service]) -> str:
     return min(instances, key=lambda row: (row.since, row.instance)).balance
 
 
-def order(instances: Sequence[Service], turn: int, random: Random, silent: Collection[str] = ()) -> Sequence[Service]:
-    """Every instance once, the picked one first; the others follow for when it refuses.
+def usable(instances: Sequence[Service]) -> list[Service]:
+    """The healthy ones; all that are not drained when none is healthy."""
+    return [row for row in instances if row.state in HEALTHY] or [row for row in instances if row.state in OPEN]
 
-    `turn` counts the connections to this service before (round robin). `silent`: real addresses of hosts that did
-    not answer lately; theirs come last.
+
+def endpoint(row: Service) -> str:
+    """What stands for one instance in `silent`."""
+    return f"{row.real[0]} {row.real[1]}"
+
+
+def order(
+    instances: Sequence[Service],
+    turn: int,
+    random: Random,
+    silent: Collection[str] = (),
+    client: bytes = b"",
+    connections: Connections | None = None,
+) -> Sequence[Service]:
+    """Every usable instance once, the picked one first; the others follow for when it refuses.
+
+    `turn` counts the connections to this service before. `silent`: real addresses of hosts, and endpoints, that failed
+    lately. `client`: its address, for the hash. `connections` is asked only where the choice depends on it.
     """
-    if len(instances) == 1:
-        return instances
+    rows = usable(instances)
+    if len(rows) < 2:
+        return rows
     chosen = method(instances)
-    near = instances if chosen == SPREAD else [row for row in instances if not row.remote]
-    ordered = _rotated(near, chosen, turn, random)
-    if len(near) < len(instances):
-        ordered += _rotated([row for row in instances if row.remote], chosen, turn, random)
-    if silent:
-        ordered.sort(key=lambda row: row.remote and row.real[0] in silent)
+    near_first, counted = chosen in _NEAR_FIRST, chosen == LEAST_CONNECTIONS
+    ranks: dict[tuple[bool, bool, bool], list[Service]] = {}
+    for row in rows:
+        remote = row.host != ""
+        failed = remote and bool(silent) and (row.real[0] in silent or endpoint(row) in silent)
+        ranks.setdefault((row.state == STALLED, failed, remote and near_first), []).append(row)
+        counted = counted or row.state == SLOW  # in turn, all clients would end up in its queue
+    ordered: list[Service] = []
+    for _, equals in sorted(ranks.items()):
+        if len(equals) == 1:
+            ordered += equals
+        elif chosen == HASH:
+            ordered += sorted(equals, key=lambda row: _distance(client, row))
+        else:
+            start = _pick(equals, random.getrandbits(48) if chosen == RANDOM else turn)
+            rotated = equals[start:] + equals[:start]
+            if counted and connections is not None:
+                rotated.sort(key=lambda row: connections(row) / (row.weight or 1))
+            ordered += rotated
     return ordered
 
 
-def _rotated(instances: Sequence[Service], chosen: str, turn: int, random: Random) -> list[Service]:
-    if len(instances) < 2:
-        return list(instances)
-    start = random.randrange(len(instances)) if chosen == RANDOM else turn % len(instances)
-    return [*instances[start:], *instances[:start]]
+def _pick(rows: Sequence[Service], turn: int) -> int:
+    """Whose turn it is. In as many turns as the weights add up to, each is picked as often as its weight says."""
+    bounds, step = _shares(tuple([row.weight or 1 for row in rows]))
+    return bisect(bounds, turn * step % bounds[-1])
+
+
+@lru_cache(maxsize=256)
+def _shares(weights: tuple[int, ...]) -> tuple[list[int], int]:
+    """Where each one's share of a round ends, and a step that visits all places of the round, well mixed."""
+    unit = math.gcd(*weights)
+    bounds = list(accumulate(weight // unit for weight in weights))
+    total = bounds[-1]
+    first = 1 if total == len(weights) else round(total * _GOLDEN)
+    return bounds, next(step for step in count(first) if math.gcd(step, total) == 1)
+
+
+def _distance(client: bytes, row: Service) -> tuple[float, float]:
+    """Weighted rendezvous hashing: the same on all hosts, and only an instance's own clients move when it goes."""
+    of_program = _fraction(client, f"{row.real[0]} {row.program}")
+    return -math.log(of_program) / (row.weight or 1), _fraction(client, str(row.instance))
+
+
+@lru_cache(maxsize=4096)
+def _fraction(client: bytes, name: str) -> float:
+    return (int.from_bytes(blake2b(client + name.encode(), digest_size=6).digest()) + 1) / (1 << 48)

@@ -1,0 +1,51 @@
+"""The states of an instance, and which one it is in when several causes meet."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+UP = "up"
+#: It accepts, but connections wait long in its queue.
+SLOW = "slow"
+#: It does not accept though connections wait.
+STALLED = "stalled"
+#: Its program has not passed its first health check yet.
+STARTING = "starting"
+UNHEALTHY = "unhealthy"
+DRAINING = "draining"
+STOPPING = "stopping"
+#: Of a listener that is closed; never in the table.
+DOWN = "down"
+
+HEALTHY = frozenset({UP, SLOW, STALLED})
+#: These may get new connections.
+OPEN = HEALTHY | {STARTING, UNHEALTHY}
+_GRAVITY = (UP, SLOW, STALLED, STARTING, UNHEALTHY, DRAINING, STOPPING)
+
+#: Causes that concern all instances of a program.
+CHECK, DRAIN = "check", "drain"
+#: In place of a program's number: all programs of this host, future ones too.
+HOST = 0
+
+
+class Mark(NamedTuple):
+    """What one cause says. `signal_at`: when a program that is stopped gets SIGTERM at the latest (monotonic)."""
+
+    state: str
+    reason: str = ""
+    signal_at: float | None = None
+
+
+Marks = Mapping[str, Mark]
+"""By cause."""
+
+
+def queue_of(instance: int) -> str:
+    """The cause that concerns one listener alone."""
+    return f"queue {instance}"
+
+
+def gravest(of_host: Marks, of_program: Marks, instance: int) -> Mark:
+    marks = [*of_host.values(), *(of_program.get(cause) for cause in (CHECK, DRAIN, queue_of(instance)))]
+    return max(filter(None, marks), key=lambda mark: _GRAVITY.index(mark.state), default=Mark(UP))

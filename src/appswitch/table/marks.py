@@ -1,0 +1,86 @@
+"""Why instances of this host are not simply up (model.states). The `state` of their rows follows from it.
+
+Whoever writes a row need not know: the table sets its state in the same transaction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from typing import Any
+
+from appswitch.model.service import Service
+from appswitch.model.states import DRAIN, HOST, Mark, gravest
+from appswitch.table import changes
+from appswitch.table.codec import encode_service, pack, read_service, unpack
+from appswitch.table.generations import Generations
+from appswitch.table.writing import Writer
+
+
+class Marks:
+    """On the environment of a `Table`. `keys_of` gives the keys of a program's rows, or for None of all programs'."""
+
+    def __init__(
+        self,
+        env: Any,
+        services: Any,
+        writer: Writer,
+        generations: Generations,
+        keys_of: Callable[[int | None, Any], list[bytes]],
+        tell_router: Callable[[Sequence[bytes]], None],
+        *,
+        make: bool,
+    ) -> None:
+        self._env, self._services, self._writer, self._generations = env, services, writer, generations
+        self._keys_of, self._tell_router = keys_of, tell_router
+        self._marks = env.open_db(b"marks", create=make)
+
+    def of(self, program: int) -> dict[str, Mark]:
+        """By cause."""
+        with self._env.begin() as txn:
+            return self._of(program, txn)
+
+    def reason(self, row: Service) -> str | None:
+        """Why it is in its state, as far as this host knows."""
+        return None if row.remote else gravest(self.of(HOST), self.of(row.program), row.instance).reason or None
+
+    def put(self, programs: Iterable[int], cause: str, mark: Mark | None) -> None:
+        """None takes the mark away. OSError when there is no room; nothing is changed then."""
+        changed = []
+        with self._writer.transaction() as txn:
+            for program in programs:
+                marks = {key: value for key, value in {**self._of(program, txn), cause: mark}.items() if value}
+                if marks:
+                    txn.put(_key(program), pack(marks), db=self._marks)
+                else:
+                    self.forget(program, txn)
+                keys = self._keys_of(None if program == HOST else program, txn)
+                changed += [key for key in keys if self._rewrite(key, txn)]
+        if changed:
+            self._tell_router(changed)
+            if cause == DRAIN:
+                changes.wake(self._env.path(), DRAIN)
+
+    def applied(self, row: Service, txn: Any) -> Service:
+        """A row of this host with the state that it has now."""
+        state = gravest(self._of(HOST, txn), self._of(row.program, txn), row.instance).state
+        return row if state == row.state else replace(row, state=state)
+
+    def forget(self, program: int, txn: Any) -> None:
+        txn.delete(_key(program), db=self._marks)
+
+    def _rewrite(self, key: bytes, txn: Any) -> bool:
+        before = read_service(txn.get(key, db=self._services))
+        row = self.applied(before, txn)
+        if row is not before:
+            txn.put(key, encode_service(row), db=self._services)
+            self._generations.changed(row.vip, txn)
+        return row is not before
+
+    def _of(self, program: int, txn: Any) -> dict[str, Mark]:
+        value = txn.get(_key(program), db=self._marks)
+        return {} if value is None else {cause: Mark(*mark) for cause, mark in unpack(value).items()}
+
+
+def _key(program: int) -> bytes:
+    return program.to_bytes(8)
