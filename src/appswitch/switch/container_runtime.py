@@ -125,11 +125,11 @@ class _Call:
         request = notes.wishes.request | {"ip": wishes.address(notes.wishes, running)}
         if not network.leads_outside(pid):
             request["options"].setdefault("egress", "deny")
-        source = spec.mount_at(config, host_files.HOSTS).get("source", "")
-        hosts = Path(source).read_bytes() if os.path.isfile(source) else b""
+        hosts = _mounted(config, host_files.HOSTS)
+        resolvers = network.resolvers(_mounted(config, host_files.RESOLV_CONF))
         hostname = network.hostname_of(pid)
         address = network.engine_address(hosts, hostname)
-        container = Container(self._line.container, notes.wishes.owner, address, notes.wishes.ports)
+        container = Container(self._line.container, notes.wishes.owner, address, notes.wishes.ports, resolvers)
         with socket.socket(fileno=init.copy_from(pid, notes.first_fd + 1)) as to_init:
             self._run_runc([])
             vip = self._attach(to_init, config, request | {"container": container}, engine)
@@ -164,7 +164,7 @@ class _Call:
             vip: str = ours["vip"]
             source4 = unpack(link_local(pack(vip))) if ":" in vip else ""
             plan = Plan(False, ours["addresses"], ours["nameserver"], ours["resolv_conf"], source4=source4)
-            made = network.furnish(pid, listener, plan, config["linux"].get("sysctl") or {})
+            made = network.furnish(pid, listener, engine, plan, config["linux"].get("sysctl") or {})
             counts = made.counts | {"engine": 1}
             switch.request({"op": "attach", "device": made.device, "fds": counts}, [*made.fds, engine])
         return vip
@@ -177,7 +177,8 @@ def _request_like(entry: Entry) -> wire.Message:
     return {
         "name": who.name,
         "tags": entry.record()["tags"],
-        "options": options.message() | {"wait_for": waits, "wait_timeout": f"{options.wait_timeout:.9f}", "expose": []},
+        "options": options.message()
+        | {"wait_for": waits, "wait_timeout": f"{options.wait_timeout:.9f}", "expose": [], "at": []},
         "container": entry.container,
     }
 
@@ -191,6 +192,12 @@ def _hosts_mount(config: Document, path: str, *, on_disk: bool) -> Document:
         owner = os.stat(theirs["source"])
         os.chown(path, owner.st_uid, owner.st_gid)
     return spec.file_mount(path, host_files.HOSTS, writable=on_disk and "ro" not in theirs.get("options", ["ro"]))
+
+
+def _mounted(config: Document, destination: str) -> bytes:
+    """The file that the engine wants there."""
+    source = spec.mount_at(config, destination).get("source", "")
+    return Path(source).read_bytes() if os.path.isfile(source) else b""
 
 
 def _read(path: Path) -> Document:
