@@ -20,6 +20,7 @@ from typing import Final
 
 from appswitch.linux import libc
 from appswitch.model.identity import Tags
+from appswitch.model.party import Party
 from appswitch.model.service import Service
 from appswitch.table.counters import Counters
 from appswitch.trap.events import Events
@@ -63,11 +64,12 @@ class RemoteConnect:
         client: Address,
         server: Address,
         tags: Tags,
+        party: Party | None = None,
     ) -> None:
         self._hosts = hosts
         self._counters = counters
         self._rows = [row for row in rows if hosts.reaches(row)]
-        self._client, self._server, self._tags = client, server, tags
+        self._client, self._server, self._tags, self._party = client, server, tags, party
         self.family = host_family(family, rows)
         self.code = errno.ECONNREFUSED
         self.began = 0.0
@@ -144,7 +146,7 @@ class RemoteConnect:
     def _begin(self, sock: _socket.socket, row: Service, peer: Peer) -> None:
         host, port = row.real
         address = (f"::ffff:{host}" if self.family == AF_INET6 and ":" not in host else host, port)
-        header = self._hosts.header(row, self._client, self._server, self._tags)
+        header = self._hosts.header(row, self._client, self._server, self._tags, self._party)
         if self.given or peer.takes_early_data(self.began):
             try:
                 sent = sock.sendto(header, _WITH_SYN, address)
