@@ -22,6 +22,7 @@ from appswitch.linux.ports import bind_in
 from appswitch.linux.sockopt import IP_MTU_DISCOVER, IPV6_MTU_DISCOVER, PMTUDISC_DONT, SO_RCVBUFFORCE
 from appswitch.model.identity import Tags
 from appswitch.model.node import Node
+from appswitch.model.party import Party
 from appswitch.model.service import Place
 
 #: Datagrams taken at a time: programs of this host must have their turns.
@@ -52,6 +53,8 @@ class OtherHost:
     row: bytes = b""
     host: str = ""
     version: int = 0
+    #: The client. Never for a host that knows groups only (`Access.groups_only`).
+    party: Party | None = None
 
 
 class PeerRelays:
@@ -141,6 +144,7 @@ class PeerRelays:
             away.port,
             away.tags,
             payload,
+            away.party,
         )
         parts = (whole,) if goes_whole(whole) else cut(whole, self._sender.next(away.life))
         with suppress(OSError):  # lost: the queue is full, or the network is down

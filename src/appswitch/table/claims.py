@@ -61,7 +61,7 @@ class Claims:
 
     def admitted(self, vip: bytes, txn: Any) -> list[Claim]:
         """The claims of all hosts that hold this virtual IP; this host's are of host ""."""
-        own = self._own_name(txn)
+        own = self.own_name(txn)
         found = settle(self._all(vip, own, txn)).admitted
         return [replace(claim, host="") if claim.host == own else claim for claim in found]
 
@@ -127,6 +127,7 @@ class Claims:
             if bytes(txn.get(_SETTLED, b"", db=self._meta)).decode() == name:
                 return
             txn.put(_SELF, name.encode(), db=self._meta)
+            self._generations.all_changed(txn)  # policy selects by it
             vips = self.vips_of("", txn)  # under others it decides nothing
         for batch in self._writer.batches(vips, AT_ONCE):
             with self._writer.transaction() as txn:
@@ -154,7 +155,7 @@ class Claims:
         """Work out what readers find."""
         self._generations.changed(vip, txn)
         known = self.names(vip, txn)
-        own = self._own_name(txn)
+        own = self.own_name(txn)
         admitted, barred = settle(self._all(vip, own, txn))
         firsts: dict[str, Claim] = {}
         for claim in admitted:
@@ -191,7 +192,7 @@ class Claims:
                 found += _decode(vip, value)
         return [replace(claim, host=own) if claim.host == "" else claim for claim in found]
 
-    def _own_name(self, txn: Any) -> str:
+    def own_name(self, txn: Any) -> str:
         return bytes(txn.get(_SELF, b"", db=self._meta)).decode()
 
     def _stamp(self, txn: Any) -> int:

@@ -41,6 +41,8 @@ class Records:
     ) -> None:
         self._env, self._directory, self._writer, self._tell_router = env, directory, writer, tell_router
         self.database = env.open_db(b"records", create=make)
+        #: By kind: called with the transaction that changes such a record.
+        self.in_transaction: dict[str, Callable[[Any], None]] = {}
 
     def put(self, kind: str, key: str, value: Any) -> None:
         """Write one of this host's; None deletes it. ValueError when it is too large, OSError without room."""
@@ -89,6 +91,8 @@ class Records:
                     txn.delete(place, db=self.database)
                 else:
                     txn.put(place, stored, db=self.database)
+            for kind in changed & self.in_transaction.keys():
+                self.in_transaction[kind](txn)
         for kind in changed:
             changes.wake(self._directory, kind)
         return bool(changed)

@@ -38,6 +38,7 @@ from appswitch.table.codec import (
 )
 from appswitch.table.generations import Generations
 from appswitch.table.poke import NAME, RECORDS, Poke
+from appswitch.table.policy import PolicyTable
 from appswitch.table.records import Records
 from appswitch.table.writing import Writer, no_room
 
@@ -97,6 +98,9 @@ class Table:
         self._relays = self._env.open_db(b"relays", create=make)
         self._poke = Poke(os.path.join(os.path.dirname(os.path.abspath(path)), NAME))
         self.records = Records(self._env, path, self._writer, partial(self._poke, [RECORDS]), make=make)
+        self.policy = PolicyTable(
+            self._env, self._writer, self._generations, self.records, self._claims.own_name, make=make
+        )
 
     def close(self) -> None:
         self._env.close()

@@ -94,10 +94,11 @@ class End:
 
 
 class Admitted(NamedTuple):
-    """A header that has passed all checks, and the row that these rested on."""
+    """A header that has passed all checks, and what these rested on: the row, and the table's version."""
 
     header: Header
     row: Service
+    version: int = 0
 
 
 @dataclass(slots=True)
