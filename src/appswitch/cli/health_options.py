@@ -1,6 +1,13 @@
 """The options of `appswitch run` for balancing and health checks. The switch checks their values."""
 
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
 from appswitch.cli.options import Option, Values
+
+if TYPE_CHECKING:
+    from appswitch.launch.check_runner import Runner
 
 OPTIONS = (
     Option(
@@ -24,7 +31,11 @@ def wanted(values: Values) -> dict[str, str]:
     return {name[2:].replace("-", "_"): given for name in names if (given := values.one(name)) is not None}
 
 
-def command(values: Values) -> str | None:
-    """That of --health cmd:COMMAND."""
+def runner(values: Values) -> Runner | None:
+    """For --health cmd:COMMAND."""
     kind, _, rest = (values.one("--health") or "").strip().partition(":")
-    return rest if kind.lower() == "cmd" else None
+    if kind.lower() != "cmd":
+        return None
+    from appswitch.launch.check_runner import Runner  # here, for few programs have one
+
+    return Runner(rest)

@@ -7,14 +7,15 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from appswitch.model import policy
+from appswitch.model import health, policy
 from appswitch.model.address import unpack
 from appswitch.model.container import Container
 from appswitch.model.identity import Identity, Refusal, check_name, check_tags
 from appswitch.model.number import whole
 
 _PREFIX, _TAG = "appswitch.", "tag."
-_SINGLE, _LISTS = ("transport", "balance", "egress", "wait-timeout"), ("wait-for", "expose")
+_LISTS = ("wait-for", "expose")
+_SINGLE = ("transport", "balance", "egress", "wait-timeout", "weight", "health", *health.SETTINGS)
 _KEYS = ("name", "ip", "ports", *_SINGLE, *_LISTS)
 _PORTS_MOST = 2048
 POD = "pod "
@@ -68,6 +69,8 @@ def decide(facts: Facts) -> Wishes:
     options |= {key.replace("-", "_"): said[key] for key in _SINGLE if key in said}
     options |= {key.replace("-", "_"): _split(said.get(key, "")) for key in _LISTS}
     options["expose"] += facts.expose
+    if (check := health.check_of(options)) is not None and check.kind == health.COMMAND:
+        raise Refusal("--health cannot run a command within a container's limits: give tcp or http:/PATH")
     request = {"name": said.get("name", facts.name), "ip": said.get("ip"), "tags": tags, "options": options}
     # Any program can connect to the engine's address: with all ports open there, a group would keep nobody out.
     ports = said.get("ports", "none" if _TAG + policy.GROUP in said else "all")

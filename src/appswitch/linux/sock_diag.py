@@ -12,16 +12,19 @@ _BY_FAMILY = 20
 _DUMP = 0x301  # NLM_F_REQUEST | NLM_F_DUMP
 _DONE, _ERROR = 3, 2
 _BUSY = struct.pack("=i", -errno.EBUSY)
+_MAPPED = bytes(10) + b"\xff\xff"
 _TRIES = 5
 _ALL = 0xFFFFFFFF
 LISTEN = 1 << 10
 _TIME_WAIT = 1 << 6
 _RECEIVE_SHUT = 1
 _DIAG_SHUTDOWN = 6  # UNIX_DIAG_SHUTDOWN
+_SHOW_QUEUE = 0x10  # UDIAG_SHOW_RQLEN
 
 _HEADER = struct.Struct("=IHHII")
 _UNIX_REQUEST = struct.Struct("=BBHIII8s")
 _UNIX_ANSWER = struct.Struct("=BBBBI8s")
+_QUEUE = struct.Struct("=20xI")  # the first attribute of an answer
 _INET_REQUEST = struct.Struct("=BBBBI48s")
 
 
@@ -42,6 +45,13 @@ def unix_listeners(netlink: socket.socket) -> dict[int, bool]:
     return {_cookie(body, 8): not _shut(body[_UNIX_ANSWER.size :]) for body in _dump(netlink, request)}
 
 
+def unix_queues(netlink: socket.socket) -> dict[int, int]:
+    """How many connections wait at each listening Unix socket where any do, by cookie."""
+    request = _UNIX_REQUEST.pack(socket.AF_UNIX, 0, 0, LISTEN, 0, _SHOW_QUEUE, b"\xff" * 8)
+    lengths = ((body, _QUEUE.unpack_from(body)[0]) for body in _dump(netlink, request))
+    return {_cookie(body, 8): length for body, length in lengths if length}
+
+
 def _shut(attributes: bytes) -> bool:
     """Whether the attributes that follow a struct unix_diag_msg tell of a shutdown for reading."""
     at = 0
@@ -57,11 +67,26 @@ def tcp_cookies(netlink: socket.socket, states: int = _ALL) -> set[int]:
     """The cookies of all bound or connected TCP sockets, IPv4 and IPv6, in these states, that somebody has open: what
     was closed is there for a minute or longer, in TIME_WAIT above all.
     """
-    found: set[int] = set()
+    return {_cookie(body, 44) for body in _tcp_sockets(netlink, states)}
+
+
+def tcp_peers(netlink: socket.socket) -> dict[int, tuple[bytes, int]]:
+    """Of those that do not listen, the other end's address (as IPv6) and port, by cookie."""
+    return {
+        _cookie(body, 44): (
+            _MAPPED + body[24:28] if body[0] == socket.AF_INET else body[24:40],
+            int.from_bytes(body[6:8]),
+        )
+        for body in _tcp_sockets(netlink, _ALL & ~LISTEN)
+    }
+
+
+def _tcp_sockets(netlink: socket.socket, states: int) -> list[bytes]:
+    found = []
     for family in (socket.AF_INET, socket.AF_INET6):
         request = _INET_REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, states & ~_TIME_WAIT, bytes(40) + b"\xff" * 8)
         # struct inet_diag_msg: 4 bytes, then the socket id, whose cookie is at 4 + 40; last the inode
-        found.update(_cookie(body, 44) for body in _dump(netlink, request) if any(body[68:72]))
+        found += [body for body in _dump(netlink, request) if any(body[68:72])]
     return found
 
 

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from appswitch.model.address import is_any, is_loopback, is_v4
 from appswitch.model.identity import Tags
+from appswitch.model.states import UP
 
 TCP, UDP = 6, 17
 _SERIAL_BITS = 24
@@ -37,7 +38,7 @@ class Service:
     listener takes IPv4 too. `listener` names the local Unix listener, below the run directory; `real` is the
     host's address and port where other hosts arrive, ("", 0) when there is none. `since` orders instances, and
     travels with the row, so that all hosts see one order: seconds since the epoch of the author's clock when it
-    began to listen. `alone`: its program has no identity that others could reach.
+    began to listen. `alone`: its program has no identity that others could reach. `state`: see model.states.
 
     `host` is the member name of the host whose row this is, and its only author; "" is this host. `epoch`: 8
     random bytes of the real listener, chosen when it was opened, by which a caller's header is fresh; b"" when
@@ -62,7 +63,7 @@ class Service:
     cookie: int
     host: str = ""
     proto: int = TCP
-    state: str = "up"
+    state: str = UP
     weight: int = 1
     version: int = 1
     alone: bool = False

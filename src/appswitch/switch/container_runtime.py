@@ -178,7 +178,8 @@ def _request_like(entry: Entry) -> wire.Message:
         "name": who.name,
         "tags": entry.record()["tags"],
         "options": options.message()
-        | {"wait_for": waits, "wait_timeout": f"{options.wait_timeout:.9f}", "expose": [], "at": []},
+        | {"wait_for": waits, "wait_timeout": f"{options.wait_timeout:.9f}", "expose": [], "at": []}
+        | {"health": None},
         "container": entry.container,
     }
 

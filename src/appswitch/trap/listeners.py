@@ -22,6 +22,7 @@ from appswitch.linux.view import View
 from appswitch.model import balance
 from appswitch.model.address import MAPPED, unpack
 from appswitch.model.service import TCP, Service
+from appswitch.model.states import DOWN, UP
 from appswitch.table.store import Table
 from appswitch.trap import real_port
 from appswitch.trap.accepting import Accepting
@@ -86,6 +87,8 @@ class Listeners:
         self.changed = changed
         #: Called a moment after calls that may have made connections.
         self.at_rest: Callable[[], object] = lambda: None
+        #: Likewise, to look at the queues.
+        self.at_sweep: Callable[[], object] = lambda: None
         #: Somebody wants to know of each close within a moment.
         self.vigilant = False
         self._diag = diag
@@ -151,7 +154,7 @@ class Listeners:
             row.program,
             family,
             (row.bound, row.port),
-            row,
+            replace(row, state=UP),  # here it says only whether it listens; the table knows more
             fds[0] if fds else -1,
             -1,
         )
@@ -221,7 +224,7 @@ class Listeners:
     def reopen(self) -> None:
         """This host joined or left a cluster, or has another address: so have its services."""
         for listener in self._by_cookie.values():
-            if listener.row.state == "up":
+            if listener.row.state == UP:
                 self.real_ports.reopen(listener)
         self.sweep_soon()
 
@@ -271,13 +274,13 @@ class Listeners:
 
     def _withdraw(self, *listeners: Listener) -> None:
         """Nobody can connect to them any more: their rows, files and real ports go."""
-        up = [listener for listener in listeners if listener.row.state == "up"]
+        up = [listener for listener in listeners if listener.row.state == UP]
         try:
             self._table.delete_services([listener.row for listener in up])
         except OSError as error:  # no room: they go with their programs
             log.warning("the row of a closed listener stays for a while: %s", error)
         for listener in up:
-            listener.row = replace(listener.row, state="down")
+            listener.row = replace(listener.row, state=DOWN)
             self.real_ports.close(listener)
             try:
                 os.unlink(listener.row.listener)
@@ -324,6 +327,7 @@ class Listeners:
     def _sweep(self) -> None:
         self._sweeping = False
         self.at_rest()
+        self.at_sweep()
         if not self._by_cookie and not self._guests:
             return
         self.accepting.forget_cancelled()

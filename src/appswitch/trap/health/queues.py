@@ -1,0 +1,107 @@
+"""Samples the queues of a worker's listeners, and marks those that are slow or stalled (model.accept_queue).
+
+The first sample comes with the sweep that follows a trap. More follow only while time alone can change a state.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+
+from appswitch.linux import sock_diag
+from appswitch.model.accept_queue import REASONS, SAMPLE_EVERY, AcceptQueue
+from appswitch.model.address import unpack
+from appswitch.model.service import TCP, Service
+from appswitch.model.states import STALLED, UP, Mark, queue_of
+from appswitch.table import changes
+from appswitch.trap.program import Program
+from appswitch.trap.worker import Worker
+
+log = logging.getLogger("appswitch.worker")
+
+_KIND = "queues"
+#: So many states are written for one sample; the others with the next.
+_AT_ONCE = 32
+
+
+class Queues:
+    """Those of one worker."""
+
+    def __init__(self, worker: Worker) -> None:
+        self._worker = worker
+        self._known: dict[int, tuple[Service, AcceptQueue]] = {}
+        self._sampling = False
+        self._wake_ups = changes.Watcher(worker.settings.table, _KIND)
+        worker.events.watch(self._wake_ups.fd, self._on_wake_up)
+        worker.listeners.at_sweep = self._on_sweep
+
+    def recover(self, program: Program) -> None:
+        """Go on with what a worker before this one has marked."""
+        table = self._worker.table
+        if marks := table.marks.of(program.number):
+            for row in table.services(program.number, TCP):
+                if (mark := marks.get(queue_of(row.instance))) is not None:
+                    self._known[row.cookie] = row, AcceptQueue(mark.state, int(mark.state == STALLED))
+
+    def _on_sweep(self) -> None:
+        if self._worker.alone:
+            self._begin()
+        elif self._known or self._lengths():  # our clients may wait for a listener whose worker sleeps
+            changes.wake(self._worker.settings.table, _KIND)
+
+    def _on_wake_up(self, _: int) -> None:
+        self._wake_ups.clear()
+        self._begin()
+
+    def _begin(self) -> None:
+        if not self._sampling:
+            self._sample()
+
+    def _lengths(self) -> dict[int, int] | None:
+        try:
+            return sock_diag.unix_queues(self._worker.diag)
+        except OSError:
+            return None
+
+    def _sample(self) -> None:
+        self._sampling = False
+        lengths, now, room = self._lengths(), time.monotonic(), _AT_ONCE
+        if lengths is None:
+            return  # at the next sweep
+        for cookie in lengths.keys() | self._known.keys():
+            if (listener := self._worker.listeners.get(cookie)) is not None:
+                self._known.setdefault(cookie, (listener.row, AcceptQueue()))
+            elif cookie not in self._known:
+                continue
+            row, before = self._known[cookie]
+            queue = before.after(lengths.get(cookie, 0), listener.accepts, now) if listener else AcceptQueue()
+            if queue.state != before.state:
+                room -= 1
+                if room < 0 or not self._mark(row, queue.state):
+                    continue
+                if listener is not None:
+                    _tell(row, queue.state)
+            if queue.state == UP and queue.settled:
+                del self._known[cookie]
+            else:
+                self._known[cookie] = row, queue
+        if room < 0 or not all(queue.settled for _, queue in self._known.values()):
+            self._sampling = True
+            self._worker.events.after(now + SAMPLE_EVERY, self._sample)
+
+    def _mark(self, row: Service, state: str) -> bool:
+        mark = None if state == UP else Mark(state, REASONS[state])
+        try:
+            self._worker.table.marks.put([row.program], queue_of(row.instance), mark)
+        except OSError as error:
+            self._worker.table_failed(error)
+            return False
+        return True
+
+
+def _tell(row: Service, state: str) -> None:
+    who = f"{row.name or unpack(row.vip)}:{row.port} of program {row.program}"
+    if state == UP:
+        log.info("%s accepts in time again", who)
+    else:
+        log.warning("%s is %s: %s", who, state, REASONS[state])
