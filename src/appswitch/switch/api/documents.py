@@ -1,0 +1,187 @@
+"""The documents of the API and of `-o json`, as types. OpenAPI's schemas are made from these.
+
+A later version may add keys. Times are ISO 8601 in UTC; a key that ends in `_s` or `_us` holds seconds or microseconds.
+"""
+
+from typing import Annotated, Any, NotRequired, TypedDict
+
+Tags = Annotated[list[str], "Each is KEY=VALUE."]
+Time = Annotated[str, "ISO 8601, in UTC."]
+Host = Annotated[str | None, "The host's name in its cluster; null outside a cluster."]
+ProgramId = Annotated[int, "The program's id on its host."]
+
+
+class Error(TypedDict):
+    """Why a request was refused."""
+
+    error: str
+
+
+class Process(TypedDict):
+    """A process of the switch."""
+
+    role: str
+    pid: int
+
+
+class Status(TypedDict):
+    """How the switch fares."""
+
+    version: str
+    core: Annotated[dict[str, Any], "Whether the compiled core is used, and why not."]
+    run_dir: str
+    log: str | None
+    uptime_s: float
+    programs: int
+    services: int
+    traps: int
+    denied: int
+    strangers: int
+    workers: int
+    restarts: int
+    processes: list[Process]
+    counters: dict[str, int]
+    cluster: Annotated[dict[str, Any] | None, "Its label and key, and this host's name and address."]
+    unserved: Annotated[list[dict[str, Any]], "Programs that have outlived their switch."]
+    missing: Annotated[list[dict[str, Any]], "Features that this kernel lacks."]
+    fenced: Annotated[list[dict[str, Any]], "Programs that made a worker wait, and have their own."]
+
+
+class Program(TypedDict):
+    """What `run` started, with all its children."""
+
+    id: Annotated[int | None, "Null when it has outlived its switch."]
+    pid: int
+    uid: int
+    user: str
+    name: str | None
+    vip: str
+    tags: Tags
+    command: str
+    since: Time
+    services: Annotated[list[int], "Its ports."]
+    fenced: str | None
+    problem: NotRequired[str]
+    options: NotRequired[Annotated[dict[str, Any], "As given to `run`; only in an inspection."]]
+
+
+class Service(TypedDict):
+    """An instance: one listener or UDP port of one program."""
+
+    name: str | None
+    vip: str
+    port: int
+    protocol: Annotated[str, "tcp or udp."]
+    instance: int
+    program: ProgramId
+    bound: Annotated[str, "The address that the program gave to bind()."]
+    address: Annotated[str | None, "The real ip:port behind it."]
+    listener: str | None
+    transport: str
+    balance: str
+    tags: Tags
+    since_s: float
+    host: Host
+    weight: int
+    uid: int
+    published: Annotated[list[str], "Ports of this host that lead to it, as ip:port."]
+
+
+class Connection(TypedDict):
+    """One end of an open connection."""
+
+    program: ProgramId
+    name: str
+    local: str
+    peer: str
+    side: Annotated[str, "client or server."]
+    transport: str
+
+
+class PortOwner(TypedDict):
+    """A process that listens at a port."""
+
+    port: int
+    protocol: str
+    pid: int
+    command: str
+    program: ProgramId
+    uid: int
+    user: str
+    name: str | None
+    vip: str
+    bound: str
+    published: list[str]
+
+
+class Denial(TypedDict):
+    """A connection that policy refused."""
+
+    time: Time
+    client: str
+    service: str | None
+    destination: str
+    port: int
+    rule: str
+    program: ProgramId
+    tags: Tags
+
+
+class Member(TypedDict):
+    """A host of the cluster."""
+
+    name: str
+    address: str
+    port: int
+    state: Annotated[str, "alive, suspect, failed or left."]
+    since: Time
+    services: int | None
+    programs: int | None
+    own: bool
+    version: str | None
+    kind: Annotated[str, "switch or serf."]
+    tags: dict[str, str]
+
+
+class Inspection(TypedDict):
+    """All that is known of one service or program."""
+
+    name: str | None
+    vip: str
+    owners: list[int]
+    tags: Tags
+    programs: list[Program]
+    services: list[Service]
+    connections: list[Connection]
+    denials: list[Denial]
+
+
+class ResolvedPort(TypedDict):
+    """What a connect to one port would come to."""
+
+    port: int
+    decision: Annotated[str, "allowed, denied, refused, outside or switch."]
+    rule: str
+    error: Annotated[str | None, "What connect() would fail with."]
+    balance: str | None
+    instances: Annotated[list[dict[str, Any]], "In the order in which they would be tried."]
+
+
+class Resolution(TypedDict):
+    """What a connect to a name would come to."""
+
+    name: str | None
+    vip: str
+    client: dict[str, Any]
+    ports: list[ResolvedPort]
+
+
+class Key(TypedDict):
+    """A key of the cluster."""
+
+    key: Annotated[str, "Its name, which is no secret."]
+    primary: bool
+    worn: Annotated[float | None, "From 0 to 1."]
+    hosts: Annotated[int, "How many hosts have it."]
+    of: Annotated[int, "How many hosts there are."]
+    missing: list[dict[str, str]]

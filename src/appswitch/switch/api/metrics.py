@@ -1,0 +1,143 @@
+"""The metrics (docs/metrics.md), made from the listings. No label holds a tag, a user, a command or an address."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+from appswitch.switch.api.routes import Ask
+from appswitch.table.counters import MEANING
+
+PATH = "/metrics"
+OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
+PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
+#: So many services have series of their own. The others, and those without a name, count as `OTHER`.
+SERVICES = 500
+OTHER = "(other)"
+
+Row = Mapping[str, Any]
+Sample = tuple[dict[str, str], float]
+
+
+class Family(NamedTuple):
+    """`name` lacks `appswitch_`, and a counter's `_total`."""
+
+    name: str
+    kind: str
+    meaning: str
+    samples: list[Sample]
+
+
+def _prefixed(prefix: str, words: str) -> dict[str, str]:
+    return {word: prefix + word for word in words.split()}
+
+
+#: Counters that make one metric: its name, meaning and label, and the counter for each value of the label.
+#: Every other counter is a metric by its own name.
+_GROUPS = (
+    ("connections", "Connections that programs made.", "transport", _prefixed("", "unix tcp remote egress")),
+    ("refusals", "Connects and datagrams refused.", "reason", {"policy": "denied", "no_listener": "refused"}),
+    ("dns_queries", "DNS queries of programs.", "result", _prefixed("dns_", "answered cached forwarded failed")),
+    (
+        "header_rejections",
+        "Connections to real ports closed because of their header.",
+        "reason",
+        _prefixed("header_", "missing timeout malformed forged misdirected stale replayed"),
+    ),
+    (
+        "datagram_rejections",
+        "Datagrams of other hosts dropped.",
+        "reason",
+        _prefixed("udp_", "too_long malformed forged stale replayed misdirected"),
+    ),
+    (
+        "gossip_rejections",
+        "Gossip refused.",
+        "reason",
+        _prefixed("gossip_", "wrong_key unsealed foreign_cluster malformed oversized incompatible busy"),
+    ),
+)
+_MEMBER_STATES = ("alive", "suspect", "failed", "left")
+
+
+def collect(ask: Ask) -> list[Family]:
+    status = ask({"op": "status"})
+    members = ask({"op": "members"}) if status["cluster"] else []
+    return families(status, members, ask({"op": "services"}))
+
+
+def families(status: Row, members: list[Row], services: list[Row]) -> list[Family]:
+    cluster = status["cluster"]
+    own = [row for row in services if not cluster or row["host"] == cluster["name"]]
+    return [
+        *_of_switch(status),
+        *(_of_cluster(cluster, members) if cluster else ()),
+        *_of_services(own),
+        *_of_counters(status["counters"]),
+    ]
+
+
+def _gauge(name: str, meaning: str, value: float) -> Family:
+    return Family(name, "gauge", meaning, [({}, value)])
+
+
+def _of_switch(status: Row) -> Iterator[Family]:
+    build = {"version": status["version"], "core": "compiled" if status["core"]["compiled"] else "python"}
+    yield Family("build_info", "gauge", "The version of the switch, and which core it uses.", [(build, 1)])
+    yield _gauge("uptime_seconds", "Time since the switch came up.", status["uptime_s"])
+    yield _gauge("workers", "Processes that answer trapped calls.", status["workers"])
+    yield _gauge("programs", "Programs under the switch.", status["programs"])
+    yield _gauge("fenced_programs", "Programs that made a worker wait, and have their own.", len(status["fenced"]))
+    yield _gauge("unserved_programs", "Programs that have outlived their switch.", len(status["unserved"]))
+    yield Family("restarts", "counter", "Processes of the switch that were started again.", [({}, status["restarts"])])
+
+
+def _of_cluster(cluster: Row, members: list[Row]) -> Iterator[Family]:
+    counts = Counter(row["state"] for row in members)
+    samples: list[Sample] = [({"state": state}, counts[state]) for state in _MEMBER_STATES]
+    yield Family("cluster_members", "gauge", "Hosts of the cluster, as this one sees them.", samples)
+    if cluster.get("key"):
+        yield _gauge("key_wear_ratio", "How much the cluster's key has sealed of what it may.", cluster["key"]["worn"])
+
+
+def _of_services(instances: list[Row]) -> Iterator[Family]:
+    named = set(sorted({row["name"] for row in instances if row["name"]})[:SERVICES])
+    counts = Counter(row["name"] if row["name"] in named else OTHER for row in instances)
+    samples: list[Sample] = [({"service": name}, count) for name, count in sorted(counts.items())]
+    yield Family("service_instances", "gauge", "Instances on this host.", samples)
+
+
+def _of_counters(counts: Mapping[str, int]) -> Iterator[Family]:
+    rest = dict(MEANING)
+    for name, meaning, label, sources in _GROUPS:
+        yield Family(name, "counter", meaning, [({label: value}, counts[key]) for value, key in sources.items()])
+        for key in sources.values():
+            del rest[key]
+    for name, meaning in rest.items():
+        yield Family(name, "counter", f"{meaning[0].upper()}{meaning[1:]}.", [({}, counts[name])])
+
+
+def media_type(accept: str) -> str:
+    """OpenMetrics for who asks for it, as Prometheus does. Other tools, promtool among them, read the older text."""
+    return OPENMETRICS if "application/openmetrics-text" in accept.lower() else PROMETHEUS
+
+
+def text(found: list[Family], kind: str) -> str:
+    """In the format of this media type."""
+    lines = []
+    for family in found:
+        base = f"appswitch_{family.name}"
+        series = f"{base}_total" if family.kind == "counter" else base
+        name = base if kind == OPENMETRICS else series
+        lines += [f"# HELP {name} {family.meaning}", f"# TYPE {name} {family.kind}"]
+        if kind == OPENMETRICS and (unit := base.rpartition("_")[2]) in ("seconds", "ratio"):
+            lines.append(f"# UNIT {name} {unit}")
+        for labels, value in family.samples:
+            pairs = ",".join(f'{key}="{_escaped(word)}"' for key, word in labels.items())
+            lines.append(f"{series}{{{pairs}}} {value}" if pairs else f"{series} {value}")
+    return "\n".join([*lines, "# EOF\n" if kind == OPENMETRICS else ""])
+
+
+def _escaped(word: str) -> str:
+    return word.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")

@@ -1,0 +1,149 @@
+"""What the API can be asked: paths, their parameters, and the requests to the control socket that answer them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from dataclasses import dataclass
+from http import HTTPStatus
+from typing import Any
+from urllib.parse import parse_qs, unquote
+
+from appswitch.model.number import whole
+from appswitch.switch import listings, wire
+from appswitch.switch.api import documents
+from appswitch.switch.api.web import Refused
+
+#: Gives the result of a request to the control socket.
+Ask = Callable[[wire.Message], Any]
+Arguments = dict[str, Any]
+Answer = Callable[[Ask, Arguments], Any]
+_TRUTH = {"true": True, "1": True, "": True, "false": False, "0": False}
+
+
+@dataclass(frozen=True, slots=True)
+class Parameter:
+    """`kind`: str, bool, list[str], or int from 1 to `most`. `key`: its name at the control socket, if that differs."""
+
+    name: str
+    meaning: str
+    kind: Any = str
+    most: int = 0
+    choices: tuple[str, ...] = ()
+    key: str = ""
+
+    def read(self, texts: list[str]) -> Any:
+        """Refused."""
+        if self.kind == list[str]:
+            return texts
+        if len(texts) > 1:
+            raise Refused(HTTPStatus.BAD_REQUEST, f"{self.name} was given twice")
+        word = texts[0].strip().lower()
+        found: object
+        if self.kind is int:
+            found, takes = whole(word, 1, self.most), f"a number from 1 to {self.most}"
+        elif self.kind is bool:
+            found, takes = _TRUTH.get(word), "true or false"
+        elif self.choices:
+            found, takes = word if word in self.choices else None, f"one of {', '.join(self.choices)}"
+        else:
+            return texts[0]
+        if found is None:
+            raise Refused(HTTPStatus.BAD_REQUEST, f"{self.name} takes {takes}, not {texts[0][:80]!r}")
+        return found
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """`command` prints the same `document`. The answer of a stream yields lists of such documents."""
+
+    path: str
+    command: str
+    summary: str
+    document: Any
+    answer: Answer
+    parameters: tuple[Parameter, ...] = ()
+    stream: bool = False
+
+    @property
+    def name(self) -> str:
+        """That of its method in `appswitch.client`, too."""
+        return ("follow_" if self.stream else "") + self.path.split("/")[2]
+
+    def has_in_path(self, parameter: Parameter) -> bool:
+        return f"{{{parameter.name}}}" in self.path
+
+
+def _asking(operation: str, finish: Callable[[Any], Any] = lambda found: found, **fixed: Any) -> Answer:
+    return lambda ask, arguments: finish(ask({"op": operation} | fixed | arguments))
+
+
+ROUTES = (
+    Route("/v1/status", "status", "How the switch fares.", documents.Status, _asking("status", listings.status)),
+    Route("/v1/programs", "ps", "This host's programs.", list[documents.Program], _asking("ps", listings.programs)),
+    Route("/v1/services", "services", "The instances on all hosts.", list[documents.Service], _asking("services")),
+    Route("/v1/members", "members", "The hosts of the cluster.", list[documents.Member], _asking("members")),
+    Route("/v1/denials", "denials", "What policy refused.", list[documents.Denial], _asking("denials")),
+    Route(
+        "/v1/connections",
+        "ps --connections",
+        "The ends of open connections on this host.",
+        list[documents.Connection],
+        _asking("ps", connections=True),
+    ),
+    Route(
+        "/v1/ports/{port}",
+        "ps --port PORT",
+        "The processes that listen at a port.",
+        list[documents.PortOwner],
+        _asking("ps", listings.programs),
+        (Parameter("port", "Of TCP or UDP, or a published one.", int, 65535),),
+    ),
+    Route(
+        "/v1/inspect/{target}",
+        "inspect TARGET",
+        "All that is known of one service or program.",
+        documents.Inspection,
+        _asking("inspect", listings.inspection),
+        (Parameter("target", "A name, virtual IP, program id, pid or instance."),),
+    ),
+    Route(
+        "/v1/resolve/{target}",
+        "resolve TARGET",
+        "What a connect would come to, and why.",
+        documents.Resolution,
+        _asking("resolve", tags=[]),
+        (
+            Parameter("target", "NAME, NAME:PORT or a virtual IP."),
+            Parameter("client", "Ask as this program of this host.", key="as"),
+            Parameter("tags", "Without a client: ask as a program with these tags.", list[str]),
+        ),
+    ),
+    Route(
+        "/v1/keys",
+        "key list",
+        "The names of the cluster's keys; for the switch's owner and root.",
+        list[documents.Key],
+        _asking("key", action="list", key=None, force=False),
+    ),
+)
+_PATTERNS = [(re.compile(re.sub(r"\{(\w+)\}", r"(?P<\1>[^/]+)", route.path) + "/?"), route) for route in ROUTES]
+
+
+def find(path: str, query: str) -> tuple[Route, Arguments]:
+    """The route, and its arguments by their names at the control socket. Refused."""
+    for pattern, route in _PATTERNS:
+        if match := pattern.fullmatch(path):
+            given = parse_qs(query, keep_blank_values=True)
+            _check_names(route, list(given))
+            given |= {name: [unquote(text)] for name, text in match.groupdict().items()}
+            return route, {p.key or p.name: p.read(given[p.name]) for p in route.parameters if p.name in given}
+    raise Refused(HTTPStatus.NOT_FOUND, f"there is no path {path[:80]!r}: /openapi.json lists all")
+
+
+def _check_names(route: Route, names: list[str]) -> None:
+    known = [parameter.name for parameter in route.parameters if not route.has_in_path(parameter)]
+    for name in names:
+        if name not in known:
+            takes = ", ".join(known) or "none"
+            raise Refused(HTTPStatus.BAD_REQUEST, f"there is no parameter {name[:80]!r}: {route.path} takes {takes}")

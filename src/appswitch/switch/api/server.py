@@ -1,0 +1,104 @@
+"""The API's process: it answers HTTP by asking the control socket, and ends when nobody has asked for a while."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from http import HTTPStatus
+from typing import Any
+
+from appswitch.model.documents import indented
+from appswitch.switch import client, wire
+from appswitch.switch.api import metrics, openapi, routes, web
+from appswitch.switch.api.web import Refused, Request, Response
+from appswitch.switch.paths import RunDir, SwitchError
+
+#: Seconds without a client after which the process ends: more than lie between two usual scrapes.
+_IDLE = 150.0
+#: Seconds for which the port answers with the same metrics: strangers may reach it, and each reading costs processes.
+_FRESH = 1.0
+
+
+def run(run_dir: RunDir, api: int | None, port: int | None) -> None:
+    """Serve the listeners with these descriptors."""
+    with suppress(OSError):  # a share of processor time like anybody's (linux/priority.py)
+        os.setsid()
+        os.setpriority(os.PRIO_PROCESS, 0, max(0, os.getpriority(os.PRIO_PROCESS, 0)))
+    applications: dict[socket.socket, web.Application] = {}
+    if api is not None:
+        applications[socket.socket(fileno=api)] = partial(_answer, run_dir)
+    if port is not None:
+        applications[socket.socket(fileno=port)] = MetricsPort(partial(_ask, run_dir, os.geteuid())).answer
+    web.Server(applications).serve(_IDLE)
+
+
+def _answer(run_dir: RunDir, request: Request) -> Response:
+    assert request.uid is not None
+    web.check_reads(request)
+    ask = partial(_ask, run_dir, request.uid)
+    if request.path == metrics.PATH:
+        return _metrics(request, metrics.collect(ask))
+    if request.path == openapi.PATH:
+        return _document(openapi.description())
+    route, arguments = routes.find(request.path, request.query)
+    found = route.answer(ask, arguments)
+    return Response(_lines(found), web.JSON_LINES) if route.stream else _document(found)
+
+
+def _document(document: Any) -> Response:
+    return Response(f"{indented(document)}\n".encode())
+
+
+def _lines(batches: Iterator[list[Any]]) -> Iterator[bytes]:
+    with suppress(Refused):  # the switch has gone: the stream ends
+        for rows in batches:
+            yield "".join(f"{json.dumps(row)}\n" for row in rows).encode()
+
+
+def _ask(run_dir: RunDir, caller: int, message: wire.Message) -> Any:
+    """The result that this user would get at the control socket. Refused."""
+    try:
+        connection = client.connect(run_dir, uid=os.geteuid())
+        if connection is None:
+            raise SwitchError("the switch is going down")
+        with connection:
+            return connection.request(message | {"caller": caller})["result"]
+    except client.Refused as error:
+        raise Refused(HTTPStatus.UNPROCESSABLE_ENTITY, str(error)) from None
+    except SwitchError as error:
+        raise Refused(HTTPStatus.SERVICE_UNAVAILABLE, str(error)) from None
+
+
+def _metrics(request: Request, families: list[metrics.Family]) -> Response:
+    media_type = metrics.media_type(str(request.headers.get("Accept", "")))
+    return Response(metrics.text(families, media_type).encode(), media_type)
+
+
+class MetricsPort:
+    """The TCP port of `up --metrics`. It does not know who calls, so it tells nothing but the metrics."""
+
+    def __init__(self, ask: routes.Ask) -> None:
+        self._ask = ask
+        self._lock = threading.Lock()
+        self._families: list[metrics.Family] = []
+        self._fresh_until = 0.0
+
+    def answer(self, request: Request) -> Response:
+        web.check_reads(request)
+        if request.path != metrics.PATH:
+            raise Refused(HTTPStatus.NOT_FOUND, f"this port has only {metrics.PATH}")
+        with self._lock:
+            if time.monotonic() >= self._fresh_until:
+                try:
+                    self._families = metrics.collect(self._ask)
+                except Refused:
+                    raise Refused(HTTPStatus.SERVICE_UNAVAILABLE, "the switch does not answer: see its log") from None
+                self._fresh_until = time.monotonic() + _FRESH
+            families = self._families
+        return _metrics(request, families)

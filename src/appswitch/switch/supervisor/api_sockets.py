@@ -1,0 +1,128 @@
+"""The API's socket and the port for metrics. The first client starts the process that serves both."""
+
+from __future__ import annotations
+
+import logging
+import os
+import select
+import signal
+import socket
+import stat
+from contextlib import suppress
+from functools import partial
+
+from appswitch.model import listen_address
+from appswitch.switch import processes, wire
+from appswitch.switch.paths import SwitchError
+from appswitch.switch.supervisor import control
+from appswitch.switch.supervisor.context import Context
+
+log = logging.getLogger("appswitch.supervisor")
+
+#: The keeper holds the listeners under these keys.
+_API, _METRICS = "api", "metrics"
+
+
+def act_for_caller(client: control.Client, message: wire.Message) -> None:
+    """The API asks for its callers: such a client has the caller's rights from now on. SwitchError."""
+    if "caller" not in message:
+        return
+    if client.uid != os.geteuid() or type(message["caller"]) is not int:
+        raise SwitchError("only the switch's own API may ask for another user")
+    client.uid = message["caller"]
+
+
+class ApiSockets:
+    """The supervisor watches the listeners only while no process serves them."""
+
+    def __init__(self, context: Context) -> None:
+        self._run_dir, self._loop = context.run_dir, context.loop
+        self._forks, self._keeper = context.forks, context.keeper
+        self._pid = 0
+
+    def bind_metrics(self, address: str) -> None:
+        """Take the port, if there is an address. SwitchError."""
+        if (found := listen_address.parse(address)) is None:
+            return
+        try:
+            listener = socket.create_server(found, family=socket.AF_INET6 if ":" in found[0] else socket.AF_INET)
+        except OSError as error:
+            reason = os.strerror(error.errno or 0)
+            raise SwitchError(f"cannot serve metrics at {address} ({reason}): choose another with --metrics") from None
+        listener.setblocking(False)
+        self._keeper.put(_METRICS, {}, [listener.detach()])
+        log.info("metrics are at http://%s/metrics", address)
+
+    def open(self) -> None:
+        """Let clients come. The control socket must be there: the API's gets its mode and group."""
+        if _API not in self._keeper.kept:
+            try:
+                self._keeper.put(_API, {}, [self._listen().detach()])
+            except (OSError, SwitchError) as error:
+                log.error("the switch goes on without its API: %s", error)
+        self._watch()
+
+    def processes(self) -> list[tuple[str, int]]:
+        """Role and pid of the API's process, while there is one."""
+        return [("api", self._pid)] if self._pid else []
+
+    def close(self) -> None:
+        """Free the port now, though other processes still hold the listener."""
+        for fd in self._listeners().values():
+            with suppress(OSError), socket.socket(fileno=os.dup(fd)) as listener:
+                listener.shutdown(socket.SHUT_RDWR)
+
+    def _listen(self) -> socket.socket:
+        like = os.stat(self._run_dir.control)
+        with suppress(FileNotFoundError):
+            os.unlink(self._run_dir.api)
+        gid = None if like.st_gid == os.getegid() else like.st_gid
+        return control.listen(self._run_dir.api, stat.S_IMODE(like.st_mode), gid)
+
+    def _listeners(self) -> dict[str, int]:
+        return {key: self._keeper.kept[key].fds[0] for key in (_API, _METRICS) if key in self._keeper.kept}
+
+    def _watch(self) -> None:
+        # Edge-triggered: when no process can be had, the next client brings the next try.
+        for fd in self._listeners().values():
+            self._loop.watch(fd, select.EPOLLIN | select.EPOLLET, self._on_client)
+
+    def _on_client(self, _: int) -> None:
+        if self._pid:
+            return
+        fds = self._listeners().values()
+        try:
+            self._pid = self._forks.fork("appswitch-api", self._serve, fds, signal.SIGKILL)
+        except OSError as error:
+            log.error("the API cannot be started: %s", error)
+            self._drop_waiting()
+            return
+        for fd in fds:
+            self._loop.forget(fd)
+        pidfd = os.pidfd_open(self._pid)
+        self._loop.watch(pidfd, select.EPOLLIN, partial(self._on_end, pidfd))
+
+    def _on_end(self, pidfd: int, _: int) -> None:
+        ended = os.waitid(os.P_PIDFD, pidfd, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        if ended is None:
+            return
+        how, self._pid = processes.reap(self._pid), 0
+        self._loop.close_later([pidfd])
+        if ended.si_status:
+            log.error("the API %s; its next client starts it again", how)
+            self._drop_waiting()
+        self._watch()
+
+    def _drop_waiting(self) -> None:
+        """Or they would start a process that cannot serve them again and again."""
+        for fd in self._listeners().values():
+            with suppress(OSError), socket.socket(fileno=os.dup(fd)) as listener:
+                for _ in range(socket.SOMAXCONN):
+                    listener.accept()[0].close()
+
+    def _serve(self) -> None:
+        os.umask(0o022)  # compiled modules that Python keeps beside the sources are for every user
+        from appswitch.switch.api import server  # here, for most switches never need it
+
+        listeners = self._listeners()
+        server.run(self._run_dir, listeners.get(_API), listeners.get(_METRICS))
