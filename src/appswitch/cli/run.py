@@ -8,6 +8,7 @@ import sys
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
+from appswitch.cli import health_options
 from appswitch.cli.main import complain, leave_out_features
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.launch import confine
@@ -39,6 +40,7 @@ def main(values: Values) -> int:
         path = confine.find_program(argv[0], os.environ)
         confine.check_nested()
         request = _request(values, user)
+        runner = health_options.runner(values)
         switch, ours = _register(values.one("--run-dir"), request, user)
         with switch:
             environment = confine.inherited_environment()
@@ -46,7 +48,9 @@ def main(values: Values) -> int:
                 environment = _become(user, environment)
                 path = confine.find_program(argv[0], os.environ)  # by this user's rights
             _check_readable(path, switch)
-            _enter(switch, ours, request["hostname"], values.one("--trace"))
+            _enter(switch, ours, request["hostname"], values.one("--trace"), [runner.fd] if runner else [])
+            if runner is not None:
+                runner.start(environment)
             confine.become(path, argv, environment)
     except confine.NotFound as error:
         hint = ": options go before the program" if "--" in argv and "/" not in argv[0] else ""
@@ -95,9 +99,10 @@ def _request(values: Values, user: User | None) -> wire.Message:
         "tags": values.all("--tag"),
         "options": {
             name.replace("-", "_"): given
-            for name in ("transport", "balance", "egress", "wait-timeout")
+            for name in ("transport", "egress", "wait-timeout")
             if (given := values.one(f"--{name}")) is not None
         }
+        | health_options.wanted(values)
         | {"wait_for": values.all("--wait-for"), "expose": values.all("--expose")},
         "argv": _shown(values.words),
     } | ({} if user is None else {"user": user.uid})
@@ -137,7 +142,9 @@ def _hostname(values: Values) -> str | None:
     return name
 
 
-def _enter(switch: Connection, ours: wire.Message, hostname: str | None, trace_to: str | None) -> None:
+def _enter(
+    switch: Connection, ours: wire.Message, hostname: str | None, trace_to: str | None, runner: list[int]
+) -> None:
     """Become trapped, and wait until a worker has taken this program over."""
     plan = Plan(
         user=os.geteuid() != 0,
@@ -150,8 +157,8 @@ def _enter(switch: Connection, ours: wire.Message, hostname: str | None, trace_t
     )
     trace = _trace(trace_to, switch.uid)
     handover = confine.confine(plan)
-    counts = handover.counts | {"trace": len(trace)}
-    switch.request({"op": "attach", "device": handover.device, "fds": counts}, handover.fds + trace)
+    counts = handover.counts | {"trace": len(trace), "runner": len(runner)}
+    switch.request({"op": "attach", "device": handover.device, "fds": counts}, handover.fds + trace + runner)
 
 
 def _source4(address: str) -> str:
@@ -264,12 +271,7 @@ COMMAND = Command(
             "--hostname", "NAME", "a hostname of its own, by which others reach it too (default: --name)", optional=True
         ),
         Option("--tag", "KEY=VALUE", "a tag; those with `group` tags must share a value to connect", many=True),
-        Option(
-            "--balance",
-            "METHOD",
-            "order of its instances: round-robin or random, this host's first, or spread (round-robin over all hosts)",
-            ("round-robin", "random", "spread"),
-        ),
+        *health_options.OPTIONS,
         Option("--transport", "KIND", "how it connects on this host: auto, tcp or unix", ("auto", "tcp", "unix")),
         Option("--wait-for", "NAME[:PORT]", "hold its connects to this service until it is there", many=True),
         Option("--wait-timeout", "SECONDS", "how long a connect is held at most (default: 60)"),

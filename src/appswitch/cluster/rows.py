@@ -25,6 +25,7 @@ from appswitch.cluster.ring import Ring
 from appswitch.model.balance import METHODS, ROUND_ROBIN
 from appswitch.model.identity import TAGS_MOST, Claim, Tags
 from appswitch.model.service import Place, Service
+from appswitch.model.states import SLOW, STALLED, UP
 from appswitch.table import records
 
 _KEY = struct.Struct("!16sBHQ")
@@ -55,6 +56,8 @@ def service_key_of(service: bytes, instance: bytes) -> bytes:
 
 
 def service_value(row: Service) -> bytes:
+    # Version 0.1.0 refuses all but "up": states that need no setting go in a further field, which it ignores.
+    hidden = [row.state] if row.state in (SLOW, STALLED) else []
     return _pack(
         [
             row.name,
@@ -69,9 +72,10 @@ def service_value(row: Service) -> bytes:
             row.since,
             row.uid,
             row.program,
-            row.state,
+            UP if hidden else row.state,
             row.weight,
             row.version,
+            *hidden,
         ]
     )
 
@@ -165,7 +169,7 @@ def service(host: str, key: bytes, value: bytes) -> Service:
         0,
         host,
         proto,
-        _text(state),
+        fields[15] if fields[15:16] in ([SLOW], [STALLED]) else _text(state),
         _number(weight, _U32),
         _number(ver, _U63),
         False,

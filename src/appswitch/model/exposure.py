@@ -12,6 +12,7 @@ from appswitch.model.address import is_any, is_v4, pack, show, unpack
 from appswitch.model.identity import Refusal
 from appswitch.model.number import whole
 from appswitch.model.service import TCP, Service
+from appswitch.model.states import DOWN
 
 ANY4, ANY6 = "0.0.0.0", "::"
 #: Seconds from its start until a program that does not listen where it said so is told of.
@@ -53,7 +54,7 @@ class Place(NamedTuple):
         As bind(2) has it: what is bound to loopback is for its own virtual IP alone, and a client of one family does
         not come to a listener of the other.
         """
-        if row.port != self.port or row.own_only or row.state != "up":
+        if row.port != self.port or row.own_only or row.state == DOWN:
             return False
         return (row.dual and is_any(row.bound)) or is_v4(row.bound) == (":" not in self.address)
 

@@ -267,7 +267,8 @@ class Datagrams:
         if isinstance(decision, Reach):
             instances = decision.instances
             if len(instances) > 1:
-                instances = balance.order(instances, self._turn(instances[0].vip, port), self._random)
+                turn = self._turn(instances[0].vip, port)
+                instances = balance.order(instances, turn, self._random, client=who.vip) or instances
             for row in instances:
                 if row.remote:
                     return self._remote.begin(program, packet, key, row, decision, now)

@@ -43,6 +43,7 @@ class Program:
             self.addresses.add(self.identity.source4[12:])  # of an IPv6 identity: it is on the device, too
         self.may_leave = message.get("egress") != "deny"
         self.balance = str(message.get("balance", ""))
+        self.weight = int(message.get("weight", 1))
         self.since = float(message.get("since", 0.0))
         #: Hops of datagrams whose first fragment has been seen, by addresses and identification; and what there is of
         #: them, for a hop to another host.
@@ -130,6 +131,7 @@ class Program:
             uid=who.uid,
             cookie=cookie,
             proto=UDP,
+            weight=self.weight,
             alone=not who.named,
         )
 

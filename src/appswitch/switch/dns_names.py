@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from appswitch.model.address import pack, unpack
 from appswitch.model.identity import behind
+from appswitch.model.states import OPEN
 from appswitch.table.store import Table
 
 
@@ -28,4 +29,4 @@ class TableDirectory:
         if vip is None:
             return False
         rows, _ = self._table.lookup(vip, port, protocol)
-        return any(row.state == "up" and not row.own_only for row in rows)
+        return any(row.state in OPEN and not row.own_only for row in rows)

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any, Protocol
 
-from appswitch.model import balance, exposure, policy
+from appswitch.model import balance, exposure, health, policy
 from appswitch.model.address import unpack
 from appswitch.model.container import Container
 from appswitch.model.exposure import Place
@@ -206,6 +206,8 @@ def _options(wanted: dict[str, Any]) -> ProgramOptions:
         raise Refusal(f"--expose: give at most {EXPOSURES}, each as HOSTPORT:PORT")
     return ProgramOptions(
         **values,
+        weight=health.weight_of(wanted),
+        health=health.check_of(wanted),
         wait_for=tuple(map(_wait_for, waits)),
         wait_timeout=_timeout(wanted.get("wait_timeout")),
         expose=tuple(dict.fromkeys(map(exposure.parse, exposed))),

@@ -37,6 +37,7 @@ from appswitch.table.codec import (
     vip_of_key,
 )
 from appswitch.table.generations import Generations
+from appswitch.table.marks import Marks
 from appswitch.table.poke import NAME, RECORDS, Poke
 from appswitch.table.policy import PolicyTable
 from appswitch.table.records import Records
@@ -97,6 +98,9 @@ class Table:
         self._members = self._env.open_db(b"members", create=make)
         self._relays = self._env.open_db(b"relays", create=make)
         self._poke = Poke(os.path.join(os.path.dirname(os.path.abspath(path)), NAME))
+        self.marks = Marks(
+            self._env, self._services, self._writer, self._generations, self._own_keys, self._poke, make=make
+        )
         self.records = Records(self._env, path, self._writer, partial(self._poke, [RECORDS]), make=make)
         self.policy = PolicyTable(
             self._env, self._writer, self._generations, self.records, self._claims.own_name, make=make
@@ -133,8 +137,8 @@ class Table:
         `more`: instances of this host that have no rows, to be taken as if they had.
         """
         prefix = service_prefix(vip, port, proto)
-        rows = list(more)
         with self._env.begin() as txn:
+            rows = [self.marks.applied(row, txn) for row in more] if more else []
             cursor = txn.cursor(self._services)
             if cursor.set_range(prefix):
                 for key, value in cursor:
@@ -159,12 +163,11 @@ class Table:
             raise OSError(errno.ENOSPC, "it is full")
 
     def put_service(self, row: Service) -> None:
-        """Write a row of this host. OSError when there is no room for it."""
+        """Write a row of this host, with the state that its marks give it. OSError when there is no room for it."""
         self._check_room()
         key = service_key(row)
-        value = encode_service(row)
         with self._writer.transaction() as txn:
-            txn.put(key, value, db=self._services)
+            txn.put(key, encode_service(self.marks.applied(row, txn)), db=self._services)
             txn.put(_ID.pack(row.program) + key, b"", db=self._own)
             self._generations.changed(row.vip, txn)
         self._poke([key])
@@ -343,6 +346,7 @@ class Table:
                     self._delete(key, txn)
         with self._writer.transaction() as txn:
             txn.delete(_ID.pack(number), db=self._programs)
+            self.marks.forget(number, txn)
             left = self._own_keys(number, txn)
             for key in left:
                 self._delete(key, txn)

@@ -31,6 +31,7 @@ from appswitch.table.counters import Counters
 from appswitch.trap import core, core_support, sockets, waiting_calls
 from appswitch.trap.calls import HANDLERS
 from appswitch.trap.engine_network import EngineNetwork
+from appswitch.trap.health.monitor import Monitor
 from appswitch.trap.options import ProgramOptions, WorkerSettings
 from appswitch.trap.program import Program
 from appswitch.trap.reactions import ListenerReactions
@@ -65,6 +66,7 @@ class Loop:
             reactions.real_port_ready = partial(_core.arrive, reactions.arrivals)
         self._worker = Worker(self._supervisor, settings, reactions)
         self._events = self._worker.events
+        self._monitor = Monitor(self._worker)
         self._by_fd: dict[int, Program] = {}
         #: Programs that have ended and have yet to go.
         self._ended: deque[Program] = deque()
@@ -156,6 +158,7 @@ class Loop:
             return
         listener, diag, *rest = fds
         engine = EngineNetwork(Container(*message["container"]), rest.pop()) if "container" in message else None
+        runner = rest.pop() if message.get("runner") else -1
         trace = rest.pop(0) if message["traced"] else -1
         ports, acceptors = rest[: len(places)], rest[len(places) :]
         what = message["number"], identity, ProgramOptions.of(message["options"]), listener, diag, acceptors
@@ -168,6 +171,7 @@ class Loop:
             self._by_fd[listener] = program
         if message.get("again"):
             self._recover(program)
+        self._monitor.attach(program, runner)
         self._ingress.publish(self._worker, program, places, ports)
         if isinstance(program, TracedProgram):
             program.handle = self._events.watch(listener, partial(self._on_traced, program))
@@ -241,6 +245,7 @@ class Loop:
     def _detach(self, program: Program) -> None:
         if isinstance(program, TracedProgram):
             self._events.forget(program.handle)
+        self._monitor.detach(program)
         self._worker.forget_program(program)
         self._ingress.forget(self._worker, program)
         program.close()

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from appswitch.model.balance import ROUND_ROBIN
 from appswitch.model.exposure import Exposure
+from appswitch.model.health import Check
 from appswitch.model.identity import DEFAULT_RANGE
 
 AUTO, TCP, UNIX = "auto", "tcp", "unix"
@@ -45,12 +46,16 @@ class ProgramOptions:
     wait_for: tuple[WaitFor, ...] = ()
     wait_timeout: float = WAIT_TIMEOUT
     expose: tuple[Exposure, ...] = ()
+    weight: int = 1
+    health: Check | None = None
 
     def message(self) -> dict[str, Any]:
         """As the supervisor tells it to a worker."""
         return {
             "transport": self.transport,
             "balance": self.balance,
+            "weight": self.weight,
+            "health": self.health and list(self.health),
             "egress": self.egress,
             "wait_for": [[name, port, vip.hex()] for name, port, vip in self.wait_for],
             "wait_timeout": self.wait_timeout,
@@ -60,6 +65,8 @@ class ProgramOptions:
     @classmethod
     def of(cls, message: dict[str, Any]) -> ProgramOptions:
         """From what was told."""
+        if message.get("health"):
+            message = message | {"health": Check(*message["health"])}
         waits = tuple(WaitFor(name, port, bytes.fromhex(vip)) for name, port, vip in message["wait_for"])
         expose = tuple(Exposure(*item) for item in message["expose"])
         return cls(**(message | {"wait_for": waits, "expose": expose}))

@@ -27,6 +27,7 @@ from appswitch.model.address import is_any, pack
 from appswitch.model.exposure import ANY4, ANY6, PATIENCE, Place, unanswered
 from appswitch.model.identity import Identity
 from appswitch.model.service import TCP, Service
+from appswitch.model.states import OPEN, STALLED
 from appswitch.trap import handoff, real_port
 from appswitch.trap.backlog_waiters import RETRY
 from appswitch.trap.calls import accept
@@ -162,7 +163,10 @@ class PublishedPorts:
             gate.takers = [
                 row
                 for row in rows
-                if not row.remote and gate.place.is_for(row) and _publishes(worker, row.program, gate)
+                if not row.remote
+                and row.state in OPEN
+                and gate.place.is_for(row)
+                and _publishes(worker, row.program, gate)
             ]
             gate.seen = version
         return gate.takers
@@ -217,9 +221,11 @@ class PublishedPorts:
         client = pack(host)
         full: Service | None = None
         takers = self._takers(worker, gate)
-        ordered = worker.decisions.order(takers) if takers else ()
-        worker.decisions.count(ordered)
+        ordered = worker.balancer.order_for(takers, client)
+        worker.balancer.count(ordered)
         for row in ordered:
+            if full is not None and row.state == STALLED != full.state:
+                break  # better to wait for one that accepts
             note = Note(INGRESS, client, port, _seen_as(row, client), row.port)
             try:
                 _bring(worker, row, sock, note)

@@ -137,6 +137,7 @@ class Listener:
     windows: Windows = field(default_factory=Windows)
     accepted_by: dict[int, int] = field(default_factory=dict)
     kills: bool = False
+    accepts: int = 0
     admitted: dict[bytes, Admitted] = field(default_factory=dict)
 
 
@@ -262,6 +263,15 @@ def read_ends(path: str) -> Iterator[End]:
         end = _unpack(data, at)
         if end is not None:
             yield end
+
+
+def read_ends_among(path: str, cookies: set[int]) -> list[End]:
+    """Those of them that have one of these cookies."""
+    with open(path, "rb") as file:
+        data = file.read()
+    stored = memoryview(data).cast("Q")[:: _RECORD.size // 8].tolist()
+    found = (_unpack(data, slot * _RECORD.size) for slot, cookie in enumerate(stored) if cookie in cookies)
+    return list(filter(None, found))
 
 
 def _unpack(data: bytes | mmap.mmap, at: int) -> End | None:

@@ -27,12 +27,14 @@ from appswitch.table.counters import Counters
 from appswitch.table.store import Table
 from appswitch.trap import engine_network, handoff
 from appswitch.trap.backlog_waiters import BacklogWaiters
+from appswitch.trap.balancer import Balancer
 from appswitch.trap.decisions import Decisions
 from appswitch.trap.events import Events
 from appswitch.trap.hosts import Hosts
 from appswitch.trap.listeners import Listeners
 from appswitch.trap.memory import GivingBack
 from appswitch.trap.namespaces import NestedNamespace, is_nested
+from appswitch.trap.open_connections import OpenConnections
 from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.options import WorkerSettings
 from appswitch.trap.program import Borrowed, Failure, Program
@@ -120,6 +122,8 @@ class Worker:
         self.random = random.Random()
         self.decisions: Final = Decisions(self.table)
         self.decide = self.decisions.decide
+        connections = OpenConnections(self.diag, self.programs, lambda: [settings.ends, *self._others])
+        self.balancer: Final = Balancer(self.hosts, connections)
         self.source_ports = SourcePorts(settings.index, settings.workers)
         #: Ephemeral ports that were bound to lately, by virtual IP, in order.
         self.ephemeral: dict[tuple[bytes, int], None] = {}

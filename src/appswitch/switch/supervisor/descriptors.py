@@ -23,6 +23,7 @@ _COUNTS: dict[str, tuple[int, ...]] = {
     "route": (0, 1),
     "trace": (0, 1),
     "engine": (0, 1),
+    "runner": (0, 1),
 }
 _TUN = os.makedev(10, 200)  # /dev/net/tun (Documentation/admin-guide/devices.txt)
 _INET = (socket.AF_INET, socket.AF_INET6)
@@ -32,6 +33,7 @@ _SOCKETS = {
     "acceptors": (_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP),
     "diags": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_SOCK_DIAG),
     "engine": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_SOCK_DIAG),
+    "runner": ((socket.AF_UNIX,), socket.SOCK_SEQPACKET, 0),
     "dns": (_INET, socket.SOCK_DGRAM, socket.IPPROTO_UDP),
     "route": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_ROUTE),
 }

@@ -26,6 +26,7 @@ def to_relay(entry: Entry, *, answer: bool) -> tuple[wire.Message, list[int]]:
         "identity": _who(entry),
         "egress": entry.options.egress,
         "balance": entry.options.balance,
+        "weight": entry.options.weight,
         "since": entry.since,
         "diag": bool(diags),
         "route": bool(route),
@@ -48,7 +49,8 @@ def to_worker(entry: Entry, *, again: bool) -> tuple[wire.Message, list[int]]:
         message["again"] = True
     ports = entry.fds.get("ports", [])
     fds = [*entry.fds["listener"], entry.fds["diags"][0], *entry.fds["trace"], *ports, *entry.fds["acceptors"]]
-    return _with_container(entry, message, fds)
+    runner = entry.fds.get("runner", []) if entry.options.health else []
+    return _with_container(entry, message | {"runner": bool(runner)}, fds + runner)
 
 
 def _with_container(entry: Entry, message: wire.Message, fds: list[int]) -> tuple[wire.Message, list[int]]:

@@ -23,6 +23,7 @@ from appswitch.model.address import is_loopback, is_v4, unpack
 from appswitch.model.egress import Nobody, leave
 from appswitch.model.resolve import Deny, Reach, Refuse
 from appswitch.model.service import Service
+from appswitch.model.states import STALLED
 from appswitch.trap import handoff, memory, options
 from appswitch.trap.calls import waiting
 from appswitch.trap.calls.accept import to_waiting_call
@@ -253,8 +254,8 @@ def _reach(attempt: Attempt, reach: Reach, port: int) -> None:
     worker = attempt.worker
     ordered = reach.instances
     if len(ordered) > 1:
-        ordered = worker.decisions.order(ordered, worker.hosts.silent())
-        worker.decisions.count(ordered)
+        ordered = worker.balancer.order(reach, attempt.program)
+        worker.balancer.count(ordered)
     source = attempt.bound_source(reach.destination) if attempt.bound_to else reach.source
     note = Note(UNIX, *attempt.source_name(source or reach.source), reach.destination, port)
     try_instances(attempt, reach, ordered, note)
@@ -266,6 +267,8 @@ def try_instances(attempt: Attempt, reach: Reach, ordered: Sequence[Service], no
     full: Service | None = None
     code = errno.ECONNREFUSED
     for index, row in enumerate(ordered):
+        if full is not None and row.state == STALLED != full.state:
+            break  # better to wait for one that accepts
         if row.remote:
             code = _go_remote(attempt, ordered[index:], note)
             if code == 0:
