@@ -36,7 +36,7 @@ class ApiSockets:
     """The supervisor watches the listeners only while no process serves them."""
 
     def __init__(self, context: Context) -> None:
-        self._run_dir, self._loop = context.run_dir, context.loop
+        self._run_dir, self._loop, self._control = context.run_dir, context.loop, context.control
         self._forks, self._keeper = context.forks, context.keeper
         self._pid = 0
 
@@ -50,8 +50,24 @@ class ApiSockets:
             reason = os.strerror(error.errno or 0)
             raise SwitchError(f"cannot serve metrics at {address} ({reason}): choose another with --metrics") from None
         listener.setblocking(False)
-        self._keeper.put(_METRICS, {}, [listener.detach()])
+        self._keeper.put(_METRICS, {"address": address}, [listener.detach()])
         log.info("metrics are at http://%s/metrics", address)
+
+    def add_metrics(self, client: control.Client, message: wire.Message) -> None:
+        """`up --metrics` for a switch that is up. SwitchError."""
+        if client.uid not in (0, os.geteuid()):
+            raise SwitchError("only the switch's owner and root can open a port for its metrics")
+        if (address := listen_address.usual(str(message.get("address")))) is None:
+            raise SwitchError("the request is not as this switch knows it: use `appswitch` of the same version")
+        if _METRICS not in self._keeper.kept:
+            self.bind_metrics(address)
+            if self._pid:
+                os.kill(self._pid, signal.SIGTERM)  # the next one has both listeners
+            else:
+                self._watch()
+        elif (there := self._keeper.kept[_METRICS].document["address"]) != address:
+            raise SwitchError(f"the switch serves its metrics at {there}: take it down to choose another address")
+        self._control.reply(client, {"ok": True})
 
     def open(self) -> None:
         """Let clients come. The control socket must be there: the API's gets its mode and group."""
@@ -85,6 +101,7 @@ class ApiSockets:
     def _watch(self) -> None:
         # Edge-triggered: when no process can be had, the next client brings the next try.
         for fd in self._listeners().values():
+            self._loop.forget(fd)
             self._loop.watch(fd, select.EPOLLIN | select.EPOLLET, self._on_client)
 
     def _on_client(self, _: int) -> None:
@@ -108,7 +125,7 @@ class ApiSockets:
             return
         how, self._pid = processes.reap(self._pid), 0
         self._loop.close_later([pidfd])
-        if ended.si_status:
+        if ended.si_status not in (0, signal.SIGTERM):
             log.error("the API %s; its next client starts it again", how)
             self._drop_waiting()
         self._watch()
