@@ -9,16 +9,18 @@ from typing import NamedTuple
 
 from appswitch.cli import plan, settings_file
 from appswitch.cli.main import OTHER_VARIABLES, VARIABLES, warn
-from appswitch.cli.meanings import MEANINGS, Meaning, one_of
+from appswitch.cli.meanings import MEANINGS, YES_OR_NO, Meaning, one_of
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, suggestion
 from appswitch.cli.output import report
 from appswitch.cli.settings_file import File
 from appswitch.cluster.serf import OFF, PLAIN
 from appswitch.cluster.serf import PORT as SERF_PORT
+from appswitch.model.gateway import CONNECTIONS
 from appswitch.model.identity import DEFAULT_RANGE
 from appswitch.switch import client
 from appswitch.switch.membership import GOSSIP_PORT, LAN, LOCAL, TIMINGS, WAN, Wish
 from appswitch.switch.paths import SwitchError
+from appswitch.trap.options import EGRESS
 
 CONFIG = Option("--config", "FILE", "settings in TOML (default: see `appswitch config --help`)")
 NODE_OPTIONS = (
@@ -41,6 +43,12 @@ SWITCH_OPTIONS = (
     Option("--socket-group", "GROUP", "its group, with mode 0660 (root's default: appswitch, if there is one)"),
     Option("--share", "PATTERN", "names that programs of every user may join, such as 'db-*'", many=True),
     Option("--resolver", "IP[:PORT]", "ask this DNS server instead of the host's", many=True),
+    Option("--egress", "RULE", "default of `run --egress`: allow, gateway or deny (default: allow)", EGRESS),
+    Option("--egress-gateway", "", "be a way out for the cluster's programs"),
+    Option("--gateway", "IF|ADDR", "be a way in: open here what programs publish with `run --at`", many=True),
+    Option("--gateway-allow", "USER[:PATTERN]", "this user may publish here, all names or such", many=True),
+    Option("--gateway-connections", "N", f"connections of the gateway at a time (default: {CONNECTIONS})"),
+    Option("--proxy-protocol", "CIDR", "load balancers before the gateway, which send a PROXY header", many=True),
     Option(
         "--log-level", "LEVEL", "debug, info, warning or error (default: info)", ("debug", "info", "warning", "error")
     ),
@@ -169,6 +177,8 @@ def _meaning(name: str) -> Meaning:
 def _read(name: str, word: object) -> str:
     """The word in its usual form; ValueError with what follows the setting's name in a sentence."""
     meaning = _meaning(name)
+    if isinstance(word, bool) and meaning is YES_OR_NO:
+        word = str(word)
     if isinstance(word, str):
         try:
             found = meaning.read(word.strip())
@@ -269,7 +279,7 @@ and is the one named by --config or $APPSWITCH_CONFIG, else {_SYSTEM} for root a
 $XDG_CONFIG_HOME/appswitch/appswitch.toml (~/.config/…) for others. A token or Serf's key in it is a secret: mode 0600.
 What `up` would refuse is refused, with the place where it stands.
 
-JSON: [{{name, value (a text, a list for share, resolver and serf-join, or null), from}}].""",
+JSON: [{{name, value (a text, a list for what may be repeated, or null), from}}].""",
     words=True,
     mixed=True,
 )

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import grp
+import ipaddress
+import pwd
 import re
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
@@ -138,6 +140,30 @@ def _names(text: str) -> str | None:
     return text.lower() if _PATTERN.fullmatch(text.lower()) else None
 
 
+def _way_in(text: str) -> str | None:
+    return str(ipaddress.ip_address(text)) if underlay.is_address(text) else _interface(text)
+
+
+def _publisher(text: str) -> str | None:
+    """As UID:PATTERN: hosts know each other's users by number."""
+    user, colon, pattern = text.partition(":")
+    uid, names = whole(user, 0, _GID_MOST), _names(pattern) if colon else "*"
+    try:
+        return names and f"{pwd.getpwnam(user).pw_uid if uid is None else uid}:{names}"
+    except (KeyError, ValueError):
+        raise ValueError(f"this host has no user {user!r}: give the number that it has where it publishes") from None
+
+
+def _network(text: str) -> str | None:
+    try:
+        return str(ipaddress.ip_network(text))
+    except ValueError:
+        return None
+
+
+#: A flag without a value is "".
+_ANSWERS = dict.fromkeys(("", "true", "yes", "on", "1"), "true") | dict.fromkeys(("false", "no", "off", "0"), "false")
+YES_OR_NO = Meaning("true or false", lambda text: _ANSWERS.get(text.lower()))
 _PORT = number(*_PORTS)
 #: By their names; those with choices need none here.
 MEANINGS = {
@@ -148,6 +174,11 @@ MEANINGS = {
     "socket-group": Meaning("a group's name or number", _group),
     "share": Meaning("a pattern of programs' names such as 'db-*'", _names),
     "resolver": Meaning("a DNS server's address such as 192.0.2.1 or 192.0.2.1:53", _server),
+    "egress-gateway": YES_OR_NO,
+    "gateway": Meaning("an interface or one of this host's addresses", _way_in),
+    "gateway-allow": Meaning("a user, or a user and a pattern of names such as 'www:shop-*'", _publisher),
+    "gateway-connections": number(1, 1_000_000),
+    "proxy-protocol": Meaning("an address, or a network such as 192.0.2.0/24", _network),
     "node-interface": Meaning("an interface or one of this host's addresses", _interface),
     "advertise": Meaning("an IPv4 or IPv6 address at which other hosts reach this one", _address),
     "port-range": Meaning("two ports such as 40000-41000", _ports),

@@ -11,12 +11,15 @@ from appswitch.cli.meanings import group_id
 from appswitch.cluster import underlay
 from appswitch.cluster.serf import OFF
 from appswitch.linux import addresses
+from appswitch.model.exposure import ANY4, ANY6
+from appswitch.model.gateway import CONNECTIONS, GatewaySettings
 from appswitch.model.identity import DEFAULT_RANGE
 from appswitch.switch import address_range, membership
 from appswitch.switch.membership import Wish
 from appswitch.switch.paths import RunDir
 from appswitch.switch.registry import PER_USER
 from appswitch.switch.settings import Settings
+from appswitch.trap.options import ALLOW
 
 if TYPE_CHECKING:
     from appswitch.cli.config import Settings as Given
@@ -38,6 +41,8 @@ def switch(given: Given, run_dir: RunDir, uid: int) -> Settings:
         tuple(given.all("resolver")),
         memory=membership.memory_path(run_dir, os.environ, uid),
         per_user=int(per_user) if per_user else PER_USER,
+        egress=given.one("egress") or ALLOW,
+        gateway=_gateway(given),
     )
 
 
@@ -47,6 +52,9 @@ def member(switch: Settings, given: Given) -> Settings:
     remembered = membership.recall(switch.memory)
     network = switch.network if has_range(given) else address_range.free(address_range.taken())
     if remembered is None and not is_for_a_cluster(wish):
+        if switch.gateway.wanted:
+            name = "gateway" if switch.gateway.ingress else "egress-gateway"
+            raise given.wrong(name, "a gateway is a member of a cluster: add --join TOKEN, or --node-interface")
         return replace(switch, network=network)
     check_here(given)
     found = membership.resolve(wish, remembered, lambda: membership.default_name(switch.run_dir), network)
@@ -62,12 +70,26 @@ def has_range(given: Given) -> bool:
 
 def check_here(given: Given) -> None:
     """SwitchError for a setting that is right, but names what this host does not have."""
-    interface = given.one("node-interface")
-    if interface is not None:
+    ways_in = [("gateway", wanted) for wanted in given.all("gateway") if wanted not in (ANY4, ANY6)]
+    for name, wanted in [("node-interface", given.one("node-interface")), *ways_in]:
         try:
-            underlay.choose(interface, addresses.assigned())
+            if wanted is not None:
+                underlay.choose(wanted, addresses.assigned())
         except underlay.NoAddress as error:
-            raise given.wrong("node-interface", str(error)) from None
+            raise given.wrong(name, str(error)) from None
+
+
+def _gateway(given: Given) -> GatewaySettings:
+    for name in ("gateway-allow", "proxy-protocol"):
+        if given.all(name) and not given.all("gateway"):
+            raise given.wrong(name, "it is for a host that is a way in: add --gateway, or leave it out")
+    return GatewaySettings(
+        given.all("gateway"),
+        given.one("egress-gateway") == "true",
+        [(int(uid), names) for uid, names in (text.split(":") for text in given.all("gateway-allow"))],
+        given.all("proxy-protocol"),
+        int(given.one("gateway-connections") or CONNECTIONS),
+    )
 
 
 def is_for_a_cluster(wish: Wish) -> bool:

@@ -103,7 +103,7 @@ def _request(values: Values, user: User | None) -> wire.Message:
             if (given := values.one(f"--{name}")) is not None
         }
         | health_options.wanted(values)
-        | {"wait_for": values.all("--wait-for"), "expose": values.all("--expose")},
+        | {"wait_for": values.all("--wait-for"), "expose": values.all("--expose"), "at": values.all("--at")},
         "argv": _shown(values.words),
     } | ({} if user is None else {"user": user.uid})
 
@@ -276,8 +276,14 @@ COMMAND = Command(
         Option("--wait-for", "NAME[:PORT]", "hold its connects to this service until it is there", many=True),
         Option("--wait-timeout", "SECONDS", "how long a connect is held at most (default: 60)"),
         Option("--expose", "[[ADDRESS:]HOSTPORT:]PORT", "publish its port at a port of this host", many=True),
+        Option("--at", "gateways|HOST", "publish at all gateways, or at this one, instead of this host", many=True),
         Option("--trace", "FILE", "show its trapped calls on standard error, or write them to a file", optional=True),
-        Option("--egress", "RULE", "allow or deny connections to addresses outside AppSwitch", ("allow", "deny")),
+        Option(
+            "--egress",
+            "RULE",
+            "to addresses outside AppSwitch: allow, gateway or deny (default: as `up --egress`)",
+            ("allow", "gateway", "deny"),
+        ),
         Option("--user", "USER[:GROUP]", "as root: run it as this user, by name or number"),
         RUN_DIR,
     ),
@@ -290,7 +296,7 @@ A connect that is held returns when the service is there, also on a non-blocking
 with ECONNREFUSED, or EHOSTUNREACH when nobody has the name. Names that are waited for resolve before they exist.
 --expose 8080:80 lets everybody who reaches this host's port 8080 connect to the program's port 80, on all addresses
 of the host unless one is given: 127.0.0.1:8080:80, [::1]:8080:80. It is open while the program listens. Programs of one
-name may share it.
+name may share it. With --at it is a port of gateways, and may be one of UDP: --expose 53:5353/udp --at gateways.
 --trace shows a line for each call that the switch answers, when it is answered: time, thread, call, result, what was
 decided, and the microseconds that the switch took. A reader that is too slow loses lines, and is told how many.
 When no switch is up, one is started in the background: your own, unless root's admits you.

@@ -6,18 +6,21 @@ import ipaddress
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from appswitch.model.address import MAPPED
+from appswitch.model.address import MAPPED, is_any, is_link_local, is_loopback, is_multicast
 from appswitch.model.identity import behind
+from appswitch.model.policy import Verdict
 from appswitch.model.resolve import Deny
 
 #: Of programs that have neither a name nor an address (RFC 3927).
 _LINK_LOCAL = "169.254.0.0/16"
-_DENIED = Deny("this program was started with --egress deny", "outside")
+#: What denials name as the service.
+OUTSIDE = "outside"
+_DENIED = Deny("this program was started with --egress deny", OUTSIDE)
 
 
 @dataclass(frozen=True, slots=True)
 class Outside:
-    """The host's network: directly."""
+    """The network beyond the table: directly, or by a gateway."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,11 +45,24 @@ class Virtual:
         return _within(address, self._range) and not self._is_routed(address[len(MAPPED) :])
 
 
-def leave(destination: bytes, virtual: Virtual, *, denied: bool) -> Outside | Nobody | Deny:
-    """What becomes of a packed address that `resolve` found to be no service's. `denied`: `--egress deny`."""
+def leave(
+    destination: bytes, virtual: Virtual, *, denied: bool, verdict: Verdict | None = None
+) -> Outside | Nobody | Deny:
+    """What becomes of a packed address that `resolve` found to be no service's.
+
+    `denied`: `--egress deny`. `verdict`: policy's, of this destination as one outside.
+    """
     if denied:
         return _DENIED
-    return Nobody() if destination in virtual else Outside()
+    if destination in virtual:
+        return Nobody()
+    return Outside() if verdict is None or verdict.allowed else Deny(verdict.rule, OUTSIDE, verdict.line)
+
+
+def is_local(address: bytes) -> bool:
+    """Does it mean something on one host or link only? No gateway passes it on."""
+    link_local6 = address[0] == 0xFE and address[1] & 0xC0 == 0x80
+    return link_local6 or any(test(address) for test in (is_any, is_loopback, is_link_local, is_multicast))
 
 
 def _within(address: bytes, bounds: tuple[bytes, bytes]) -> bool:

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from appswitch.model.address import is_any, is_v4, pack, show, unpack
-from appswitch.model.identity import Refusal
+from appswitch.model.identity import Identity, Refusal
 from appswitch.model.number import whole
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import DOWN
@@ -57,6 +57,13 @@ class Place(NamedTuple):
         if row.port != self.port or row.own_only or row.state == DOWN:
             return False
         return (row.dual and is_any(row.bound)) or is_v4(row.bound) == (":" not in self.address)
+
+
+def seen_as(row: Service, client: bytes) -> bytes:
+    """The address that the program has, as its client's family shows it: as if it had come to the virtual IP."""
+    if not is_any(row.bound):
+        return row.bound
+    return Identity(row.name, row.vip, row.tags, row.uid).source_for(client)
 
 
 def unanswered(exposures: Iterable[Exposure], rows: Iterable[Service]) -> str | None:

@@ -13,19 +13,22 @@ import time
 from typing import NamedTuple
 
 from appswitch.dns.forward import Poller, Stats
-from appswitch.header.datagram import DATA, Datagram
+from appswitch.header.datagram import ANSWER, DATA, LIFE_SIZE, Datagram
 from appswitch.linux.routes import is_routed
 from appswitch.model import balance
 from appswitch.model.address import is_any, is_link_local, is_loopback, is_multicast, unpack
-from appswitch.model.egress import Nobody, Outside, Virtual, leave
+from appswitch.model.egress import OUTSIDE, Nobody, Outside, Virtual, leave
+from appswitch.model.gateway import NO_WAY_OUT, RESOLVER
 from appswitch.model.identity import behind
 from appswitch.model.node import Node
+from appswitch.model.party import outsider
 from appswitch.model.resolve import Decision, Deny, Egress, Reach, Refuse, resolve, where
 from appswitch.model.service import UDP, Place, Service
 from appswitch.relay import packets
 from appswitch.relay.bound_ports import BoundPorts
 from appswitch.relay.burst import Burst
 from appswitch.relay.egress_conversations import EgressConversations
+from appswitch.relay.egress_gateways import EgressGateways
 from appswitch.relay.engine_ports import EnginePorts, Outsider
 from appswitch.relay.flows import Change, Flows, Hop, Key, Owner
 from appswitch.relay.host_socket import OtherHost, PeerRelays
@@ -35,7 +38,7 @@ from appswitch.relay.offload.offload import Offload
 from appswitch.relay.packets import Packet, Reason
 from appswitch.relay.program import Program, Write
 from appswitch.relay.readdress import complaint, readdressed
-from appswitch.relay.remote_conversations import ASKED, DENIED, RemoteConversations
+from appswitch.relay.remote_conversations import ASKED, DENIED, OTHERS, RemoteConversations
 from appswitch.relay.who_listens import ABOUT_TCP, ListenerQuestions
 from appswitch.relay.who_takes import Question, TakerQuestions
 from appswitch.table.store import Table
@@ -67,7 +70,8 @@ class Datagrams:
             is_open=self._is_open,
         )
         self._egress = EgressConversations(poller, self._flows, stats, write, self._refuse, self._is_open)
-        self._hosts = PeerRelays(poller, stats, lambda found, at: self._remote.arrived(found, at, time.monotonic()))
+        self._hosts = PeerRelays(poller, stats, self._arrived)
+        self.gateways = EgressGateways(poller, table, self._hosts, self._gateways_gone)
         self._listening = ListenerQuestions(self._hosts, table, stats)
         self._loopback = Loopback(run_dir)
         self._engine_ports = EnginePorts(poller, self._flows, write, self._is_virtual)
@@ -101,6 +105,16 @@ class Datagrams:
         )
         self._asking = TakerQuestions(self._hosts, table, stats, self._found, self._nobody)
         self._remote.told = self._told
+
+    def _arrived(self, found: Datagram, address: tuple[str, int]) -> None:
+        if found.kind == ANSWER and found.source == RESOLVER:
+            self.gateways.answered(found)
+        else:
+            self._remote.arrived(found, address, time.monotonic())
+
+    def _gateways_gone(self, lives: set[bytes]) -> None:
+        for flow in {hop.flow for key, hop in self._flows.hops(OTHERS).items() if key[:LIFE_SIZE] in lives}:
+            self._flows.drop(flow)
 
     def _is_virtual(self, address: bytes) -> bool:
         return address in self._virtual or self._table.lookup(address, 0, UDP)[1]
@@ -156,6 +170,7 @@ class Datagrams:
         self._egress.close()
         self._bound.close()
         self._hosts.close()
+        self.gateways.close()
         self._offload.close()
 
     def timeout(self) -> float | None:
@@ -277,7 +292,9 @@ class Datagrams:
                     return self._local.begin(program, packet, key, server, decision, now, real if own else None)
         outcome: Decision | Outside | Nobody = decision
         if isinstance(decision, Egress):
-            outcome = leave(destination, self._virtual, denied=not program.may_leave)
+            access = self._table.policy.access()
+            verdict = access.verdict(access.party(who), outsider(destination), port, UDP)
+            outcome = leave(destination, self._virtual, denied=not program.may_leave, verdict=verdict)
         if isinstance(outcome, Deny):
             return self._deny(program, packet, key, outcome, now)
         if isinstance(outcome, Refuse) and vip != who.vip:
@@ -286,10 +303,21 @@ class Datagrams:
                 return None
         here = is_loopback(destination) or is_any(destination) or is_multicast(destination)
         if isinstance(outcome, Outside) and not here:
-            return self._egress.begin(program, packet, key, now)
+            return (self._by_gateway if program.by_gateway else self._egress.begin)(program, packet, key, now)
         self._stats.add("refused")
         self._refuse(program, packet, Reason.NOBODY if isinstance(outcome, Nobody | Outside) else Reason.PORT)
         return None
+
+    def _by_gateway(self, program: Program, packet: Packet, key: bytes, now: float) -> Hop:
+        who, destination = program.identity, packets.stored(packet.destination)
+        assert who is not None
+        if not self.gateways.places:
+            return self._deny(program, packet, key, Deny(NO_WAY_OUT, OUTSIDE), now)
+        place = self.gateways.pick(program.id, *struct.unpack_from("!H", packet.raw, packet.at))
+        away = OtherHost(*place, DATA, 0, who.source_for(destination), 0, destination, packet.port, who.tags)
+        away.party = self._table.policy.access().party(who)
+        self._stats.add("egress")
+        return self._remote.lead(program, packet, key, away, now)
 
     def _rows(self, program: Program, destination: bytes, source_port: int, port: int) -> tuple[list[Service], bool]:
         """Who takes such a datagram, on any host, and whether anybody has the address. Here the kernel is asked."""

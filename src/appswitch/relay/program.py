@@ -42,6 +42,7 @@ class Program:
         if self.identity is not None:
             self.addresses.add(self.identity.source4[12:])  # of an IPv6 identity: it is on the device, too
         self.may_leave = message.get("egress") != "deny"
+        self.by_gateway = message.get("egress") == "gateway"
         self.balance = str(message.get("balance", ""))
         self.weight = int(message.get("weight", 1))
         self.since = float(message.get("since", 0.0))

@@ -114,7 +114,6 @@ class Relay:
         self._loop = EventLoop()
         self._resolver_file = ResolverFile(run_dir, domain, virtual_range, host_file)
         of_host = Forwarder(self._loop, stats, upstreams, host=self._resolver_file.follow)
-        self._resolvers = Resolvers(self._loop, stats, of_host)
         path = os.path.join(run_dir, streams.NAME)
         self._streams = streams.Streams(self._loop, path, self._resolve_stream)
         self._programs: dict[int, Program] = {}
@@ -122,6 +121,8 @@ class Relay:
         self._datagrams: Datagrams | None = None
         if table is not None:
             self._datagrams = Datagrams(self._loop, table, stats, virtual_range, run_dir, self._write)
+        gateways = self._datagrams.gateways if self._datagrams is not None and upstreams is None else None
+        self._resolvers = Resolvers(self._loop, stats, of_host, gateways)
         self._ended = False
         self._turns = 0
         #: Calls of the loop's in which datagrams of known conversations were carried, and nothing else happened.

@@ -1,4 +1,4 @@
-"""Who is asked for a name that is not in the table: the host's resolvers, or those that a program has of its own."""
+"""Who is asked for a name that is not in the table: the host's resolvers, a gateway's, or a container's."""
 
 from __future__ import annotations
 
@@ -7,13 +7,18 @@ from functools import partial
 from appswitch.dns import resolv_conf
 from appswitch.dns.forward import Answer, Attempt, Forwarder, Heard, Poller, Stats, by_socket
 from appswitch.dns.inquiries import Send
+from appswitch.relay.egress_gateways import EgressGateways
 from appswitch.relay.program import Program
 
 
 class Resolvers:
     """A container asks its engine's servers from its engine's network, so the engine's rules hold for DNS too."""
 
-    def __init__(self, poller: Poller, stats: Stats, of_host: Forwarder) -> None:
+    def __init__(self, poller: Poller, stats: Stats, of_host: Forwarder, gateways: EgressGateways | None) -> None:
+        """`gateways`: asked for programs that go out by them."""
+        self._gateways = gateways
+        if gateways is not None:
+            self._of_gateways = Forwarder(poller, stats, host=lambda: gateways.resolvers, attempt=gateways.ask)
         self._poller, self._stats, self._of_host = poller, stats, of_host
         self._of_container: dict[int, Forwarder] = {}
         #: Those that may have questions in flight.
@@ -26,6 +31,8 @@ class Resolvers:
         forwarder.submit(query, number, over_tcp, deliver)
 
     def _of(self, program: Program) -> Forwarder:
+        if program.by_gateway and self._gateways is not None and self._gateways.places:
+            return self._of_gateways
         if program.container is None:
             return self._of_host
         if program.id not in self._of_container:

@@ -6,9 +6,11 @@ The keeper and the supervisor both hold all of it. Keys:
     lock, control                the lock file, the control socket
     staff                        {"started": monotonic seconds, "pids": how many pids were entered into the ring}
     restarts, numbers            {"count"}, {"next": the number of the next program}
-    child/ROLE                   {}, and its pidfd and our end of its control socket
+    child/ROLE                   {"pid"}, and its pidfd and our end of its control socket
     program/NUMBER               a program's entry, with its descriptors
     worker/INDEX/KEY             {"number": of the program}: what a worker wants kept for the one after it
+    gateway/port/KEY             a socket of the gateway's
+    gateway/former/PID           the pidfd of an earlier gateway, which still carries connections
     cluster                      {"membership", "node"}
     end, way                     the switch is going down; the supervisor makes way for another version's
 """

@@ -28,7 +28,9 @@ from appswitch.model.identity import (
     resolver_address,
 )
 from appswitch.model.number import whole
+from appswitch.switch import publishing
 from appswitch.switch.kept import Kept, below
+from appswitch.table.records import Records
 from appswitch.trap import options as trap_options
 from appswitch.trap.options import ProgramOptions, WaitFor
 
@@ -58,6 +60,8 @@ class Request:
     argv: tuple[str, ...]
     user: int | None = None
     hostname: str | None = None
+    #: Else the host's default holds.
+    chose_egress: bool = False
 
 
 @dataclass(slots=True)
@@ -156,7 +160,7 @@ def check_request(message: dict[str, Any]) -> Request:
                 "or choose a key that is less like it"
             )
     options = _options(wanted)
-    if options.expose and name is None and ip is None:
+    if (options.expose or options.publish) and name is None and ip is None:
         raise Refusal("--expose publishes a service, and a program without a name offers none: give it one with --name")
     hostname = _hostname(message.get("hostname"))
     if name is None and ip is None:
@@ -169,6 +173,7 @@ def check_request(message: dict[str, Any]) -> Request:
         _shortened(argv),
         user,
         hostname,
+        "egress" in wanted,
     )
 
 
@@ -204,13 +209,20 @@ def _options(wanted: dict[str, Any]) -> ProgramOptions:
     exposed = wanted.get("expose", [])
     if not _texts(exposed) or len(exposed) > EXPOSURES:
         raise Refusal(f"--expose: give at most {EXPOSURES}, each as HOSTPORT:PORT")
+    if not _texts(wanted.get("at", [])):
+        raise Refusal("the request's gateways are no texts: use `appswitch run` of the same version")
+    at = publishing.check_at(wanted.get("at", []))
+    if not at and any(text.lower().endswith("/udp") for text in exposed):
+        raise Refusal("--expose publishes UDP at gateways only: add --at gateways")
     return ProgramOptions(
         **values,
         weight=health.weight_of(wanted),
         health=health.check_of(wanted),
         wait_for=tuple(map(_wait_for, waits)),
         wait_timeout=_timeout(wanted.get("wait_timeout")),
-        expose=tuple(dict.fromkeys(map(exposure.parse, exposed))),
+        expose=() if at else tuple(dict.fromkeys(map(exposure.parse, exposed))),
+        publish=publishing.check_ports(exposed) if at else (),
+        at=at,
     )
 
 
@@ -265,6 +277,10 @@ def _check_hostname(hostname: str, vip: bytes, live: dict[bytes, list[Claim]], h
 class Hosts(Protocol):
     """The claims of all hosts, as far as they hold (`table.store.Table`)."""
 
+    records: Records
+
+    def own_name(self) -> str: ...
+
     def vip_of(self, name: str) -> bytes | None: ...
     def claims(self, vip: bytes) -> list[Claim]: ...
 
@@ -272,7 +288,14 @@ class Hosts(Protocol):
 class Registry:
     """The programs of this switch, and the identities that they hold."""
 
-    def __init__(self, network: ipaddress.IPv4Network, shared: Iterable[str] = (), per_user: int = PER_USER) -> None:
+    def __init__(
+        self,
+        network: ipaddress.IPv4Network,
+        shared: Iterable[str] = (),
+        per_user: int = PER_USER,
+        egress: str = trap_options.ALLOW,
+    ) -> None:
+        self._egress = egress
         self.network = network
         self._per_user = per_user
         self._unlimited = {0, os.geteuid()}
@@ -321,6 +344,10 @@ class Registry:
         )
         entry = Entry(number, identity, replace(request.options, wait_for=waits), request.argv, pid)
         entry.hostname = request.hostname
+        if not request.chose_egress:
+            entry.options = replace(entry.options, egress=self._egress)
+        if entry.options.publish:
+            entry.options = replace(entry.options, publish=publishing.claim(entry, self.entries.values(), hosts))
         self.entries[number] = entry
         return entry
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import ipaddress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
+from appswitch.model.gateway import GatewaySettings
 from appswitch.switch import membership
 from appswitch.switch.paths import RunDir
 from appswitch.switch.registry import PER_USER
+from appswitch.trap.options import ALLOW
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,7 +19,7 @@ class Settings:
 
     `cluster`: of which it is to be a member from the start, with `must_join` only if one of the seeds takes it;
     `memory`: the file that keeps the membership. `missing`: features that this kernel lacks, and what follows.
-    `per_user`: programs that a user may have at a time.
+    `per_user`: programs that a user may have at a time. `egress`: of programs that do not choose.
     """
 
     run_dir: RunDir
@@ -32,6 +34,8 @@ class Settings:
     memory: str = ""
     missing: tuple[tuple[str, str], ...] = ()
     per_user: int = PER_USER
+    egress: str = ALLOW
+    gateway: GatewaySettings = field(default_factory=GatewaySettings)
 
     def document(self) -> dict[str, Any]:
         """For the supervisors after the first, of whatever version; the cluster is told them apart from it."""
@@ -44,6 +48,8 @@ class Settings:
             "memory": self.memory,
             "missing": self.missing,
             "per_user": self.per_user,
+            "egress": self.egress,
+            "gateway": self.gateway._asdict(),
         }
 
     @classmethod
@@ -58,4 +64,6 @@ class Settings:
             memory=document["memory"],
             missing=tuple((name, without) for name, without in document.get("missing", ())),
             per_user=document.get("per_user", PER_USER),
+            egress=document.get("egress", ALLOW),
+            gateway=GatewaySettings(**document.get("gateway", {})),
         )

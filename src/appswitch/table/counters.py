@@ -84,6 +84,11 @@ MEANING = {
     "udp_incomplete": "long datagrams of other hosts lost: one of their two parts did not come",
     "core_calls": "trapped calls that the compiled core took",
     "core_arrivals": "headers of other hosts that the compiled core checked",
+    "gateway_in": "connections and conversations that came in by this gateway",
+    "gateway_out": "connections and conversations that went out by this gateway",
+    "gateway_bytes": "bytes that this gateway carried",
+    "gateway_refused": "clients of this gateway whom no instance or destination took",
+    "gateway_full": "connections that this gateway reset, for it was at its limit",
 }
 PLACE = {name: index for index, name in enumerate(MEANING)}
 _SIZE = 4096

@@ -22,6 +22,7 @@ import lmdb
 from appswitch.linux.storage import reserve
 from appswitch.model.identity import Claim, Identity, Tags
 from appswitch.model.service import TCP, Place, Service
+from appswitch.table import gateways
 from appswitch.table.claims import Claims, allowed, one_of_each_host
 from appswitch.table.codec import (
     OWN,
@@ -335,9 +336,11 @@ class Table:
     def put_program(self, number: int, record: dict[str, Any]) -> None:
         with self._writer.transaction() as txn:
             txn.put(_ID.pack(number), pack(record), db=self._programs)
+        gateways.put_publications(self.records, number, record)
 
     def delete_program(self, number: int) -> None:
         """The program's record and whatever rows of its are left."""
+        gateways.put_publications(self.records, number, None)
         with self._env.begin() as txn:
             many = self._own_keys(number, txn)[AT_ONCE:]
         for batch in self._writer.batches(many, AT_ONCE):
@@ -397,6 +400,10 @@ class Table:
         """The claims of all hosts that hold a virtual IP; barred ones are not among them."""
         with self._env.begin() as txn:
             return self._claims.admitted(vip, txn)
+
+    def own_name(self) -> str:
+        with self._env.begin() as txn:
+            return self._claims.own_name(txn)
 
     def set_own_name(self, name: str) -> None:
         """This host's member name, by which ties between claims are decided; "" outside a cluster."""

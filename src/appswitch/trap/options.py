@@ -9,11 +9,12 @@ from appswitch.model.balance import ROUND_ROBIN
 from appswitch.model.exposure import Exposure
 from appswitch.model.health import Check
 from appswitch.model.identity import DEFAULT_RANGE
+from appswitch.model.publication import Port
 
 AUTO, TCP, UNIX = "auto", "tcp", "unix"
 TRANSPORTS = (AUTO, TCP, UNIX)
-ALLOW, DENY = "allow", "deny"
-EGRESS = (ALLOW, DENY)
+ALLOW, GATEWAY, DENY = "allow", "gateway", "deny"
+EGRESS = (ALLOW, GATEWAY, DENY)
 #: Seconds that a connect() waits for a service, unless something else was said; and the most.
 WAIT_TIMEOUT, WAIT_MOST = 60.0, 366 * 86400.0
 
@@ -37,7 +38,7 @@ class ProgramOptions:
     """Of one program: transport on this host, order of its instances, and whether it may leave the table.
 
     `wait_for`: services to which its connects wait, each at most `wait_timeout` seconds. `expose`: where its services
-    are to be reached from outside.
+    are to be reached from outside; `publish`: the same `at` gateways.
     """
 
     transport: str = AUTO
@@ -48,6 +49,8 @@ class ProgramOptions:
     expose: tuple[Exposure, ...] = ()
     weight: int = 1
     health: Check | None = None
+    publish: tuple[Port, ...] = ()
+    at: tuple[str, ...] = ()
 
     def message(self) -> dict[str, Any]:
         """As the supervisor tells it to a worker."""
@@ -60,6 +63,8 @@ class ProgramOptions:
             "wait_for": [[name, port, vip.hex()] for name, port, vip in self.wait_for],
             "wait_timeout": self.wait_timeout,
             "expose": [list(item) for item in self.expose],
+            "publish": [list(item) for item in self.publish],
+            "at": list(self.at),
         }
 
     @classmethod
@@ -69,6 +74,8 @@ class ProgramOptions:
             message = message | {"health": Check(*message["health"])}
         waits = tuple(WaitFor(name, port, bytes.fromhex(vip)) for name, port, vip in message["wait_for"])
         expose = tuple(Exposure(*item) for item in message["expose"])
+        publish = tuple(Port(*item) for item in message.get("publish", ()))
+        message = message | {"publish": publish, "at": tuple(message.get("at", ()))}
         return cls(**(message | {"wait_for": waits, "expose": expose}))
 
 

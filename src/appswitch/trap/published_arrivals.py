@@ -23,9 +23,8 @@ from socket import SO_REUSEADDR, SOL_SOCKET
 
 from appswitch.linux.sockopt import SO_ACCEPTCONN
 from appswitch.linux.view import View, release, view
-from appswitch.model.address import is_any, pack
-from appswitch.model.exposure import ANY4, ANY6, PATIENCE, Place, unanswered
-from appswitch.model.identity import Identity
+from appswitch.model.address import pack
+from appswitch.model.exposure import ANY4, ANY6, PATIENCE, Place, seen_as, unanswered
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import OPEN, STALLED
 from appswitch.trap import handoff, real_port
@@ -226,7 +225,7 @@ class PublishedPorts:
         for row in ordered:
             if full is not None and row.state == STALLED != full.state:
                 break  # better to wait for one that accepts
-            note = Note(INGRESS, client, port, _seen_as(row, client), row.port)
+            note = Note(INGRESS, client, port, seen_as(row, client), row.port)
             try:
                 _bring(worker, row, sock, note)
             except BlockingIOError:
@@ -282,13 +281,6 @@ def _publishes(worker: Worker, number: int, gate: PublishedPort) -> bool:
         record = worker.table.program(number)
         exposures = ProgramOptions.of(record["options"]).expose if record is not None else ()
     return any(gate.place in exposure.places() for exposure in exposures)
-
-
-def _seen_as(row: Service, client: bytes) -> bytes:
-    """The address that the program has, as its client's family shows it: as if it had come to the virtual IP."""
-    if not is_any(row.bound):
-        return row.bound
-    return Identity(row.name, row.vip, row.tags, row.uid).source_for(client)
 
 
 def _bring(worker: Worker, row: Service, sock: _socket.socket, note: Note) -> None:

@@ -29,6 +29,7 @@ from appswitch.trap import engine_network, handoff
 from appswitch.trap.backlog_waiters import BacklogWaiters
 from appswitch.trap.balancer import Balancer
 from appswitch.trap.decisions import Decisions
+from appswitch.trap.egress_gateways import EgressGateways
 from appswitch.trap.events import Events
 from appswitch.trap.hosts import Hosts
 from appswitch.trap.listeners import Listeners
@@ -94,6 +95,7 @@ class Worker:
         self.diag = sock_diag.open_socket()
         self.programs: dict[int, Program] = {}
         self.hosts: Final = Hosts()
+        self.egress_gateways = EgressGateways(self.table)
         self.ends: Final = Ends(settings.ends, self._live_ends)
         self._others = settings.others_ends
         self.alone = not self._others

@@ -75,7 +75,7 @@ class Deaths:
 class Child:
     """One place for a process (the relay, a worker): who fills it now, and what is still to be sent to it.
 
-    `orphaned` ends it when its supervisor dies.
+    `orphaned` ends it when its supervisor dies; one that `outlasts` it finishes its work first, and is not awaited.
     """
 
     def __init__(
@@ -84,7 +84,10 @@ class Child:
         name: str,
         body: Callable[[socket.socket], NoReturn],
         orphaned: signal.Signals = signal.SIGTERM,
+        *,
+        outlasts: bool = False,
     ) -> None:
+        self.outlasts = outlasts
         self.role, self.name = role, name
         self._body, self._orphaned = body, orphaned
         self.pid = 0

@@ -64,9 +64,9 @@ class Children:
             self._restart_at[child] = time.monotonic() + AGAIN
             return
         assert child.control is not None
-        if child.role.startswith("worker"):  # before the first message: until then it connects to nobody
+        if child.role.startswith(("worker", "gateway")):  # before the first message: until then it connects to nobody
             self._pids.add(child.pid)
-        self._keeper.put(f"child/{child.role}", {}, [child.pidfd, child.control.fileno()])
+        self._keeper.put(f"child/{child.role}", {"pid": child.pid}, [child.pidfd, child.control.fileno()])
         self._keeper.put("staff", {"started": self.started, "pids": self._pids.count})
         self._loop.watch(child.control.fileno(), select.EPOLLIN, partial(self._on_child, child))
         self._loop.watch(child.pidfd, select.EPOLLIN, partial(self._on_death, child))
@@ -84,7 +84,7 @@ class Children:
             self._part(child)
 
     def _part(self, child: Child) -> None:
-        self._keeper.put(f"child/{child.role}", {}, [child.pidfd])
+        self._keeper.put(f"child/{child.role}", {"pid": child.pid}, [child.pidfd])
         self._loop.close_later(child.hang_up())
 
     def dismiss_all(self) -> None:
@@ -97,6 +97,8 @@ class Children:
         self._restart_at.clear()
         for child in self.alive():
             child.orphan()
+            if child.outlasts:
+                self._children.remove(child)
 
     def moments(self) -> list[float]:
         """When something will be due; empty as a rule."""

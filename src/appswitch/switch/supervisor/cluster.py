@@ -44,6 +44,7 @@ class Cluster:
         self._run_dir, self._memory = context.run_dir, memory
         self._keeper, self._children, self._control = context.keeper, context.children, context.control
         self.router, self._workers, self._relay = context.roles.router, context.roles.workers, context.roles.relay
+        self._gateway = context.roles.gateway
         #: How many words about this host each worker, and the relay, has not answered yet.
         self._unanswered: Counter[Child] = Counter()
         self.membership: Membership | None = None
@@ -244,7 +245,7 @@ class Cluster:
             self._tell_workers()
 
     def _tell_workers(self) -> None:
-        for child in (*self._workers, self._relay):
+        for child in (*self._workers, self._relay, self._gateway):
             self._tell_worker(child)
 
     def _tell_worker(self, child: Child) -> None:

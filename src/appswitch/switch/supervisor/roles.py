@@ -1,4 +1,4 @@
-"""What the supervisor's children become: workers, the relay and the router."""
+"""What the supervisor's children become: workers, the relay, the router and the gateway."""
 
 from __future__ import annotations
 
@@ -28,6 +28,7 @@ class Roles:
         self.relay = Child("relay", "appswitch-relay", self._be_relay)
         # It says farewell to the cluster at a SIGTERM, but it is to stay a member.
         self.router = Child("router", "appswitch-rtr", self._be_router, orphaned=signal.SIGKILL)
+        self.gateway = Child("gateway", "appswitch-gw", self._be_gateway, orphaned=signal.SIGUSR1, outlasts=True)
         self.workers: list[Child] = []
         for _ in range(settings.workers):
             self.add_worker()
@@ -69,3 +70,12 @@ class Roles:
 
         os.umask(0o077)
         router.run(ours, self._run_dir.path, Counters(f"{self._run_dir.stats}/router"))
+
+    def _be_gateway(self, ours: socket.socket) -> NoReturn:
+        os.umask(0o022)
+        from appswitch.gateway import context, gateway  # here, for few hosts are gateways
+
+        os.umask(0o077)
+        settings, counters = self._settings, Counters(f"{self._run_dir.stats}/gateway")
+        shared = context.Context(settings.gateway, Table(self._run_dir.table), counters)
+        gateway.Process(ours, shared, str(settings.network), list(settings.upstreams)).run(signal.SIGUSR1)

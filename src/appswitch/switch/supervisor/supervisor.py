@@ -36,6 +36,7 @@ from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client, Control
 from appswitch.switch.supervisor.forks import Forks
+from appswitch.switch.supervisor.gateway import GatewayLink
 from appswitch.switch.supervisor.host_files_watch import HostFiles
 from appswitch.switch.supervisor.isolation import Isolation
 from appswitch.switch.supervisor.keeper_link import KeeperLink
@@ -61,7 +62,7 @@ class Supervisor:
         self._settings = settings
         self._run_dir = settings.run_dir
         self._lock = kept["lock"].fds[0]
-        self._registry = Registry(settings.network, settings.shared, settings.per_user)
+        self._registry = Registry(settings.network, settings.shared, settings.per_user, settings.egress)
         self._loop = Loop()
         self._forks = Forks(self._loop, self._let_go)
         self._keeper = KeeperLink(self._loop, kept, line, keep, self._forks, self._keeper_replaced)
@@ -82,6 +83,7 @@ class Supervisor:
         self._shutdown = Shutdown(context)
         self._serve_runtime = partial(containers.serve_runtime, context)
         self._cluster = Cluster(context, settings.memory or f"{settings.run_dir}.cluster")
+        self._gateway = GatewayLink(context)
         self._isolation = Isolation(self._workers, self._add_worker, self._registry, self._children)
         self._programs = Programs(context, self._cluster, self._isolation, self._shutdown)
         self._watchdog = Watchdog(self._loop, self._children, self._pending_of, self._programs.held_up)
@@ -123,6 +125,7 @@ class Supervisor:
         for child in (self._relay, *self._workers):
             self._children.start(child)
         self._join_first()
+        self._start_gateway()
         listener = control.listen(self._run_dir.control, self._settings.socket_mode, self._settings.socket_gid)
         self._keeper.put("control", {}, [listener.fileno()])
         self._control.open(listener)
@@ -139,13 +142,19 @@ class Supervisor:
             self._keeper.count_restart()
         self._programs.resume()
         self._isolation.resume()
+        self._gateway.resume()
         await_orphans(self._keeper, self._workers, self._programs.heard)
         self._cluster.resume()  # first: a worker that is told of its host at once can go on with the real ports
         for child in (*filter(self._isolation.wanted, self._workers), self._relay):
             self._children.start(child)
         self._programs.enter_all()
+        self._start_gateway()
         self._control.open(socket.socket(fileno=kept["control"].fds[0]))
         log.info("the switch goes on: version %s, %d programs", __version__, len(self._registry.entries))
+
+    def _start_gateway(self) -> None:
+        if self._settings.gateway.wanted:
+            self._children.start(self._roles.gateway)
 
     def finish(self) -> None:
         """Take the switch down in place of a supervisor that died over it."""
@@ -153,6 +162,7 @@ class Supervisor:
         self._remove()
 
     def _remove(self) -> None:
+        self._gateway.end_former()
         log.info("the switch is down")
         paths.remove(self._run_dir, self._lock)
         self._keeper.say("over")
@@ -286,6 +296,9 @@ class Supervisor:
             self._programs.greet_relay()
         elif child is self._cluster.router:
             self._cluster.introduce()
+        elif child is self._roles.gateway:
+            self._cluster.greet_worker(child)
+            self._gateway.greet()
         else:
             self._cluster.greet_worker(child)
             self._programs.greet_worker(child)
@@ -301,6 +314,9 @@ class Supervisor:
                 self._cluster.worker_heard(child)
             self._programs.heard(child, message, fds)
             return
+        if child is self._roles.gateway and "key" in message:
+            self._gateway.heard(message, fds)
+            return
         self._loop.close_later(fds)
         if child is self._cluster.router:
             self._cluster.heard(message)
@@ -312,7 +328,7 @@ class Supervisor:
     def _ended(self, child: Child) -> bool:
         """Whether it is to be started again."""
         self._watchdog.forget(child)
-        if child in self._workers or child is self._relay:
+        if child in (*self._workers, self._relay, self._roles.gateway):
             self._cluster.worker_ended(child)
         if self._shutdown.begun:
             return False
@@ -342,6 +358,7 @@ class Supervisor:
 
     def _view(self) -> View:
         others = [(child.role, child.pid) for child in self._children.alive()]
+        others += [("former gateway", pid) for pid in self._gateway.former()]
         if self._keeper.pid:
             others.append(("keeper", self._keeper.pid))
         return View(

@@ -20,7 +20,8 @@ from appswitch.linux import sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_ERROR, SO_RCVBUF
 from appswitch.model.address import is_loopback, is_v4, unpack
-from appswitch.model.egress import Nobody, leave
+from appswitch.model.egress import OUTSIDE, Nobody, leave
+from appswitch.model.party import outsider
 from appswitch.model.resolve import Deny, Reach, Refuse
 from appswitch.model.service import Service
 from appswitch.model.states import STALLED
@@ -30,7 +31,7 @@ from appswitch.trap.calls.accept import to_waiting_call
 from appswitch.trap.handoff import Note
 from appswitch.trap.program import Borrowed, Failure, Program, as_int
 from appswitch.trap.sockets import TCP, UNIX, End, Listener
-from appswitch.trap.transports import egress, full_queue, remote, tcp, unix
+from appswitch.trap.transports import egress, full_queue, gateway, remote, tcp, unix
 from appswitch.trap.transports.attempt import Attempt, inside, raw_connect
 from appswitch.trap.worker import Handler, Worker
 
@@ -213,12 +214,15 @@ def _go(attempt: Attempt, destination: bytes, port: int) -> None:
 
 
 def _leave(attempt: Attempt, destination: bytes, port: int) -> None:
-    denied = attempt.program.options.egress == options.DENY
-    decision = leave(destination, attempt.worker.virtual, denied=denied)
+    way, access = attempt.program.options.egress, attempt.worker.table.policy.access()
+    verdict = access.verdict(access.party(attempt.program.identity), outsider(destination), port, IPPROTO_TCP)
+    decision = leave(destination, attempt.worker.virtual, denied=way == options.DENY, verdict=verdict)
     if isinstance(decision, Deny):
         _deny(attempt, decision.service, destination, port, decision.rule)
     elif isinstance(decision, Nobody):
         raise Failure(errno.EHOSTUNREACH)
+    elif way == options.GATEWAY:
+        gateway.join(attempt, destination, port, lambda later, rule: _deny(later, OUTSIDE, destination, port, rule))
     else:
         egress.join(attempt, destination, port)
 

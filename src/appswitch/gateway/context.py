@@ -1,0 +1,76 @@
+"""What the parts of a gateway share: the table, the loop, this host's keys, and the limit of connections."""
+
+from __future__ import annotations
+
+import logging
+import os
+import resource
+import socket
+from contextlib import suppress
+
+from appswitch.gateway.loop import Loop
+from appswitch.gateway.splice import PIPES, Splices
+from appswitch.model.address import unpack
+from appswitch.model.gateway import GatewaySettings
+from appswitch.model.party import Party
+from appswitch.table.counters import Counters
+from appswitch.table.store import Table
+from appswitch.trap.hosts import Hosts
+
+log = logging.getLogger("appswitch.gateway")
+#: Descriptors for all that is no connection: pipes, ports, the table.
+_OTHER_DESCRIPTORS = 2 * PIPES + 256
+
+
+class Context:
+    """`beginning`: connections that are not spliced yet."""
+
+    def __init__(self, settings: GatewaySettings, table: Table, counters: Counters) -> None:
+        self.settings, self.table, self.counters = settings, table, counters
+        self.loop = Loop(counters)
+        self.splices = Splices(self.loop, counters)
+        self.hosts = Hosts()
+        self.beginning = 0
+        descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+        resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
+        # Two for each connection, and one for each program's UDP socket that goes out here.
+        self.most = max(1, min(settings.connections, (descriptors - _OTHER_DESCRIPTORS) // (2 + settings.egress)))
+        self._remedy = "raise --gateway-connections"
+        if self.most < settings.connections:
+            self._remedy = f"raise the switch's limit of {descriptors} open files"
+
+    @property
+    def open(self) -> int:
+        return self.beginning + self.splices.count
+
+    def has_room(self) -> bool:
+        """For one more connection. One through which nothing has passed makes room."""
+        if self.open < self.most:
+            return True
+        self.counters.add("gateway_full")
+        log.warning("the gateway has its limit of %d connections, and resets some: %s", self.most, self._remedy)
+        return self.splices.evict()
+
+    def deny(self, client: Party, service: str, destination: bytes, port: int, rule: str) -> str:
+        """Record a denial; its rule with the name of this host."""
+        rule = f"gateway {self.hosts.node.host}: {rule}"
+        self.counters.add("denied")
+        self.table.add_denial(
+            client=client.label,
+            program=0,
+            tags=client.tags,
+            service=service,
+            destination=unpack(destination),
+            port=port,
+            rule=rule,
+        )
+        return rule
+
+
+def outward_socket(address: str, kind: int, uid: int | None) -> socket.socket:
+    """One that does not block, and is the user's for the host's firewall rules where that can be. OSError."""
+    sock = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, kind | socket.SOCK_NONBLOCK)
+    if uid:
+        with suppress(OSError, OverflowError):
+            os.fchown(sock.fileno(), uid, -1)
+    return sock

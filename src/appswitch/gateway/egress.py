@@ -1,0 +1,187 @@
+"""Connections of programs to the outside (`header.egress`): the gateway's real port, and its own connect()."""
+
+from __future__ import annotations
+
+import _socket
+import errno
+import os
+import select
+import socket
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+from appswitch.gateway import accepting
+from appswitch.gateway.accepting import Headers
+from appswitch.gateway.context import Context, outward_socket
+from appswitch.gateway.destinations import Destinations
+from appswitch.gateway.kept import Kept
+from appswitch.header import egress, proxy2
+from appswitch.header.connection import EPOCH_SIZE, Header, verify
+from appswitch.header.refused import Malformed, Stale, Truncated
+from appswitch.model.address import unpack
+from appswitch.model.service import TCP, Place
+from appswitch.trap import real_port
+from appswitch.trap.remote_connect import is_under_way
+from appswitch.trap.replay_memory import LastingWindows
+
+#: Seconds for which it is remembered that a destination answered, or was silent; and of how many.
+LATELY, _REMEMBERED = 10.0, 10_000
+#: Seconds that a hurried client waits even for a destination that has answered lately: so a near one's refusal is told.
+_MOMENT = 0.002
+
+_Address = tuple[str, int]
+
+
+class Egress:
+    """`place`: where other hosts reach it now. `moved` is called when it has changed by itself."""
+
+    def __init__(self, context: Context, kept: Kept, destinations: Destinations, moved: Callable[[], None]) -> None:
+        self._context, self._kept, self._destinations, self._moved = context, kept, destinations, moved
+        self.headers = Headers(context)
+        self.place: Place | None = None
+        self._key = ""
+        self._listener: socket.socket | None = None
+        self._windows: LastingWindows | None = None
+        self._lately: dict[_Address, tuple[float, int]] = {}
+
+    def follow(self) -> None:
+        """Have a real port where this host is now."""
+        node = self._context.hosts.node
+        key = f"egress {node.local} {node.port_range}"
+        if self._listener is not None and self._windows is not None and (key != self._key or self._windows.full):
+            self._context.loop.forget(self._listener.fileno())
+            self._kept.close(self._key, self._listener)
+            self._listener = None
+        if self._listener is None and node.host:
+            self._open(key)
+        self.place = None
+        if self._listener is not None and self._windows is not None and node.address:
+            self.place = Place((node.address, self._listener.getsockname()[1]), self._windows.epoch)
+
+    def _open(self, key: str) -> None:
+        if inherited := self._kept.inherited.pop(key, None):
+            self._listener, self._windows = socket.socket(fileno=inherited[0]), LastingWindows(inherited[1])
+        elif opened := real_port.listen(self._context.hosts.node, socket.AF_INET):
+            self._listener, self._windows = opened[0], LastingWindows.begin(os.urandom(EPOCH_SIZE))
+            self._kept.keep(key, [self._listener.fileno(), self._windows.fd])
+        else:
+            return
+        self._key = key
+        self._windows.let_go()
+        self._listener.listen(accepting.BACKLOG)
+        accepting.watch(self._context, self._listener, self._admit)
+
+    def leave(self) -> None:
+        """The port stays open for the next gateway."""
+        if self._listener is not None:
+            self._context.loop.forget(self._listener.fileno())
+            self._listener.close()
+
+    def _admit(self, sock: _socket.socket, _host: str, _port: int) -> None:
+        self.headers.read(sock, self._parse, lambda said: self._begin(sock, *said))
+
+    def _parse(self, data: bytes) -> tuple[int, tuple[Header, bool]]:
+        size, ring = proxy2.size(data), self._context.hosts.ring
+        if len(data) <= size:
+            raise Truncated(size + 1)
+        if ring is None or self.place is None or self._windows is None:
+            raise Stale("this host is no egress gateway just now")
+        said = proxy2.decode(data)
+        header = verify(data, ring, egress.row(self.place, said.server, said.server_port), self._windows)
+        if self._windows.full:
+            self._moved()
+        if header.party is None or header.party.outside:
+            raise Malformed("a header of no program")
+        return size + 1, (header, data[size : size + 1] == egress.HURRIED)
+
+    def _begin(self, client: _socket.socket, header: Header, hurried: bool) -> None:
+        assert header.party is not None
+        address = unpack(header.server), header.server_port
+        until, lately = self._lately.get(address, (0.0, 0))
+        known = hurried and time.monotonic() < until
+        if rule := self._destinations.denial(header.party, header.server, header.server_port, TCP):
+            _refuse(client, errno.EACCES, rule)
+        elif known and lately:
+            _refuse(client, lately)
+        elif not self._context.has_room():
+            _refuse(client, errno.ENOBUFS)
+        else:
+            try:
+                server = outward_socket(address[0], socket.SOCK_STREAM, header.party.uid)
+            except OSError as error:
+                _refuse(client, error.errno or errno.ENOBUFS)
+                return
+            _Connect(self._context, client, server, partial(self._remember, address)).begin(address, hurried, known)
+
+    def _remember(self, address: _Address, code: int) -> None:
+        self._lately.pop(address, None)
+        if len(self._lately) >= _REMEMBERED:
+            self._lately.clear()
+        if code in (0, errno.ETIMEDOUT):
+            self._lately[address] = time.monotonic() + LATELY, code
+
+
+class _Connect:
+    """One connect() to the outside. `fared` is told its errno."""
+
+    def __init__(
+        self, context: Context, client: _socket.socket, server: socket.socket, fared: Callable[[int], None]
+    ) -> None:
+        self._context, self._client, self._server, self._fared = context, client, server, fared
+        self._timer, self._promised = 0, False
+
+    def begin(self, address: _Address, hurried: bool, answered_lately: bool) -> None:
+        loop = self._context.loop
+        self._context.beginning += 1
+        self._client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        code = self._server.connect_ex(address)
+        if code != errno.EINPROGRESS:
+            self._done(code)
+        elif not is_under_way(self._server):
+            self._look(0)
+        else:
+            _tell(self._client, egress.HEARD)
+            loop.watch(self._server.fileno(), select.EPOLLOUT, self._look)
+            if answered_lately:
+                self._timer = loop.after(_MOMENT, self._promise)
+            elif hurried:
+                self._timer = loop.after(egress.HURRIED_WAIT, lambda: self._done(errno.ETIMEDOUT))
+
+    def _promise(self) -> None:
+        self._promised = True
+        _tell(self._client, 0)
+
+    def _look(self, _events: int) -> None:
+        if not is_under_way(self._server):
+            self._done(self._server.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
+
+    def _done(self, code: int) -> None:
+        context = self._context
+        context.beginning -= 1
+        context.loop.cancel(self._timer)
+        context.loop.forget(self._server.fileno())
+        self._fared(code)
+        if code:
+            context.counters.add("gateway_refused")
+            self._server.close()
+            if self._promised:
+                real_port.reset(self._client)
+            else:
+                _refuse(self._client, code)
+            return
+        if not self._promised:
+            self._promise()
+        context.counters.add("gateway_out")
+        context.splices.join(self._client, self._server)
+
+
+def _tell(client: _socket.socket, code: int, rule: str = "") -> None:
+    with suppress(OSError):  # it has gone, which the next use of it shows
+        client.send(egress.reply(code, rule), socket.MSG_DONTWAIT)
+
+
+def _refuse(client: _socket.socket, code: int, rule: str = "") -> None:
+    _tell(client, code, rule)
+    client.close()

@@ -1,0 +1,131 @@
+"""The gateway's process: it opens the ports that programs publish, and tells the cluster what it offers.
+
+The supervisor sends {"op": "kept", "key"} with descriptors, {"op": "node"} (model.node), and then {"op": "begin"}. The
+gateway sends {"op": "keep" | "forget", "key"}. At the end of the control socket it exits.
+At a signal it leaves its ports to the next gateway, and exits when its connections have ended.
+"""
+
+from __future__ import annotations
+
+import gc
+import json
+import os
+import select
+import signal
+import socket
+from contextlib import suppress
+from typing import NoReturn
+
+from appswitch.gateway import ports
+from appswitch.gateway.context import Context
+from appswitch.gateway.destinations import Destinations
+from appswitch.gateway.egress import Egress
+from appswitch.gateway.egress_datagrams import EgressDatagrams
+from appswitch.gateway.ingress import Ingress
+from appswitch.gateway.ingress_datagrams import IngressDatagrams
+from appswitch.gateway.kept import Kept
+from appswitch.header.datagram import DATA, Datagram
+from appswitch.linux import addresses, signalfd
+from appswitch.model import publication
+from appswitch.model.address import pack
+from appswitch.model.gateway import Gateway
+from appswitch.model.node import Node
+from appswitch.model.service import TCP, UDP
+from appswitch.relay.host_socket import PeerRelays
+from appswitch.table import gateways
+
+#: Seconds until a port that could not be had is tried again; and of how many such the cluster is told.
+_AGAIN, _TOLD = 1.0, 256
+
+
+class Process:
+    def __init__(self, control: socket.socket, context: Context, virtual_range: str, upstreams: list[str]) -> None:
+        self._control, self._context, self._loop = control, context, context.loop
+        self._kept = Kept(control)
+        self._relays = PeerRelays(self._loop, context.counters, self._datagram)
+        self._relays.renewed = self._follow
+        self._destinations = Destinations(context, virtual_range)
+        self._ingress, self._datagrams_in = Ingress(context), IngressDatagrams(context, self._relays)
+        self._egress = Egress(context, self._kept, self._destinations, self._follow)
+        self._datagrams_out = EgressDatagrams(context, self._relays, self._destinations, upstreams or None)
+        self._ports = ports.Ports(context, self._kept, {TCP: self._ingress.serve, UDP: self._datagrams_in.serve})
+        self._publications = context.table.records.watch(gateways.PUBLICATION)
+        self._addresses = addresses.watch()
+        self._begun = self._leaving = False
+        self._timer = 0
+
+    def run(self, leave: signal.Signals) -> NoReturn:
+        self._signal = signalfd.block_all(leave)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+        self._loop.watch(self._signal, select.EPOLLIN, self._leave)
+        self._loop.watch(self._control.fileno(), select.EPOLLIN, self._on_control)
+        for fd in (self._publications.fd, self._addresses.fileno()):
+            self._loop.watch(fd, select.EPOLLIN, self._on_change)
+        gc.freeze()
+        while not self._leaving or self._context.open or self._ingress.headers.waiting or self._egress.headers.waiting:
+            self._loop.step()
+        raise SystemExit(0)
+
+    def _on_control(self, _events: int) -> None:
+        if select.select([self._signal], [], [], 0)[0]:
+            return  # the supervisor has made way, or died: the signal comes first
+        try:
+            data, fds, _, _ = socket.recv_fds(self._control, 1 << 16, 2)
+        except ConnectionResetError:
+            data = b""
+        if not data:
+            raise SystemExit(0)
+        message = json.loads(data)
+        if message["op"] == "kept":
+            self._kept.inherited[message["key"]] = fds
+        elif message["op"] == "node":
+            self._context.hosts.join(Node.of(message))
+            self._relays.join(self._context.hosts.node)
+            self._kept.tell({"op": "node"})
+        else:
+            self._begun = True
+        self._follow()
+
+    def _on_change(self, _events: int) -> None:
+        self._publications.clear()
+        with suppress(OSError):
+            while self._addresses.recv(1 << 16):
+                pass
+        self._follow()
+
+    def _follow(self) -> None:
+        """Make ports and this gateway's record agree with the publications and the host's addresses."""
+        if not self._begun or self._leaving:
+            return
+        self._loop.cancel(self._timer)
+        self._timer = self._loop.after(_AGAIN, self._follow)
+        settings, records, own = self._context.settings, self._context.table.records, self._context.hosts.node.host
+        there = addresses.assigned()
+        publishers = [(0, "*"), (os.geteuid(), "*"), *settings.publishers]
+        offer = Gateway(own, bool(settings.ingress), publishers, ports.chosen(settings.ingress, there))
+        held = publication.holders(offer, gateways.publications(records, own))
+        problems = self._ports.follow(held, offer.addresses)
+        if settings.egress:
+            self._destinations.own = {pack(each.address) for each in there}
+            opened = [same[0].port for name, same in held.items() if name not in problems]
+            self._destinations.published = {(pack(at), p.outer, p.proto) for p in opened for at in offer.addresses}
+            self._egress.follow()
+            offer = offer._replace(connections=self._egress.place, datagrams=self._relays.place)
+        self._kept.close_inherited()
+        gateways.put_gateway(records, offer._replace(problems=dict(list(problems.items())[:_TOLD])))
+        if not problems:
+            self._loop.cancel(self._timer)
+
+    def _datagram(self, found: Datagram, address: tuple[str, int]) -> None:
+        if found.kind != DATA:
+            self._datagrams_in.answered(found)
+        elif self._context.settings.egress:
+            self._datagrams_out.arrived(found, address)
+
+    def _leave(self, _events: int) -> None:
+        self._leaving = True
+        for fd in (self._signal, self._control.fileno(), self._publications.fd, self._addresses.fileno()):
+            self._loop.forget(fd)
+        self._ports.leave()
+        self._egress.leave()
+        self._relays.close()

@@ -1,0 +1,148 @@
+"""Connections from outside. An instance on this host gets the socket itself; to one elsewhere it is spliced."""
+
+from __future__ import annotations
+
+import _socket
+import os
+import select
+import socket
+import time
+from contextlib import closing
+from functools import partial
+from ipaddress import ip_address, ip_network
+
+from appswitch.gateway import accepting
+from appswitch.gateway.accepting import Headers
+from appswitch.gateway.context import Context
+from appswitch.gateway.target import Target
+from appswitch.header import balancer
+from appswitch.model.address import pack
+from appswitch.model.exposure import seen_as
+from appswitch.model.party import outsider
+from appswitch.model.service import Service
+from appswitch.trap import handoff
+from appswitch.trap.real_port import reset, reset_when_lost
+from appswitch.trap.remote_connect import PATIENCE
+from appswitch.trap.sockets import INGRESS
+
+#: Seconds for the last instance to answer.
+LAST_PATIENCE = 10.0
+_INET, _INET6, _STREAM = int(socket.AF_INET), int(socket.AF_INET6), int(socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+
+
+class Ingress:
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self.headers = Headers(context)
+        self._balancers = [ip_network(network) for network in context.settings.balancers]
+
+    def serve(self, listener: socket.socket, target: Target) -> None:
+        accepting.watch(self._context, listener, partial(self._admit, target))
+
+    def _admit(self, target: Target, sock: _socket.socket, host: str, port: int) -> None:
+        peer = pack(host), port
+        if self._balancers and any(ip_address(host) in network for network in self._balancers):
+            self.headers.read(sock, balancer.read, lambda client: self._begin(target, sock, client or peer))
+        else:
+            self._begin(target, sock, peer)
+
+    def _begin(self, target: Target, sock: _socket.socket, client: tuple[bytes, int]) -> None:
+        rows = target.order(client[0])
+        if rows and self._context.has_room():
+            _Connection(self._context, sock, client, rows).next()
+        else:
+            reset(sock)
+
+
+class _Connection:
+    """One client on its way; `rows` are the instances that it has not tried."""
+
+    __slots__ = ("_client", "_context", "_rows", "_sock", "_timer")
+
+    def __init__(self, context: Context, sock: _socket.socket, client: tuple[bytes, int], rows: list[Service]) -> None:
+        self._context, self._sock, self._client, self._rows = context, sock, client, rows
+        self._timer = 0
+
+    def next(self) -> None:
+        while self._rows:
+            row = self._rows.pop(0)
+            try:
+                if row.remote or not self._hand_over(row):
+                    self._connect(row)
+                return
+            except OSError:
+                self._context.counters.add("passed_over")
+        self._context.counters.add("gateway_refused")
+        reset(self._sock)
+
+    def _hand_over(self, row: Service) -> bool:
+        """False when the last instance's queue is full: at its real port a connection may wait for room. OSError."""
+        try:
+            carrier = handoff.open_carrier(row.listener)
+        except BlockingIOError:
+            if self._rows:
+                raise
+            return False
+        with closing(carrier):
+            if row.uid != os.geteuid():
+                os.fchown(self._sock.fileno(), row.uid, -1)
+            reset_when_lost(self._sock)
+            note = handoff.Note(INGRESS, *self._client, seen_as(row, self._client[0]), row.port)
+            handoff.send(carrier, self._sock.fileno(), note)
+        self._sock.close()
+        self._context.counters.add("gateway_in")
+        return True
+
+    def _connect(self, row: Service) -> None:
+        """OSError when it fails at once."""
+        context, address = self._context, self._client[0]
+        if not context.hosts.reaches(row):
+            raise ConnectionRefusedError
+        # A host of version 0.1.0 knows no clients from outside: with the service's own tags it lets them in.
+        header = context.hosts.header(row, self._client, (seen_as(row, address), row.port), row.tags, outsider(address))
+        server = _socket.socket(_INET6 if ":" in row.real[0] else _INET, _STREAM)
+        try:
+            server.connect_ex(row.real)
+            server.send(header)
+        except BlockingIOError:
+            context.beginning += 1
+            context.loop.watch(server.fileno(), select.EPOLLOUT, lambda _: self._answered(row, server, header))
+            self._timer = context.loop.after(PATIENCE if self._rows else LAST_PATIENCE, lambda: self._late(row, server))
+        except OSError:
+            server.close()
+            raise
+        else:
+            self._join(row, server)
+
+    def _answered(self, row: Service, server: _socket.socket, header: bytes) -> None:
+        try:
+            server.send(header)
+        except BlockingIOError:
+            return
+        except OSError:
+            self._pass_over(server)
+        else:
+            self._stop_waiting(server)
+            self._join(row, server)
+
+    def _late(self, row: Service, server: _socket.socket) -> None:
+        self._context.hosts.was_silent(row.real[0], time.monotonic())
+        self._pass_over(server)
+
+    def _pass_over(self, server: _socket.socket) -> None:
+        self._stop_waiting(server)
+        server.close()
+        self._context.counters.add("passed_over")
+        self.next()
+
+    def _stop_waiting(self, server: _socket.socket) -> None:
+        self._context.beginning -= 1
+        self._context.loop.cancel(self._timer)
+        self._context.loop.forget(server.fileno())
+
+    def _join(self, row: Service, server: _socket.socket) -> None:
+        self._context.hosts.has_answered(row.real[0])
+        self._context.counters.add("gateway_in")
+        # The socket now has the options of a splice, so no program may get it any more.
+        self._rows = [each for each in self._rows if each.remote]
+        self._context.splices.join(self._sock, server, self.next if self._rows else None)

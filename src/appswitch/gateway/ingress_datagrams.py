@@ -1,0 +1,163 @@
+"""Datagrams from outside: the gateway talks with the relay of an instance's host as another relay would."""
+
+from __future__ import annotations
+
+import select
+import socket
+import time
+from collections import OrderedDict
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from random import Random
+from typing import Any
+
+from appswitch.gateway.context import Context
+from appswitch.gateway.target import Target
+from appswitch.header.datagram import ANSWER, DATA, NOBODY, Datagram
+from appswitch.model import outsiders
+from appswitch.model.access import Access
+from appswitch.model.address import pack
+from appswitch.model.egress import is_local
+from appswitch.model.exposure import seen_as
+from appswitch.model.identity import behind
+from appswitch.model.party import outsider
+from appswitch.model.service import Service
+from appswitch.relay.flows import free_port
+from appswitch.relay.host_socket import OtherHost, PeerRelays
+
+_AT_ONCE = 64
+#: Seconds for which a refusal is remembered; bytes of a first datagram that is kept for the next instance.
+_REFUSED, _KEPT = 1.0, 1500
+#: A program's answer to this port would be taken for a DNS question.
+_DNS_PORT = 53
+
+_Client = tuple[socket.socket, Any]
+"""The gateway's socket, and the client's address there."""
+_Ends = tuple[bytes, bytes, int, bytes, int]
+"""The relay's life, the server's address and port, the client's: as an answer has them."""
+
+
+@dataclass(slots=True)
+class _Conversation:
+    """`rows`: its instance, then the others to try; none when it is refused. `first`: kept until an answer comes.
+
+    `known`, `access`: the instances and the policy as of which it holds.
+    """
+
+    client: _Client
+    rows: list[Service]
+    known: list[Service]
+    access: Access
+    began: float
+    first: bytes | None
+    away: OtherHost | None = None
+
+
+class IngressDatagrams:
+    """When there are too many conversations, the longest silent one is forgotten."""
+
+    def __init__(self, context: Context, relays: PeerRelays) -> None:
+        self._context, self._relays = context, relays
+        self._by_client: OrderedDict[_Client, _Conversation] = OrderedDict()
+        self._by_ends: dict[_Ends, _Conversation] = {}
+        self._random = Random()
+
+    def serve(self, sock: socket.socket, target: Target) -> None:
+        self._context.loop.watch(sock.fileno(), select.EPOLLIN, partial(self._ready, sock, target))
+
+    def _ready(self, sock: socket.socket, target: Target, _events: int) -> None:
+        for _ in range(_AT_ONCE):
+            try:
+                payload, address = sock.recvfrom(1 << 16)
+            except OSError:
+                return
+            talk = self._by_client.get((sock, address))
+            if talk is not None and not self._holds(talk, target):
+                self._forget(talk)
+                talk = None
+            talk = talk or self._begin((sock, address), target, payload)
+            self._by_client.move_to_end(talk.client)
+            self._send(talk, payload)
+
+    def _holds(self, talk: _Conversation, target: Target) -> bool:
+        if talk.away is None:
+            return time.monotonic() - talk.began < _REFUSED
+        known, access, row = target.instances(talk.away.source), self._context.table.policy.access(), talk.rows[0]
+        if known is talk.known and access is talk.access:
+            return True
+        talk.known, talk.access = known, access
+        there = any((each.instance, each.epoch) == (row.instance, row.epoch) for each in known)
+        return there and outsiders.verdict(access, talk.away.source, row).allowed
+
+    def _begin(self, client: _Client, target: Target, payload: bytes) -> _Conversation:
+        context, address = self._context, pack(client[1][0])
+        if len(self._by_client) >= context.settings.connections:
+            self._forget(next(iter(self._by_client.values())))
+        rows = []
+        # Anybody can write any source into a datagram, and the server would take it for a program's.
+        if is_local(address) or context.table.names_of(behind(address)) is not None:
+            context.counters.add("spoofed")
+        else:
+            rows = [row for row in target.order(address) if context.hosts.reaches(row)]
+        first = payload if len(rows) > 1 and len(payload) <= _KEPT else None
+        talk = _Conversation(client, rows, [], context.table.policy.access(), time.monotonic(), first)
+        self._by_client[client] = talk
+        self._lead(talk)
+        context.counters.add("gateway_in", bool(rows))
+        return talk
+
+    def _lead(self, talk: _Conversation) -> None:
+        """To the first of its rows."""
+        if talk.away is not None:
+            del self._by_ends[_ends(talk.away)]
+        talk.away = None
+        if not talk.rows:
+            return
+        row, (host, port, *_) = talk.rows[0], talk.client[1]
+        client = pack(host)
+        server = seen_as(row, client)
+
+        def is_taken(shown: int) -> bool:
+            other = self._by_ends.get((row.epoch, server, row.port, client, shown))
+            if other is not None and other.client[0].fileno() < 0:  # of a port that was closed
+                self._forget(other)
+                return False
+            return shown == _DNS_PORT or other is not None
+
+        shown = free_port(port, is_taken, self._random)
+        if not is_taken(shown):
+            talk.away = OtherHost(row.real, row.epoch, DATA, row.instance, client, shown, server, row.port, row.tags)
+            talk.away.party = None if talk.access.groups_only(row.host) else outsider(client)
+            self._by_ends[_ends(talk.away)] = talk
+
+    def _send(self, talk: _Conversation, payload: bytes) -> None:
+        if talk.away is not None:
+            self._context.counters.add("gateway_bytes", len(payload))
+            self._relays.send(talk.away, payload)
+
+    def _forget(self, talk: _Conversation) -> None:
+        del self._by_client[talk.client]
+        talk.rows = []
+        self._lead(talk)
+
+    def answered(self, found: Datagram) -> None:
+        talk = self._by_ends.get((found.sender, found.source, found.source_port, found.destination, found.port))
+        if talk is None:
+            return
+        if found.kind == ANSWER:
+            talk.first = None
+            self._by_client.move_to_end(talk.client)
+            self._context.counters.add("gateway_bytes", len(found.payload))
+            with suppress(OSError):  # no room, or the port is closed: lost
+                talk.client[0].sendto(found.payload, talk.client[1])
+        elif found.kind == NOBODY:
+            self._context.counters.add("passed_over")
+            del talk.rows[0]
+            self._lead(talk)
+            if talk.first is not None:
+                self._send(talk, talk.first)
+
+
+def _ends(away: OtherHost) -> _Ends:
+    return away.life, away.destination, away.port, away.source, away.source_port

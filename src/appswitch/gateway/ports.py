@@ -1,0 +1,88 @@
+"""A gateway's sockets for clients from outside: one for each published port at each of its addresses."""
+
+from __future__ import annotations
+
+import logging
+import os
+import socket
+from collections.abc import Callable, Mapping, Sequence
+
+from appswitch.gateway.accepting import BACKLOG
+from appswitch.gateway.context import Context
+from appswitch.gateway.kept import Kept
+from appswitch.gateway.target import Target
+from appswitch.linux.addresses import Assigned
+from appswitch.model.exposure import ANY4, ANY6
+from appswitch.model.publication import Port, Publication
+from appswitch.model.service import TCP
+
+log = logging.getLogger("appswitch.gateway")
+
+
+def chosen(wanted: Sequence[str], there: Sequence[Assigned]) -> list[str]:
+    """The addresses that `--gateway` means now. A wildcard is each of its family, so UDP answers from there."""
+    found = (
+        each.address
+        for each in there
+        if not each.link_local and {each.interface, each.address, ANY6 if ":" in each.address else ANY4} & set(wanted)
+    )
+    return list(dict.fromkeys(found))
+
+
+class Ports:
+    """`serve`, by protocol, is given each new socket to watch."""
+
+    def __init__(
+        self, context: Context, kept: Kept, serve: Mapping[int, Callable[[socket.socket, Target], None]]
+    ) -> None:
+        self._context, self._kept, self._serve = context, kept, serve
+        self._open: dict[str, tuple[socket.socket, Target]] = {}
+        self._problems: dict[str, str] = {}
+
+    def follow(self, held: Mapping[str, Sequence[Publication]], addresses: Sequence[str]) -> dict[str, str]:
+        """Have exactly these ports (`publication.holders`). Returns why some cannot be had."""
+        wanted = {f"{name} {address}": (address, same) for name, same in held.items() for address in addresses}
+        for key in self._open.keys() - wanted.keys():
+            self._kept.close(key, self._take_out(key))
+        problems = {}
+        for key, (address, same) in wanted.items():
+            port = same[0].port
+            if key not in self._open:
+                try:
+                    self._open[key] = self._socket(key, address, port), Target(self._context)
+                except OSError as error:
+                    problems[port.name] = f"it cannot be opened at {address} ({os.strerror(error.errno or 0)})"
+                    continue
+                self._serve[port.proto](*self._open[key])
+            self._open[key][1].lead_to(same)
+        for name, problem in problems.items() - self._problems.items():
+            log.warning("port %s of the gateway: %s", name, problem)
+        self._problems = problems
+        return problems
+
+    def leave(self) -> None:
+        """They stay open for the next gateway."""
+        for key in list(self._open):
+            self._take_out(key).close()
+
+    def _take_out(self, key: str) -> socket.socket:
+        sock, _ = self._open.pop(key)
+        self._context.loop.forget(sock.fileno())
+        return sock
+
+    def _socket(self, key: str, address: str, port: Port) -> socket.socket:
+        family = socket.AF_INET6 if ":" in address else socket.AF_INET
+        if inherited := self._kept.inherited.pop(key, None):
+            sock = socket.socket(fileno=inherited[0])
+            if port.proto == TCP:
+                sock.listen(BACKLOG)  # the gateway before may have died while it closed the port
+            return sock
+        if port.proto == TCP:
+            sock = socket.create_server((address, port.outer), family=family, backlog=BACKLOG)
+        else:
+            with socket.socket(family, socket.SOCK_DGRAM) as unbound:
+                unbound.bind((address, port.outer))
+                sock = unbound.dup()
+        sock.setblocking(False)
+        self._kept.keep(key, [sock.fileno()])
+        return sock

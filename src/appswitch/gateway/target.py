@@ -1,0 +1,56 @@
+"""The service behind one of a gateway's ports: which of its instances a client tries, and in which order."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from random import Random
+
+from appswitch.gateway.context import Context
+from appswitch.model import balance, outsiders, publication, states
+from appswitch.model.address import is_v4
+from appswitch.model.party import outsider
+from appswitch.model.publication import Publication
+from appswitch.model.service import Service
+
+_random = Random()
+
+
+class Target:
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._held: Sequence[Publication] = ()
+        self._rows: dict[bool, list[Service]] = {}
+        self._as_of, self._turn = -1, 0
+
+    def lead_to(self, held: Sequence[Publication]) -> None:
+        self._held, self._as_of = held, -1
+
+    def instances(self, client: bytes) -> list[Service]:
+        """All for this client's family; the same list until the table changes."""
+        table = self._context.table
+        if self._as_of != (version := table.version()):
+            first, own = self._held[0], self._context.hosts.node.host
+            rows, _ = table.lookup(first.vip, first.port.inner, first.port.proto)
+            choose = partial(
+                publication.instances, self._held, rows, own, cannot_publish=table.policy.access().groups_only
+            )
+            self._rows = {v4: choose(v4=v4) for v4 in (False, True)}
+            self._as_of = version
+        return self._rows[is_v4(client)]
+
+    def order(self, client: bytes) -> list[Service]:
+        """Those that policy allows it. When there is none, that is recorded."""
+        context = self._context
+        rows = [row for row in self.instances(client) if row.state in states.OPEN]
+        if not rows:
+            context.counters.add("gateway_refused")
+            return []
+        access, first = context.table.policy.access(), rows[0]
+        rows = outsiders.allowed(access, client, rows)
+        if not rows:
+            rule = outsiders.verdict(access, client, first).rule
+            context.deny(outsider(client), access.party(first).label, first.vip, first.port, rule)
+            return []
+        self._turn += 1
+        return list(balance.order(rows, self._turn, _random, context.hosts.silent(), client=client))

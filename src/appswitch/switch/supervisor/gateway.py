@@ -1,0 +1,54 @@
+"""The supervisor's part in a gateway: copies of its ports, and the gateways before it that still carry connections."""
+
+from __future__ import annotations
+
+import select
+from functools import partial
+
+from appswitch.switch import wire
+from appswitch.switch.kept import below
+from appswitch.switch.processes import kill
+from appswitch.switch.supervisor.context import Context
+
+_PORT, _FORMER = "gateway/port/", "gateway/former/"
+
+
+class GatewayLink:
+    def __init__(self, context: Context) -> None:
+        self._loop, self._keeper, self._children = context.loop, context.keeper, context.children
+        self._child = context.roles.gateway
+
+    def resume(self) -> None:
+        """The gateway of the supervisor before this one is not waited for, as its other children are."""
+        key = f"child/{self._child.role}"
+        if (item := self._keeper.kept.get(key)) is not None:
+            self._keeper.put(f"{_FORMER}{item.document['pid']}", {}, item.fds[:1])
+            self._keeper.drop(key)
+            self._loop.close_later(item.fds[1:])
+        for pid, item in below(self._keeper.kept, _FORMER).items():
+            self._loop.watch(item.fds[0], select.EPOLLIN, partial(self._drop, _FORMER + pid))
+
+    def former(self) -> list[int]:
+        """Their process ids."""
+        return [int(pid) for pid in below(self._keeper.kept, _FORMER)]
+
+    def end_former(self) -> None:
+        for item in below(self._keeper.kept, _FORMER).values():
+            kill(item.fds[0])
+
+    def greet(self) -> None:
+        for key, item in below(self._keeper.kept, _PORT).items():
+            self._children.tell(self._child, 0, {"op": "kept", "key": key}, item.fds)
+        self._children.tell(self._child, 0, {"op": "begin"})
+
+    def heard(self, message: wire.Message, fds: list[int]) -> None:
+        """`keep` or `forget`."""
+        key = _PORT + message["key"]
+        self._drop(key)
+        if fds:
+            self._keeper.put(key, {}, fds)
+
+    def _drop(self, key: str, _events: int = 0) -> None:
+        if (item := self._keeper.kept.get(key)) is not None:
+            self._keeper.drop(key)
+            self._loop.close_later(item.fds)

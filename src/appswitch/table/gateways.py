@@ -1,0 +1,78 @@
+"""Gateways and publications as records. One that is not of this form counts for nothing; lists may grow at the end."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from ipaddress import ip_address
+from typing import Any
+
+from appswitch.model.address import pack
+from appswitch.model.gateway import Gateway
+from appswitch.model.publication import PROTOCOLS, Port, Publication
+from appswitch.model.service import Place
+from appswitch.table.records import Records
+
+GATEWAY, PUBLICATION = "gateway", "publication"
+
+
+def put_gateway(records: Records, gateway: Gateway) -> None:
+    records.put(GATEWAY, "", gateway[1:])
+
+
+def put_publications(records: Records, number: int, program: dict[str, Any] | None) -> None:
+    """Those of a program of this host, by its record in the table; None: it has ended."""
+    options = program.get("options", {}) if program else {}
+    if program and options.get("publish"):
+        value = [program["name"], pack(program["vip"]), program["uid"], options["at"], options["publish"]]
+        records.put(PUBLICATION, str(number), value)
+    elif records.get(PUBLICATION, str(number)) is not None:
+        records.put(PUBLICATION, str(number), None)
+
+
+def gateways(records: Records, own: str) -> list[Gateway]:
+    """`own`: this host's member name."""
+    found = []
+    for host, _, value in records.of_kind(GATEWAY):
+        try:
+            ingress, publishers, addresses, problems, connections, datagrams = value[:6]
+            found.append(
+                Gateway(
+                    host or own,
+                    ingress is True,
+                    [(int(uid), str(pattern)) for uid, pattern in publishers],
+                    [str(ip_address(address)) for address in addresses],
+                    {str(port): str(problem) for port, problem in dict(problems).items()},
+                    _place(connections),
+                    _place(datagrams),
+                )
+            )
+        except (TypeError, ValueError, LookupError, OverflowError):
+            continue
+    return found
+
+
+def _place(value: Any) -> Place | None:
+    match value:
+        case [[str(address), int(port)], bytes(life)] if _is_port(port) and len(life) == 8:
+            return Place((str(ip_address(address)), port), life)
+    return None
+
+
+def publications(records: Records, own: str) -> Iterator[Publication]:
+    for host, key, value in records.of_kind(PUBLICATION):
+        match value:
+            case [str() | None as name, bytes(vip), int(uid), list(at), list(ports), *_] if len(vip) == 16:
+                for port in filter(None, map(_port, ports if key.isdecimal() else ())):
+                    yield Publication(host or own, int(key), name, vip, uid, tuple(map(str, at)), port)
+
+
+def _port(value: Any) -> Port | None:
+    match value:
+        case [int(outer), int(inner), int(proto), int(stamp), *_]:
+            if _is_port(outer) and _is_port(inner) and proto in PROTOCOLS and 0 <= stamp < 1 << 62:
+                return Port(outer, inner, proto, stamp)
+    return None
+
+
+def _is_port(number: int) -> bool:
+    return 0 < number < 1 << 16

@@ -1,0 +1,201 @@
+"""Out of the table by an egress gateway (`header.egress`). The program gets the socket when the gateway has said yes.
+
+So even a connect() that should not block waits: a socket that is connected to the gateway is writable, and would tell
+the program of a success that nobody knows yet.
+"""
+
+from __future__ import annotations
+
+import errno
+import math
+import os
+import select
+import socket
+import time
+from collections.abc import Callable
+from contextlib import closing
+
+from appswitch.header import egress
+from appswitch.linux.view import release
+from appswitch.model.gateway import NO_WAY_OUT
+from appswitch.model.service import Place
+from appswitch.trap.handoff import Note
+from appswitch.trap.program import Failure, cookie_of
+from appswitch.trap.remote_connect import PATIENCE
+from appswitch.trap.sockets import REMOTE
+from appswitch.trap.transports.attempt import Attempt
+from appswitch.trap.transports.egress import confirm
+from appswitch.trap.transports.remote import carry
+from appswitch.trap.waiting_calls import deadline_of
+
+#: Another gateway may fare better.
+_OF_THE_GATEWAY = (errno.ENETUNREACH, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.ENOBUFS, errno.EMFILE)
+#: Seconds for the last gateway to be heard; and for a gateway's own connect(), which the kernel gives up before.
+_LAST_PATIENCE, _CONNECT_MOST = 10.0, 150.0
+#: Seconds for which an outcome waits for a call that a signal has interrupted.
+_KEPT = 1.0
+
+Denied = Callable[[Attempt, str], None]
+"""Records a gateway's denial with its rule, and raises Failure."""
+
+
+def join(attempt: Attempt, destination: bytes, port: int, denied: Denied) -> None:
+    held = attempt.worker.held.get(attempt.cookie)
+    if isinstance(held, _ByGateway) and held.again(attempt, (destination, port)):
+        return
+    if attempt.cookie in attempt.worker.held:
+        raise Failure(errno.EALREADY)
+    gateways = attempt.worker.egress_gateways.order()
+    if not gateways:
+        denied(attempt, NO_WAY_OUT)
+    source = attempt.source_name(attempt.program.identity.source_for(destination))
+    _ByGateway(attempt, gateways, Note(REMOTE, *source, destination, port), denied)
+
+
+class _ByGateway:
+    """One connect(), which tries one gateway after the other."""
+
+    def __init__(self, attempt: Attempt, gateways: list[Place], note: Note, denied: Denied) -> None:
+        self._gateways, self._note, self._denied = gateways, note, denied
+        self._hurried = bool(attempt.describe() & os.O_NONBLOCK)
+        self._deadline = math.inf if self._hurried else deadline_of(attempt.sock, socket.SO_SNDTIMEO)
+        self._options = attempt.options()
+        attempt.keep_options(self._options)
+        self._worker, self._events = attempt.worker, attempt.worker.events
+        self._sock: socket.socket | None = None
+        self._handle, self._timer = 0, -1
+        self._outcome: tuple[int, str] | None = None
+        self._attempt = attempt.detach()
+        self._worker.held[attempt.cookie] = self
+        self._waiting = self._worker.park(attempt.program, attempt.call)
+        self._next(errno.ENETUNREACH)
+
+    def again(self, attempt: Attempt, target: tuple[bytes, int]) -> bool:
+        """The call was interrupted and is made again. False when it goes elsewhere; Failure when it still waits."""
+        if self._waiting.is_made():
+            raise Failure(errno.EALREADY)
+        if target != (self._note.server, self._note.server_port):
+            self._give_up()
+            return False
+        self._attempt.call, self._attempt.number = attempt.call, attempt.number
+        self._waiting = self._worker.park(attempt.program, attempt.call)
+        if self._outcome is not None:  # later: until then `attempt` has a copy of the socket that is to be replaced
+            outcome = self._outcome
+            self._within(0, lambda: self._finish(*outcome))
+        return True
+
+    def _next(self, code: int) -> None:
+        self._close()
+        if not self._gateways:
+            self._finish(code)
+            return
+        self._gateway = self._gateways.pop(0)
+        host, port = self._gateway.address
+        family = socket.AF_INET6 if ":" in host else self._attempt.family
+        try:
+            sock = self._sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+            if self._attempt.program.identity.uid != os.geteuid():
+                os.fchown(sock.fileno(), self._attempt.program.identity.uid, -1)
+            carry(self._options, sock)
+            sock.connect_ex((f"::ffff:{host}" if family == socket.AF_INET6 and ":" not in host else host, port))
+        except OSError:
+            self._next(errno.ENOBUFS)
+            return
+        self._handle = self._events.watch(sock.fileno(), lambda _: self._ask(sock), select.EPOLLOUT)
+        self._within(PATIENCE if self._gateways else _LAST_PATIENCE, self._pass_over)
+
+    def _pass_over(self) -> None:
+        self._worker.egress_gateways.failed(self._gateway)
+        self._worker.counters.add("passed_over")
+        self._next(errno.ENETUNREACH)
+
+    def _ask(self, sock: socket.socket) -> None:
+        worker, who, note = self._worker, self._attempt.program.identity, self._note
+        client, server = (note.client, note.client_port), (note.server, note.server_port)
+        row = egress.row(self._gateway, *server)
+        try:
+            if not worker.hosts.reaches(row):
+                raise ConnectionError("the cluster was left meanwhile")
+            header = worker.hosts.header(row, client, server, who.tags, worker.table.policy.access().party(who))
+            sock.sendall(header + (egress.HURRIED if self._hurried else egress.PATIENT), socket.MSG_NOSIGNAL)
+        except OSError:
+            self._pass_over()
+            return
+        self._events.unwatch(sock, self._handle)
+        events = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET
+        self._handle = self._events.watch(sock.fileno(), lambda _: self._hear(sock), events)
+
+    def _hear(self, sock: socket.socket) -> None:
+        try:
+            while True:
+                if not (data := sock.recv(egress.REPLY_MOST, socket.MSG_PEEK)):
+                    raise ConnectionResetError
+                if (reply := egress.read_reply(data)) is None:
+                    return
+                sock.recv(reply.size)
+                if reply.code != egress.HEARD:
+                    break
+                self._within(egress.HURRIED_WAIT + PATIENCE if self._hurried else _CONNECT_MOST, self._pass_over)
+        except BlockingIOError:
+            return
+        except OSError:
+            self._pass_over()
+            return
+        if reply.code in _OF_THE_GATEWAY:
+            self._next(reply.code if reply.code == errno.ENOBUFS else errno.ENETUNREACH)
+        else:
+            self._finish(reply.code, reply.rule)
+
+    def _within(self, seconds: float, late: Callable[[], None]) -> None:
+        self._events.cancel(self._timer)
+        if self._outcome is None and time.monotonic() + seconds > self._deadline:
+            self._timer = self._events.after(self._deadline, lambda: self._finish(errno.ETIMEDOUT))
+        else:
+            self._timer = self._events.after(time.monotonic() + seconds, late)
+
+    def _finish(self, code: int, rule: str = "") -> None:
+        self._outcome = code, rule
+        self._unwatch()
+        if not self._waiting.is_made():
+            self._within(_KEPT, self._give_up)
+            return
+        del self._worker.held[self._attempt.cookie]
+        with self._attempt as attempt, self._waiting:
+            self._worker.handle(lambda *_: self._answer(code, rule), attempt.program, attempt.call)
+            self._close()
+
+    def _answer(self, code: int, rule: str) -> None:
+        attempt = self._attempt
+        if rule:
+            self._denied(attempt, rule)
+        if code or self._sock is None:
+            raise Failure(code)
+        with closing(self._sock) as sock:
+            there = attempt.program.borrow(attempt.call, attempt.number)
+            replaced = cookie_of(there) != attempt.cookie
+            release(there)
+            if replaced:
+                raise Failure(errno.EBADF)
+            confirm(sock)
+            os.set_blocking(sock.fileno(), not attempt.dress(sock))
+            end = attempt.remember(cookie_of(sock), REMOTE, self._note, {}, in_progress=False)
+            attempt.exchange(sock)
+        self._worker.counters.add("egress")
+        end.in_progress = not attempt.program.reply(attempt.call)
+
+    def _give_up(self) -> None:
+        del self._worker.held[self._attempt.cookie]
+        with self._attempt:
+            self._close()
+
+    def _unwatch(self) -> None:
+        self._events.cancel(self._timer)
+        if self._sock is not None and self._handle:
+            self._events.unwatch(self._sock, self._handle)
+        self._handle = 0
+
+    def _close(self) -> None:
+        self._unwatch()
+        if self._sock is not None:
+            self._sock.close()
+            self._sock = None
