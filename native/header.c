@@ -6,6 +6,7 @@
 enum { FAMILY_AT = 13, LENGTH_AT = 14, FIXED = 16, TCP4 = 0x11, MAC_SIZE = 16 };
 /* From the client's port: both ports, the head of a field, instance, epoch and sender. */
 enum { COUNTER_AFTER_PORT = 4 + 3 + 3 * 8 };
+enum { ADMITTED_VERSION = 2 };
 
 static size_t port_at(const uint8_t *header) { return FIXED + (header[FAMILY_AT] == TCP4 ? 2 * 4 : 2 * 16); }
 
@@ -30,7 +31,7 @@ size_t header_write(uint8_t header[HEADER_LARGEST], const struct attempt *attemp
         return 0;
     Object pattern = PYTHON(pattern, ring, GET(attempt->reach, source), GET(attempt->reach, destination),
                             integer(ntohs(attempt->note.server.port)), GET(GET(attempt->call->program, identity), tags),
-                            GET(attempt->row, instance), epoch, GET(sender, _id));
+                            GET(attempt->row, instance), epoch, GET(sender, _id), GET(attempt->reach, client));
     size_t size = copy_bytes(header, HEADER_LARGEST - MAC_SIZE, pattern);
     uint64_t counter = as_unsigned(last) + 1;
     store(counters, epoch, unsigned_integer(counter));
@@ -50,6 +51,14 @@ static bool is_authentic(Object ring, const uint8_t *data, size_t size)
     return !difference;
 }
 
+/* Any write to the table may have brought another policy. */
+static bool still_holds(Object admitted)
+{
+    Object reading = CALL(FINAL(GET(GET(GET(core.worker, table), _env), begin))), version = METHOD(reading, id);
+    METHOD(reading, abort);
+    return as_int(version) == as_int(item(admitted, ADMITTED_VERSION));
+}
+
 /* Does `data` begin with a fresh header under today's first key, of a pattern that Python has let in to this row?
  * Then it counts as seen, and its size is returned. Else 0: Python finds out what is wrong, if anything is.
  */
@@ -66,7 +75,7 @@ size_t header_check(const uint8_t *data, size_t size, Object listener, struct no
     memcpy(pattern, data, whole);
     fill_in(pattern, 0, 0);
     Object known = lookup(GET(listener, admitted), bytes_of(pattern, whole - MAC_SIZE)), ring = GET(core.hosts, ring);
-    if (!known || GET(known, row) != GET(listener, row) || ring == Py_None)
+    if (!known || GET(known, row) != GET(listener, row) || ring == Py_None || !still_holds(known))
         return 0;
     if (!is_authentic(ring, data, whole - MAC_SIZE))
         return 0;

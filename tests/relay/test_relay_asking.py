@@ -13,6 +13,7 @@ import pytest
 from appswitch.header import datagram
 from appswitch.header.datagram import Datagram
 from appswitch.linux import device
+from appswitch.model.access import Access
 from appswitch.model.address import pack
 from appswitch.model.service import Place
 from appswitch.relay import packets, who_takes
@@ -33,6 +34,7 @@ class Cluster:
         self.hosts = ["", "b", "c", "d", "unknown"]
         self.outcome: list[object] = []
         self.stats: Counter[str] = Counter()
+        self.policy = SimpleNamespace(access=Access)
         self.asking = TakerQuestions(self, self, self, self.found, self.nobody)  # type: ignore[arg-type]
 
     def send(self, away: Any, payload: bytes) -> bool:

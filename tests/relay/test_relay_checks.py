@@ -5,6 +5,7 @@ import struct
 from types import SimpleNamespace
 
 from appswitch.header.datagram import DATA, Datagram
+from appswitch.model.access import Access
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.relay import packets
@@ -50,15 +51,17 @@ def test_another_hosts_datagram_needs_an_identity_a_socket_and_no_loopback() -> 
     program.id, program.balance, program.since = 1, "", 0.0
     program.identity = Identity("web", THERE, (), 0)
     program.diag = SimpleNamespace(takes=lambda *ends: ends[-1] == 80)
+    remote = SimpleNamespace(_table=SimpleNamespace(policy=SimpleNamespace(access=Access)))
 
     def refusal(**changes: object) -> object:
         said = Datagram(DATA, 0, b"", b"another!", 1, 1 << 24, HERE, THERE, 1000, 80, (), b"")
-        return RemoteConversations._refuses(None, program, said._replace(**changes))
+        return RemoteConversations._refuses(remote, program, said._replace(**changes))
 
     assert refusal() is None
     assert refusal(port=81) == (Reason.PORT, "")
     assert refusal(source=pack("::1")) == (Reason.NOBODY, "")
     assert refusal(source=pack("::1"), destination=pack("::1")) == (Reason.NOBODY, "")
+    assert refusal(source=pack("10.0.0.1")) == (Reason.NOBODY, "")
     program.identity = None
     assert refusal() == (Reason.NOBODY, "")
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import NamedTuple
 
 from appswitch.model.address import is_link_local, is_loopback
@@ -32,7 +32,7 @@ def decide(policy: Policy | None, client: Party, server: Party, port: int, proto
     by_groups = _OUTSIDE if client.outside or server.outside else check(client.tags, server.tags)
     if policy is None:
         return by_groups
-    if client == server and None not in client:
+    if client == server and client.host is not None:
         return _ITSELF
     if (rule := policy.rules.first(client, server, port, protocol)) is not None:
         words = f"rule {rule.name!r}" if rule.name else "the rule"
@@ -51,17 +51,18 @@ def decide(policy: Policy | None, client: Party, server: Party, port: int, proto
 class Access:
     """As of one moment. `host`: this one's name.
 
-    `users` gives the names of a host's users by their numbers as text ("": of this host); None for a host that knows
-    groups only.
+    `user_name` gives the name that a user has on a host ("": this one), if that is known. `groups_only` tells whether
+    a host is of a version that knows no policy: its relay drops datagrams that carry a party.
     """
 
     def __init__(
         self,
         policy: Policy | None = None,
         host: str = "",
-        users: Callable[[str], Mapping[str, str] | None] = lambda _: {},
+        user_name: Callable[[str, int], str | None] = lambda host, uid: None,
+        groups_only: Callable[[str], bool] = lambda host: False,
     ) -> None:
-        self.policy, self.host, self.users = policy, host, users
+        self.policy, self.host, self.user_name, self.groups_only = policy, host, user_name, groups_only
         self._verdicts: dict[tuple[Party, Party, int, int], Verdict] = {}
 
     def verdict(self, client: Party, server: Party, port: int, protocol: int) -> Verdict:
@@ -76,12 +77,12 @@ class Access:
     def party(self, who: Identity | Service) -> Party:
         """Of a program of this host, or of any host's instance."""
         host = who.host if isinstance(who, Service) else ""
-        user = (self.users(host) or {}).get(str(who.uid))
+        user = self.user_name(host, who.uid)
         return Party(who.name or "", who.vip, who.tags, who.uid, user, host or self.host, False, self.groups_only(host))
 
-    def groups_only(self, host: str) -> bool:
-        """Is this host of a version that knows no policy? Its relay drops datagrams that carry a party."""
-        return bool(host) and self.users(host) is None
+    def party_for(self, host: str, who: Identity) -> Party | None:
+        """What datagrams to this host carry."""
+        return None if self.groups_only(host) else self.party(who)
 
 
 def caller(told: Party | None, source: bytes, tags: Tags, vip: bytes) -> Party:

@@ -13,9 +13,10 @@ from typing import TYPE_CHECKING
 from appswitch.header import datagram
 from appswitch.header.datagram import Datagram
 from appswitch.linux import device
-from appswitch.model.address import is_loopback, unpack
+from appswitch.model.access import caller
+from appswitch.model.address import is_loopback, is_v4, unpack
 from appswitch.model.identity import behind
-from appswitch.model.policy import check
+from appswitch.model.party import Party
 from appswitch.model.resolve import Reach, arrives
 from appswitch.model.service import UDP, Place, Service, program_of
 from appswitch.relay import packets
@@ -70,6 +71,7 @@ class RemoteConversations:
         ends = reach.source, 0, reach.destination, packet.port
         away = OtherHost(row.real, row.epoch, datagram.DATA, row.instance, *ends, who.tags, service_key(row))
         away.version = self._table.version()
+        away.party = self._table.policy.access().party_for(row.host, who)
         return self.lead(program, packet, key, away, now)
 
     def lead(self, program: Program, packet: Packet, key: bytes, away: OtherHost, now: float) -> Hop:
@@ -83,6 +85,8 @@ class RemoteConversations:
 
         shown_port = free_port(source_port, lambda shown: back(shown) in others, self._random)
         flow.peer = away = replace(away, source_port=shown_port)
+        if away.host and program.identity is not None:
+            away.party = self._table.policy.access().party_for(away.host, program.identity)
         hop = self._flows.lead(flow, program.id, key, away)
         change = Change(packet.destination, port, packet.source, source_port)
         self._flows.lead(flow, OTHERS, back(shown_port), program, change, answers=True)
@@ -124,7 +128,7 @@ class RemoteConversations:
         if found.kind == datagram.TELL:
             self.told(found, now)
             return
-        key = found.sender + _key(found.source, found.source_port, found.destination, found.port)
+        key = _key_of(found)
         hop = self._flows.find(OTHERS, key, now)
         if found.kind in _REASONS:
             if hop is not None:
@@ -216,12 +220,17 @@ class RemoteConversations:
 
     def _beside(self, found: Datagram) -> Hop | None:
         """How a program here gets the answers of him who has sent this from another port, if it may have it."""
-        key = found.sender + _key(found.source, found.source_port, found.destination, found.port)
-        beside = self._flows.beside(OTHERS, key)
+        beside = self._flows.beside(OTHERS, _key_of(found))
         # An answer tells no tags: policy was asked when the program began to talk with him.
-        if beside is None or found.kind == datagram.ANSWER or check(found.tags, beside.to.identity.tags).allowed:
+        if beside is None or found.kind == datagram.ANSWER:
             return beside
-        return None
+        access = self._table.policy.access()
+        asked: OtherHost = beside.flow.peer
+        return (
+            beside
+            if access.verdict(access.party(beside.to.identity), _sender(found), asked.port, UDP).allowed
+            else None
+        )
 
     def _server(self, found: Datagram) -> tuple[Program | None, Reason]:
         """The program that a client's datagram is for, if it may have it; else why not."""
@@ -246,24 +255,28 @@ class RemoteConversations:
         row = program.row(found.port, found.destination)
         if any(map(is_loopback, (found.source, found.destination))):
             return Reason.NOBODY, ""  # neither leaves its host
-        if not arrives(row, found.source, found.destination, found.port):
+        if is_v4(found.source) != is_v4(found.destination):
+            return Reason.NOBODY, ""
+        if not arrives(row, found.source, found.destination, found.port, found.party):
             return Reason.NOBODY, ""
         here = program.local(found.destination)
         if not program.takes(packed(found.source), found.source_port, here, found.port):
             return Reason.PORT, ""
-        verdict = check(found.tags, program.identity.tags)
+        access = self._table.policy.access()
+        verdict = access.verdict(_sender(found), access.party(program.identity), found.port, UDP)
         return None if verdict.allowed else (Reason.POLICY, verdict.rule)
 
     def _note(self, program: Program, found: Datagram, rule: str) -> None:
         """Policy forbids this."""
         assert program.identity is not None
         self._stats.add("denied")
-        names = self._table.names_of(behind(found.source))
+        client = _sender(found)
+        names = self._table.names_of(behind(found.source)) if client.groups_only else None
         with suppress(Exception):  # a table that cannot be written is no reason to let anything pass
             self._table.add_denial(
-                client=names[0] if names else unpack(found.source),
+                client=names[0] if names else client.name or unpack(found.source),
                 program=0,  # none of this host
-                tags=found.tags,
+                tags=client.tags,
                 service=program.identity.label,
                 destination=unpack(found.destination),
                 port=found.port,
@@ -309,6 +322,16 @@ class RemoteConversations:
 def _back(found: Datagram, address: tuple[str, int], kind: int) -> OtherHost:
     """The way back to who sent this."""
     return OtherHost(address, found.sender, kind, 0, found.destination, found.port, found.source, found.source_port, ())
+
+
+def _sender(found: Datagram) -> Party:
+    return caller(found.party, found.source, found.tags, found.destination)
+
+
+def _key_of(found: Datagram) -> bytes:
+    """A client from outside has no part in the conversations of a program with the same address."""
+    mark = b"outside" if found.party is not None and found.party.outside else b""
+    return found.sender + mark + _key(found.source, found.source_port, found.destination, found.port)
 
 
 def _key(source: bytes, source_port: int, destination: bytes, port: int) -> bytes:

@@ -116,8 +116,9 @@ class TakerQuestions:
         question = Question(program, key, source, destination, self._numbers, now + PATIENCE, asked)
         self._questions[question.number] = self._of[program.id][key] = question
         self.holds(program, key, packet)
-        for _, place in asked.values():
+        for host, place in asked.values():
             away = OtherHost(*place, datagram.ASK, 0, source, ports[0], destination, ports[1], who.tags)
+            away.party = self._table.policy.access().party_for(host, who)
             self._hosts.send(away, QUESTION.pack(question.number))
             self._stats.add("udp_asked")
         return True

@@ -14,7 +14,7 @@ from appswitch.table.generations import Generations
 from appswitch.table.records import Records
 from appswitch.table.writing import Writer
 
-#: The kind of a record, with the key "", that each host has which knows of policies: {"1000": name of that user}.
+#: A kind of records: the names of users, by their numbers. Each host that knows of policies has the key "", too.
 USERS = "users"
 _HEAD, _RULES = b"head", b"rules"
 
@@ -48,7 +48,8 @@ class PolicyTable:
                     _, title, *default = unpack(head)
                     policy = Policy(title, RuleIndex(txn.get(_RULES, db=self.database)), *default)
                 host = self._own_name(txn) or os.uname().nodename.partition(".")[0]
-                self._access, self._as_of, self._head = Access(policy, host, cache(self._users)), generation, head
+                self._access = Access(policy, host, cache(self._user_name), cache(self._groups_only))
+                self._as_of, self._head = generation, head
         return self._access
 
     def put(self, title: str, rules: bytes, default: str, default_line: int) -> None:
@@ -58,6 +59,9 @@ class PolicyTable:
             txn.put(_RULES, rules, db=self.database)
             self._generations.all_changed(txn)
 
-    def _users(self, host: str) -> dict[str, str] | None:
-        told = self._records.get(USERS, "", host)
-        return {uid: name for uid, name in told.items() if isinstance(name, str)} if isinstance(told, dict) else None
+    def _user_name(self, host: str, uid: int) -> str | None:
+        name = self._records.get(USERS, str(uid), host)
+        return name if isinstance(name, str) else None
+
+    def _groups_only(self, host: str) -> bool:
+        return bool(host) and self._records.get(USERS, "", host) is None

@@ -19,9 +19,11 @@ from appswitch.header import proxy2
 from appswitch.header.connection import Header, pattern, verify
 from appswitch.header.keys import KeyRing
 from appswitch.header.refused import Refused, Truncated
+from appswitch.model.access import caller
 from appswitch.model.address import show, unpack
 from appswitch.model.identity import behind
-from appswitch.model.policy import check
+from appswitch.model.party import Party
+from appswitch.model.service import TCP
 from appswitch.trap import core, memory, real_port
 from appswitch.trap.calls import accept
 from appswitch.trap.handoff import Note
@@ -184,13 +186,15 @@ class Arrival:
             return
         if listener.windows.full:
             worker.listeners.real_ports.renew_epoch(listener)
-        verdict = check(header.tags, listener.row.tags)
+        version, access = worker.table.version(), worker.table.policy.access()
+        client = caller(header.party, header.client, header.tags, listener.row.vip)
+        verdict = access.verdict(client, access.party(listener.row), header.server_port, TCP)
         if not verdict.allowed:
-            _deny(worker, listener, header, verdict.rule)
+            _deny(worker, listener, header, client, verdict.rule)
             real_port.reset(sock)
             return
         if core.why_not() is None:
-            _remember(listener, header, ring)
+            _remember(listener, header, ring, version)
         if listener.row.uid != os.geteuid():
             os.fchown(sock.fileno(), listener.row.uid, -1)  # for rules that go by a socket's user
         note = Note(REMOTE, header.client, header.client_port, header.server, header.server_port)
@@ -216,15 +220,15 @@ class Arrival:
             self._arrivals.forget(self, self._listener.cookie)
 
 
-def _remember(listener: Listener, header: Header, ring: KeyRing) -> None:
-    """Let the compiled core admit the next headers of this client."""
-    client, _, server, port, tags, instance, epoch, sender, _ = header
+def _remember(listener: Listener, header: Header, ring: KeyRing, version: int) -> None:
+    """Let the compiled core admit the next headers of this client, until the table is written again."""
+    client, _, server, port, tags, instance, epoch, sender, _, party = header
     if epoch != listener.row.epoch:
         return  # it was the last of its epoch
     if len(listener.admitted) >= _ADMITTED_KEPT:
         listener.admitted.clear()
-    key = pattern(ring, client, server, port, tags, instance, epoch, sender)
-    listener.admitted[key] = Admitted(header, listener.row)
+    key = pattern(ring, client, server, port, tags, instance, epoch, sender, party)
+    listener.admitted[key] = Admitted(header, listener.row, version)
 
 
 def _bring(worker: Worker, listener: Listener, sock: _socket.socket, note: Note) -> bool:
@@ -247,14 +251,14 @@ def _turn_off(worker: Worker, sock: _socket.socket) -> None:
     real_port.reset(sock)
 
 
-def _deny(worker: Worker, listener: Listener, header: Header, rule: str) -> None:
+def _deny(worker: Worker, listener: Listener, header: Header, client: Party, rule: str) -> None:
     row = listener.row
     worker.counters.add("denied")
-    names = worker.table.names_of(behind(header.client))
+    names = worker.table.names_of(behind(header.client)) if client.groups_only else None
     worker.table.add_denial(
-        client=names[0] if names else unpack(header.client),
+        client=names[0] if names else client.name or unpack(header.client),
         program=0,  # none of this host
-        tags=header.tags,
+        tags=client.tags,
         service=row.name or show(row.vip, row.port),
         destination=unpack(header.server),
         port=header.server_port,

@@ -114,8 +114,10 @@ def follow_remote(
 ) -> None:
     """The program has the socket, and the first instance has not answered yet. Closes the descriptor."""
     with closing(_socket.socket(fileno=new)) as sock:
-        tags = program.identity.tags
-        trial = remote_connect.RemoteConnect(worker.hosts, worker.counters, end.family, rows, end.local, end.peer, tags)
+        party = worker.table.policy.access().party(program.identity)
+        trial = remote_connect.RemoteConnect(
+            worker.hosts, worker.counters, end.family, rows, end.local, end.peer, party.tags, party
+        )
         trial.take_over(b"")
         trial.given = True
         remote.follow(worker, program, call, trial, sock, end, nonblocking=nonblocking)

@@ -37,11 +37,16 @@ class Decisions:
             decision = known[1]
         else:
             rows, claimed = self._table.lookup(vip, port, client=program.identity)
-            decision = resolve(program.identity, destination, port, rows, known=claimed)
+            access = self._table.policy.access()
+            decision = resolve(program.identity, destination, port, rows, known=claimed, access=access)
             if len(self._known) >= _KEPT:
                 self._known.clear()
         self._known[key] = version, decision
         return decision
+
+    def forget(self) -> None:
+        """A program has other tags now."""
+        self._known.clear()
 
     def order(self, instances: Sequence[Service], silent: Collection[str] = ()) -> Sequence[Service]:
         """In which the next connection tries a service's instances (model.balance); `count` it when it does."""

@@ -14,6 +14,7 @@ from appswitch.model.identity import Refusal, resolver_address
 from appswitch.model.service import program_of
 from appswitch.switch import published_ports, wire
 from appswitch.switch.paths import SwitchError
+from appswitch.switch.policy import users
 from appswitch.switch.registry import Entry, Request, check_request
 from appswitch.switch.supervisor import containers, descriptors, introductions
 from appswitch.switch.supervisor.child import Child
@@ -64,6 +65,7 @@ class Programs:
         entries = self._registry.entries
         table = Table(self._run_dir.table)
         try:
+            users.enter(table, {entry.identity.uid for entry in entries.values()})
             for number in table.programs().keys() - entries.keys():
                 table.delete_program(number)
             for entry in entries.values():
@@ -162,6 +164,7 @@ class Programs:
         try:
             table = Table(self._run_dir.table)
             try:
+                users.enter(table, [entry.identity.uid])
                 table.put_program(entry.number, entry.record())
                 table.set_claims(entry.identity.vip, self._registry.claims(entry.identity.vip))
             finally:

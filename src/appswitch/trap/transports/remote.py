@@ -43,7 +43,8 @@ def join(attempt: Attempt, rows: Sequence[Service], note: Note) -> None:
     if isinstance(held, _Held) and held.again(attempt, note):
         return
     client, server = (note.client, note.client_port), (note.server, note.server_port)
-    trial = RemoteConnect(worker.hosts, worker.counters, attempt.family, rows, client, server, program.identity.tags)
+    party = worker.table.policy.access().party(program.identity)
+    trial = RemoteConnect(worker.hosts, worker.counters, attempt.family, rows, client, server, party.tags, party)
     begun, attempt.begun = attempt.begun, None
     with closing(begun[0] if begun else _socket.socket(trial.family, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)) as new:
         nonblocking = attempt.dress(new)
