@@ -27,6 +27,9 @@ COMMANDS = {
     "denials": "connections that policy refused, and why",
     "inspect": "all that is known of one service or program",
     "resolve": "what a connect to a name would come to, and why",
+    "drain": "give a program or a host no new connections",
+    "undrain": "give it new connections again",
+    "stop": "drain a program, then end it",
     "token": "what another host needs to join this one's cluster",
     "key": "list or change the cluster's keys",
     "join": "make the running switch a member of a cluster",
@@ -39,7 +42,6 @@ COMMANDS = {
 #: What other tools call them.
 _ELSEWHERE = {
     "start": "up",
-    "stop": "down",
     "exec": "run",
     "list": "ps",
     "ls": "ps",

@@ -61,6 +61,7 @@ def _of_docker(folder: Path, annotations: Document) -> Facts:
         expose=_exposures(bindings) if host["NetworkMode"] == "none" else (),
         internal=_is_internal(data, list(container["NetworkSettings"].get("Networks") or ())),
         folder=str(folder),
+        stop_signal=container["Config"].get("StopSignal") or "",
     )
 
 

@@ -35,6 +35,7 @@ from appswitch.switch.supervisor.children import Children
 from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client, Control
+from appswitch.switch.supervisor.draining import Draining
 from appswitch.switch.supervisor.forks import Forks
 from appswitch.switch.supervisor.gateway import GatewayLink
 from appswitch.switch.supervisor.host_files_watch import HostFiles
@@ -89,6 +90,7 @@ class Supervisor:
         self._watchdog = Watchdog(self._loop, self._children, self._pending_of, self._programs.held_up)
         self._host_files = HostFiles(self._run_dir, self._registry, self._loop, self._forks)
         self._queries = QueryProcesses(self._loop, self._control, self._view, self._forks)
+        self._draining = Draining(context, self._view)
         self._wake_r, self._wake_w = socket.socketpair()
         for sock in (self._wake_r, self._wake_w):
             sock.setblocking(False)
@@ -149,6 +151,7 @@ class Supervisor:
             self._children.start(child)
         self._programs.enter_all()
         self._start_gateway()
+        self._draining.attend()
         self._control.open(socket.socket(fileno=kept["control"].fds[0]))
         log.info("the switch goes on: version %s, %d programs", __version__, len(self._registry.entries))
 
@@ -270,6 +273,8 @@ class Supervisor:
             self._programs.register(client, message)
         elif operation == "container":
             self._serve_runtime(client, message)
+        elif operation == "drain":
+            self._draining.handle(client, message)
         elif operation == "down":
             self._shutdown.down(client, message)
         elif operation == "upgrade":
