@@ -1,7 +1,7 @@
 # Every target works from a bare clone: it does its own set-up first.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help venv core lock another demo demo-cluster test test-no-core oldest compat differential soak suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers test-new-docker sim clean
+.PHONY: help venv core lock another demo demo-cluster test test-no-core oldest compat differential soak suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway test-new-docker sim clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -126,6 +126,10 @@ bench-containers: venv ## Measure Docker's bridge beside AppSwitch (as root); wr
 	@tools/debian-packages.sh docker.io busybox-static iproute2 iperf nginx-light wrk redis-server redis-tools gcc libc6-dev >/dev/null
 	@$(VENV_PYTHON) tools/build_runtime.py
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.containers $(BENCH_ARGS)
+
+bench-gateway: venv ## Measure a gateway beside HAProxy (as root); writes docs/gateway-benchmarks.md
+	@tools/debian-packages.sh haproxy iperf iproute2 nginx-light wrk >/dev/null
+	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.gateway $(BENCH_ARGS)
 
 sim: venv ## Simulate up to 5,000 hosts (about 2 minutes on 2 cores); writes docs/scale.md
 	@$(VENV_PYTHON) -m bench.scale $(SIM_ARGS)
