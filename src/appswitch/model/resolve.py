@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from appswitch.model import balance
 from appswitch.model.access import Access
 from appswitch.model.address import OWN_LINK, is_any, is_loopback, is_v4, loopback_like, show
 from appswitch.model.identity import Identity, behind, link_local
 from appswitch.model.party import Party
 from appswitch.model.policy import Verdict
 from appswitch.model.service import Service
+from appswitch.model.states import OPEN
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +80,7 @@ def resolve(
     """`rows`: all instances under (`where()`'s virtual IP, port); `known`: whether that virtual IP is anybody's."""
     vip, shown = where(client, destination)
     own = vip == client.vip
-    instances = [row for row in rows if row.takes(shown) and row.state == "up" and (own or not row.own_only)]
+    instances = [row for row in rows if row.takes(shown) and (own or (row.state in OPEN and not row.own_only))]
     if len(instances) > 1:
         instances = _nearest(instances)
     if not instances:
@@ -90,11 +92,15 @@ def resolve(
     allowed = [row for row, verdict in zip(instances, verdicts, strict=True) if verdict.allowed]
     if not allowed:
         return Deny(verdicts[0].rule, instances[0].name or show(vip, port), verdicts[0].line)
+    if not own:  # what a drained application says to itself goes on
+        allowed = balance.usable(allowed)
+    kept = set(map(id, allowed))
+    verdicts = [verdict for row, verdict in zip(instances, verdicts, strict=True) if id(row) in kept]
     source = shown if own else client.source_for(shown)
     if is_loopback(shown):
         source = loopback_like(shown)  # 127.0.0.1 for all of 127/8, as the kernel has it
     kind = Audited if any(verdict.audit for verdict in verdicts) else Reach
-    return kind(allowed, shown, source, party, [verdict for verdict in verdicts if verdict.allowed])
+    return kind(allowed, shown, source, party, verdicts)
 
 
 def _nearest(rows: Sequence[Service]) -> list[Service]:

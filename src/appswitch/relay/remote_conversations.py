@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from appswitch.header import datagram
 from appswitch.header.datagram import Datagram
 from appswitch.linux import device
+from appswitch.model import balance
 from appswitch.model.access import caller
 from appswitch.model.address import is_loopback, is_v4, unpack
 from appswitch.model.identity import behind
@@ -102,7 +103,7 @@ class RemoteConversations:
             place: Place | None = None
             if away.host:
                 place = self._table.relay(away.host)
-            elif (row := self._table.service(away.row)) is not None and row.state == "up":
+            elif (row := self._table.service(away.row)) is not None:
                 place = Place(row.real, row.epoch)
             if place != (away.address, away.life):
                 return False
@@ -296,7 +297,7 @@ class RemoteConversations:
         takers = [program.row(found.port, found.destination) for program, refused in said if refused is None]
         # Without those whose claim to the address is barred (`table.claims`).
         rows = self._table.lookup(behind(found.destination), found.port, UDP, more=takers)[0]
-        takers = [row for row in rows if row in takers]
+        takers = balance.usable([row for row in rows if not row.remote and not row.cookie])
         denied = [(each, refused[1]) for each, refused in said if refused and refused[0] is Reason.POLICY]
         verdict = datagram.NOBODY
         if (beside := self._beside(found)) is not None:

@@ -16,6 +16,7 @@ from appswitch.header.datagram import Datagram
 from appswitch.model.identity import behind
 from appswitch.model.relay_messages import Answer, WhoListens
 from appswitch.model.service import TCP
+from appswitch.model.states import OPEN
 from appswitch.relay.host_socket import OtherHost, PeerRelays
 from appswitch.relay.who_takes import PATIENCE, QUESTION, places
 
@@ -78,4 +79,4 @@ class ListenerQuestions:
 def listens(table: Table, destination: bytes, port: int) -> bool:
     """Has this host a listener that others may connect to?"""
     rows, _ = table.lookup(behind(destination), port, TCP)
-    return any(not row.remote and not row.own_only and row.state == "up" and row.takes(destination) for row in rows)
+    return any(not row.remote and not row.own_only and row.state in OPEN and row.takes(destination) for row in rows)

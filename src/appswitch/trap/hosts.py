@@ -27,11 +27,12 @@ _KEPT = 4096
 class Peer:
     """Another host's address. Times are of the monotonic clock, in seconds."""
 
-    __slots__ = ("_look_at", "_plain_until")
+    __slots__ = ("_look_at", "_plain_until", "unanswered")
 
     def __init__(self) -> None:
         self._plain_until = 0.0
         self._look_at = 0.0
+        self.unanswered = False
 
     def takes_early_data(self, now: float) -> bool:
         """May data go with the SYN?"""
@@ -89,6 +90,11 @@ class Hosts:
     def was_silent(self, address: str, now: float) -> None:
         """It did not answer in time."""
         self._silent[address] = now + _SILENT
+        self.peer(address).unanswered = True
+
+    def pass_over(self, what: str, now: float, seconds: float = _SILENT) -> None:
+        """Try an address, or a `balance.endpoint`, last for a while."""
+        self._silent[what] = now + seconds
 
     def has_answered(self, address: str) -> None:
         if self._silent:

@@ -123,7 +123,7 @@ def _at(
     if port == _DNS:
         return found | {"decision": "switch", "rule": "DNS, which the switch answers"}
     if isinstance(decision, Reach):
-        chosen = balance.order(decision.instances, 0, Random(0))
+        chosen = balance.order(decision.instances, 0, Random(0), client=client.vip) or decision.instances
         return found | {
             "decision": "allowed",
             "rule": check(client.tags, chosen[0].tags).rule,
