@@ -20,6 +20,10 @@ class Ended(SwitchError):
     """The switch's supervisor died or was replaced before it answered; nothing was done for this connection's sake."""
 
 
+class Refused(SwitchError):
+    """The switch has answered that it does not do this."""
+
+
 class Connection:
     """A connection to the switch in `run_dir`, whose supervisor runs as user `uid`."""
 
@@ -77,7 +81,7 @@ class Connection:
 
     def _granted(self, reply: wire.Message) -> wire.Message:
         if not reply.get("ok"):
-            raise SwitchError(str(reply.get("error") or "the switch refused without giving a reason"))
+            raise Refused(str(reply.get("error") or "the switch refused without giving a reason"))
         return reply
 
     def wait_end(self) -> None:

@@ -1,6 +1,7 @@
 """Where a switch lives: its run directory, what is in it, and whose it may be.
 
 control.sock   where commands and starting programs connect
+api.sock       the HTTP API
 switch.lock    held (flock(2)) by the supervisor while it lives; its process id
 switch.log     what its processes had to say (logfile.py); after the end RUN_DIR.log
 table/ stats/ state/ l/   the service table, counters, what outlives a worker, listeners' sockets
@@ -21,7 +22,7 @@ ENVIRONMENT = "APPSWITCH_RUN_DIR"
 #: sun_path holds 108 bytes, the last of them a zero (unix(7)).
 _SUN_PATH = 107
 _OTHERS_WRITE = stat.S_IWGRP | stat.S_IWOTH
-_SOCKETS = ("control.sock", "dns.sock", "dns.sock.new", "udp.sock", "router.sock")
+_SOCKETS = ("control.sock", "api.sock", "dns.sock", "dns.sock.new", "udp.sock", "router.sock")
 _KNOWN_FILES = (*_SOCKETS, "resolv.conf", "switch.log", "switch.log.old", "switch.log.new")
 _KNOWN_DIRECTORIES = ("table", "stats", "state", "l", "shared")
 
@@ -56,6 +57,10 @@ class RunDir:
     @property
     def control(self) -> str:
         return f"{self.path}/control.sock"
+
+    @property
+    def api(self) -> str:
+        return f"{self.path}/api.sock"
 
     @property
     def lock(self) -> str:
