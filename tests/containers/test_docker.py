@@ -146,7 +146,6 @@ def test_an_image_cannot_choose_its_identity(docker: Machine) -> None:
         ("--network host", "leave --network host"),
         ("--network container:web", "the same appswitch.ip"),
         ("--dns-search example", "leave --dns"),
-        ("-l appswitch.tag.gruop=1", "write appswitch.tag.group=1"),
         ("-l appswitch.name=web -l appswitch.ip=10.9.9.9", "leave appswitch.ip out"),
         ("--network none -p 8080:80", "8080"),
     ],

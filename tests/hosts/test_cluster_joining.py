@@ -81,7 +81,19 @@ def test_one_string_is_all_that_a_host_needs(hosts: Make, mode: Mode) -> None:
         memory = host.run_dir.parent / "run.cluster"
         assert memory.stat().st_mode & 0o777 == 0o600
     header, *lines = str(one.cli("members")).splitlines()
-    assert header.split() == ["NAME", "ADDRESS", "STATE", "SINCE", "SERVICES", "PROGRAMS", "VERSION", "KIND", "TAGS"]
+    assert header.split() == [
+        "NAME",
+        "ADDRESS",
+        "STATE",
+        "SINCE",
+        "SERVICES",
+        "PROGRAMS",
+        "VERSION",
+        "KIND",
+        "TAGS",
+        "POLICY",
+        "GATEWAY",
+    ]
     assert len(lines) == 3
     # Any member's token will do, and any member may be down meanwhile.
     again = str(two.cli("token")).strip()

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from appswitch.cli.ask import ask
-from appswitch.cli.main import show
+from appswitch.cli.main import show, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Values
 from appswitch.cli.output import age_since, report
 
-_HEADER = ("NAME", "ADDRESS", "STATE", "SINCE", "SERVICES", "PROGRAMS", "VERSION", "KIND", "TAGS")
+_HEADER = ("NAME", "ADDRESS", "STATE", "SINCE", "SERVICES", "PROGRAMS", "VERSION", "KIND", "TAGS", "POLICY", "GATEWAY")
 
 
 def main(values: Values) -> int:
@@ -25,9 +25,13 @@ def main(values: Values) -> int:
             row["version"],
             row["kind"],
             [f"{key}={value}" for key, value in row["tags"].items()],
+            "groups only" if row.get("groups_only") else row.get("policy"),
+            row.get("gateway"),
         )
         for row in found
     ]
+    if any(row.get("policy") for row in found) and any(row.get("groups_only") for row in found):
+        warn("a host knows groups only: between it and the others, the policy and the groups must both allow")
     return report(values, found, _HEADER, rows)
 
 
@@ -39,7 +43,8 @@ COMMAND = Command(
     main,
     """
 JSON: [{name, address, port (of its gossip), state, since (ISO 8601: of the state), services, programs (counts),
-own (is it this host?), version (of AppSwitch), kind (switch or serf), tags (Serf's, by name)}]; empty when the switch
-is in no cluster. Of kind serf are members of the Serf cluster of `up --serf` that are no switches of this cluster; they
-have neither services nor programs (null).""",
+own (is it this host?), version (of AppSwitch), kind (switch or serf), tags (Serf's, by name), policy (the id of the
+one in force there, or null), groups_only (its version knows no policy), gateway: [ingress, egress]}]; empty when the
+switch is in no cluster. Of kind serf are members of the Serf cluster of `up --serf` that are no switches of this
+cluster; they have neither services nor programs (null).""",
 )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 from appswitch.cli.ask import ask
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import report_all
@@ -13,7 +15,8 @@ def main(values: Values) -> int:
     tags = values.all("--tag")
     if values.flag("--as") and tags:
         raise UsageError("--as and --tag exclude each other: a program has its own tags")
-    found = ask(values, {"op": "resolve", "target": values.words[0], "as": values.one("--as"), "tags": tags})
+    asker = {"as": values.one("--as"), "tags": tags, "uid": os.geteuid()}
+    found = ask(values, {"op": "resolve", "target": values.words[0]} | asker)
     ports = found["ports"]
     client = found["client"]
     who = client["name"] or (f"program {client['program']}" if client["program"] else "a program without a name")
@@ -44,7 +47,8 @@ def main(values: Values) -> int:
 
 
 def _verdict(port: dict[str, str]) -> str:
-    how = f"{port['decision']}: {port['rule']}" + (f" ({port['error']})" if port["error"] else "")
+    decision = port["decision"] + (" and audited" if port.get("audit") else "")
+    how = f"{decision}: {port['rule']}" + (f" ({port['error']})" if port["error"] else "")
     return f"{how}, {port['balance']}" if port["balance"] else how
 
 
@@ -66,8 +70,8 @@ that cannot become a Unix one (docs/transparency.md) uses TCP all the same.
 
 Exit code: 0 when it would connect (at one port at least), 1 when not, or when nobody has the name.
 JSON: {name, vip, client: {program, name, vip, tags: [text]}, ports: [{port, decision: allowed | denied | refused |
-outside | switch, rule, error (what connect() fails with, or null), balance, instances: [{instance, program, host,
-address, transport: unix | tcp | remote, weight}]}]}.""",
+outside | switch, rule, line (of the policy, or null), audit, error (what connect() fails with, or null), balance,
+instances: [{instance, program, host, address, transport: unix | tcp | remote, weight}]}]}.""",
     words=True,
     mixed=True,
 )

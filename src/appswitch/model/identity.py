@@ -8,7 +8,7 @@ from __future__ import annotations
 import hashlib
 import ipaddress
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
@@ -34,6 +34,7 @@ _NAME_MOST, _SHOWN = 200, 80
 Tags = tuple[tuple[str, str], ...]
 #: Bytes that a program's tags may have together, as "key=value,key=value": they travel with its connections.
 TAGS_MOST = 1024
+TAG_COUNT_MOST = 64
 
 
 class Refusal(Exception):
@@ -137,6 +138,20 @@ def check_tags(texts: Iterable[str]) -> Tags:
     if len(",".join("=".join(pair) for pair in pairs).encode()) > TAGS_MOST:
         raise Refusal(f"the tags are longer than {TAGS_MOST} bytes together; they travel with connections: use fewer")
     return tuple(sorted((key, value) for key, value in pairs))
+
+
+def changed_tags(tags: Tags, words: Sequence[str]) -> Tags:
+    """`key=value` replaces the values that the key had; `key-` removes them."""
+    removals = {word for word in words if "=" not in word and word.endswith("-")}
+    try:
+        added = check_tags(word for word in words if word not in removals)
+    except Refusal as refusal:
+        raise Refusal(str(refusal).replace("give --tag", "give the key").replace("--tag ", "")) from None
+    keys = {word[:-1] for word in removals} | {key for key, _ in added}
+    new = [*added, *(pair for pair in tags if pair[0] not in keys)]
+    if len(new) > TAG_COUNT_MOST:
+        raise Refusal(f"{len(new)} tags are too many: a program has at most {TAG_COUNT_MOST}")
+    return check_tags(map("=".join, new))
 
 
 def check_range(text: str) -> ipaddress.IPv4Network:

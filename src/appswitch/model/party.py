@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from appswitch.model.address import unpack
+from appswitch.model.address import pack, unpack
 from appswitch.model.identity import Tags
 
 
@@ -27,6 +27,28 @@ class Party(NamedTuple):
     @property
     def label(self) -> str:
         return self.name or (unpack(self.address) if self.address else "unknown")
+
+    def document(self) -> list[Any]:
+        """Of a program, for JSON."""
+        assert self.address is not None
+        return [self.name, unpack(self.address), self.tags, self.uid, self.user, self.host, self.groups_only]
+
+    @classmethod
+    def of(cls, document: object) -> Party:
+        """ValueError or TypeError."""
+        match document:
+            case [str(name), str(address), list(tags), int(uid), str() | None as user, str(host), bool(old), *_]:
+                return cls(
+                    name,
+                    pack(address),
+                    tuple((str(key), str(value)) for key, value in tags),
+                    uid,
+                    user,
+                    host,
+                    False,
+                    old,
+                )
+        raise ValueError("these are not the attributes of a program")
 
 
 def outsider(address: bytes) -> Party:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import operator
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from appswitch.model.identity import Tags
@@ -18,6 +19,10 @@ class Verdict(NamedTuple):
     audit: bool = False
     line: int = 0
 
+    @property
+    def word(self) -> str:
+        return "audited" if self.audit else "allowed" if self.allowed else "denied"
+
 
 ALLOWED = Verdict(True, "group")
 
@@ -30,6 +35,15 @@ def is_slip(key: str) -> bool:
     if len(low) == len(GROUP):
         return sorted(low) == sorted(GROUP) or sum(map(operator.ne, low, GROUP)) <= 1
     return GROUP in _less_one_letter(low) or low in _less_one_letter(GROUP)
+
+
+def slips(keys: Iterable[str]) -> list[str]:
+    """A warning for each such key of a program's tags."""
+    return [
+        f"the tag {key!r} is no `group` tag, and keeps nobody out: did you mean group?"
+        for key in dict.fromkeys(keys)
+        if is_slip(key)
+    ]
 
 
 def _less_one_letter(word: str) -> set[str]:

@@ -30,10 +30,6 @@ class Reach:
 class Audited(Reach):
     """A rule asks that such connections be told of. The compiled core leaves them to Python."""
 
-    @property
-    def rule(self) -> str:
-        return next(verdict.rule for verdict in self.verdicts if verdict.audit)
-
 
 @dataclass(frozen=True, slots=True)
 class Refuse:

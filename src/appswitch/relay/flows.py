@@ -40,15 +40,17 @@ class Flow:
 
     `owner`: who began it; `keys`: under which it is found, by whose datagrams these are, the first one's first. `peer`:
     whatever the caller wants to know of its other end. `due`: datagrams until `offload` is told of it, 0 for never.
+    `allowed`: the client, server and port that policy was asked about (`cut`).
     """
 
-    __slots__ = ("due", "ends", "keys", "owner", "peer", "seen")
+    __slots__ = ("allowed", "due", "ends", "keys", "owner", "peer", "seen")
 
     def __init__(self, owner: Owner, seen: float, ends: float) -> None:
         self.owner, self.seen, self.ends = owner, seen, ends
         self.keys: list[tuple[Owner, Key]] = []
         self.peer: Any = None
         self.due = 0
+        self.allowed: tuple[Any, Any, int] | None = None
 
 
 class Hop:
@@ -87,6 +89,9 @@ class Flows:
 
     def __len__(self) -> int:
         return self._count
+
+    def all(self) -> list[Flow]:
+        return [flow for begun in self._begun.values() for flow in begun]
 
     def hops(self, owner: Owner) -> dict[Key, Hop]:
         """The hops of one program's datagrams: to be looked at only, and not to be kept after `leave`."""

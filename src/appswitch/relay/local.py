@@ -43,6 +43,7 @@ class Local:
         if own is not None and (server is program or packets.stored(packet.source) in meant(server.row(0, b"").vip)):
             source = packet.source  # as over loopback
         flow = self._flows.begin(program.id, now)
+        flow.allowed = program, server, asked
         there = self._flows.hops(server.id)
 
         # Another program of the same virtual IP may talk to this one from this very port: as in a translator.
@@ -66,6 +67,7 @@ class Local:
         client: Program = beside.to
         seen = beside.change or Change(packet.source, source_port, packet.destination, asked)
         flow = self._flows.begin(program.id, now)
+        flow.allowed = beside.flow.allowed
         there = self._flows.hops(client.id)
 
         def change(shown: int) -> Change:

@@ -27,6 +27,7 @@ from appswitch.relay.packets import Packet, Reason, packed
 from appswitch.relay.program import Program, Write
 from appswitch.relay.who_listens import ABOUT_TCP, listens
 from appswitch.relay.who_takes import QUESTION
+from appswitch.table import audit
 from appswitch.table.codec import service_key
 
 if TYPE_CHECKING:
@@ -72,8 +73,11 @@ class RemoteConversations:
         ends = reach.source, 0, reach.destination, packet.port
         away = OtherHost(row.real, row.epoch, datagram.DATA, row.instance, *ends, who.tags, service_key(row))
         away.version = self._table.version()
-        away.party = self._table.policy.access().party_for(row.host, who)
-        return self.lead(program, packet, key, away, now)
+        access = self._table.policy.access()
+        away.party = access.party_for(row.host, who)
+        hop = self.lead(program, packet, key, away, now)
+        hop.flow.allowed = program, access.party(row), packet.port
+        return hop
 
     def lead(self, program: Program, packet: Packet, key: bytes, away: OtherHost, now: float) -> Hop:
         """A conversation with that other end, or one more; the port by which the program is shown is chosen here."""
@@ -192,7 +196,7 @@ class RemoteConversations:
 
         shown_port = free_port(found.source_port, is_taken, self._random)
         flow = self._flows.begin(owner, now, most=_MOST)
-        flow.peer = back
+        flow.peer, flow.allowed = back, (_sender(found), program, found.port)
         hop = self._flows.lead(flow, OTHERS, key, program, Change(source, shown_port, here, found.port))
         self._flows.lead(flow, program.id, answer(shown_port), back, answers=True)
         return hop
@@ -214,7 +218,7 @@ class RemoteConversations:
 
         shown_port = free_port(found.source_port, lambda shown: answer(shown) in taken, self._random)
         flow = self._flows.begin(OTHERS + found.sender.hex(), now, most=_MOST)
-        flow.peer = away
+        flow.peer, flow.allowed = away, beside.flow.allowed
         hop = self._flows.lead(flow, OTHERS, key, program, change._replace(source_port=shown_port))
         self._flows.lead(flow, program.id, answer(shown_port), away)
         return hop
@@ -265,6 +269,7 @@ class RemoteConversations:
             return Reason.PORT, ""
         access = self._table.policy.access()
         verdict = access.verdict(_sender(found), access.party(program.identity), found.port, UDP)
+        audit.record(self._table, verdict, _sender(found), 0, row.name, (found.destination, found.port))
         return None if verdict.allowed else (Reason.POLICY, verdict.rule)
 
     def _note(self, program: Program, found: Datagram, rule: str) -> None:

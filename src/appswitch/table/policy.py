@@ -16,6 +16,8 @@ from appswitch.table.writing import Writer
 
 #: A kind of records: the names of users, by their numbers. Each host that knows of policies has the key "", too.
 USERS = "users"
+#: Who watches this kind (`changes`) is woken when established connections are to be judged again.
+CUT = "policy-cut"
 _HEAD, _RULES = b"head", b"rules"
 
 

@@ -24,10 +24,11 @@ from appswitch.model.address import show, unpack
 from appswitch.model.identity import behind
 from appswitch.model.party import Party
 from appswitch.model.service import TCP
+from appswitch.table import audit
 from appswitch.trap import core, memory, real_port
 from appswitch.trap.calls import accept
 from appswitch.trap.handoff import Note
-from appswitch.trap.sockets import REMOTE, Admitted, Listener
+from appswitch.trap.sockets import INGRESS, REMOTE, Admitted, Listener
 from appswitch.trap.worker import Worker
 
 log = logging.getLogger("appswitch.worker")
@@ -193,11 +194,14 @@ class Arrival:
             _deny(worker, listener, header, client, verdict.rule)
             real_port.reset(sock)
             return
-        if core.why_not() is None:
+        audit.record(worker.table, verdict, client, 0, listener.row.name, (header.server, header.server_port))
+        if core.why_not() is None and not verdict.audit:
             _remember(listener, header, ring, version)
         if listener.row.uid != os.geteuid():
             os.fchown(sock.fileno(), listener.row.uid, -1)  # for rules that go by a socket's user
-        note = Note(REMOTE, header.client, header.client_port, header.server, header.server_port)
+        note = Note(
+            INGRESS if client.outside else REMOTE, header.client, header.client_port, header.server, header.server_port
+        )
         self._arrivals.bring(worker, listener, sock, note)
 
     def give_up(self, counter: str, why: str) -> None:

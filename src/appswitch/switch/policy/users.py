@@ -25,10 +25,15 @@ def look_up(table: Table, uids: Iterable[int]) -> None:
     """The others, from wherever nsswitch.conf(5) says. That may take long."""
     for uid in uids:
         if not table.records.get(USERS, str(uid)):
-            try:
-                _put(table, str(uid), _text(pwd.getpwuid(uid).pw_name.encode(errors="replace")))
-            except KeyError:
-                _put(table, str(uid), "")
+            _put(table, str(uid), name_of(uid))
+
+
+def name_of(uid: int) -> str:
+    """Empty for a user without one."""
+    try:
+        return _text(pwd.getpwuid(uid).pw_name.encode(errors="replace"))
+    except KeyError:
+        return ""
 
 
 def _local_names(uids: set[str]) -> dict[str, str]:

@@ -11,13 +11,15 @@ from typing import Any
 from appswitch.linux.routes import is_routed
 from appswitch.linux.signals import dispositions
 from appswitch.model import balance
+from appswitch.model.access import Access
 from appswitch.model.address import pack, unpack
 from appswitch.model.egress import Nobody, Virtual, leave
 from appswitch.model.identity import Identity, Refusal, behind, check_name, check_tags, link_local
-from appswitch.model.policy import check
+from appswitch.model.party import outsider
 from appswitch.model.resolve import Deny, Reach, Refuse, resolve, where
 from appswitch.model.service import TCP, Service
 from appswitch.switch.paths import SwitchError
+from appswitch.switch.policy import users
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Entry
 from appswitch.table.store import Table
@@ -96,8 +98,9 @@ def _client(entries: list[Entry], message: dict[str, Any]) -> tuple[Identity, En
     """Who asks: a program that runs here, or a nobody with some tags."""
     wanted, tags = message.get("as"), message.get("tags", [])
     if wanted is None:
+        uid = message["uid"] if isinstance(message.get("uid"), int) else 0
         try:
-            return Identity(None, link_local(b"resolve"), check_tags(map(str, tags)), 0, named=False), None
+            return Identity(None, link_local(b"resolve"), check_tags(map(str, tags)), uid, named=False), None
         except Refusal as refusal:
             raise SwitchError(str(refusal)) from None
     for entry in entries:
@@ -111,6 +114,17 @@ def _client(entries: list[Entry], message: dict[str, Any]) -> tuple[Identity, En
     )
 
 
+def _access(table: Table) -> Access:
+    """The table knows the names of those users only who have run a program."""
+    known = table.policy.access()
+    return Access(
+        known.policy,
+        known.host,
+        lambda host, uid: known.user_name(host, uid) if host else users.name_of(uid),
+        known.groups_only,
+    )
+
+
 def _at(
     view: View, table: Table, live: set[int], client: Identity, entry: Entry | None, destination: bytes, port: int
 ) -> Row:
@@ -118,29 +132,39 @@ def _at(
     rows, known = table.lookup(vip, port, client=client)
     # what a worker learns at its first try: a listener that its program has closed is passed over
     rows = [row for row in rows if row.remote or row.cookie in live]
-    decision = resolve(client, destination, port, rows, known=known)
+    access = _access(table)
+    decision = resolve(client, destination, port, rows, known=known, access=access)
     found: Row = {"port": port, "decision": "", "rule": "", "error": None, "balance": None, "instances": []}
+    found |= {"line": None, "audit": False}
     if port == _DNS:
         return found | {"decision": "switch", "rule": "DNS, which the switch answers"}
     if isinstance(decision, Reach):
         chosen = balance.order(decision.instances, 0, Random(0), client=client.vip) or decision.instances
+        verdict = decision.verdicts[decision.instances.index(chosen[0])]
         return found | {
             "decision": "allowed",
-            "rule": check(client.tags, chosen[0].tags).rule,
+            "rule": verdict.rule,
+            "line": verdict.line or None,
+            "audit": verdict.audit,
             "balance": balance.method(decision.instances),
             "instances": [_instance(view, row, entry) for row in chosen],
         }
     if isinstance(decision, Deny):
-        return found | {"decision": "denied", "rule": decision.rule, "error": "EACCES"}
+        return found | {"decision": "denied", "rule": decision.rule, "line": decision.line or None, "error": "EACCES"}
     if isinstance(decision, Refuse):
         return found | {"decision": "refused", "rule": "nothing listens there for it", "error": "ECONNREFUSED"}
     denied = entry is not None and entry.options.egress == options.DENY
-    outcome = leave(vip, Virtual(str(view.network), is_routed), denied=denied)
+    verdict = access.verdict(access.party(client), outsider(destination), port, TCP)
+    outcome = leave(vip, Virtual(str(view.network), is_routed), denied=denied, verdict=verdict)
     if isinstance(outcome, Deny):
-        return found | {"decision": "denied", "rule": f"{outcome.service}, and {outcome.rule}", "error": "EACCES"}
+        rule = f"{outcome.service}, and {outcome.rule}" + " denies it" * bool(outcome.line)
+        return found | {"decision": "denied", "rule": rule, "line": outcome.line or None, "error": "EACCES"}
     if isinstance(outcome, Nobody):
         return found | {"decision": "refused", "rule": "nobody has this virtual IP", "error": "EHOSTUNREACH"}
-    return found | {"decision": "outside", "rule": "not an address of AppSwitch's: straight to the network"}
+    by_gateway = entry is not None and entry.options.egress == options.GATEWAY
+    rule = f"not an address of AppSwitch's: {'by an egress gateway' if by_gateway else 'straight to the network'}"
+    rule += f", as {verdict.rule} allows" if verdict.line else ""
+    return found | {"decision": "outside", "rule": rule, "line": verdict.line or None, "audit": verdict.audit}
 
 
 def _is_killed_by_sigpipe(client: Entry | None) -> bool:

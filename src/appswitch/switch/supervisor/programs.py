@@ -11,10 +11,11 @@ from functools import partial
 
 from appswitch.model.address import unpack
 from appswitch.model.identity import Refusal, resolver_address
+from appswitch.model.policy import slips
 from appswitch.model.service import program_of
 from appswitch.switch import published_ports, wire
 from appswitch.switch.paths import SwitchError
-from appswitch.switch.policy import users
+from appswitch.switch.policy import exchange, users
 from appswitch.switch.registry import Entry, Request, check_request
 from appswitch.switch.supervisor import containers, descriptors, introductions
 from appswitch.switch.supervisor.child import Child
@@ -25,7 +26,9 @@ from appswitch.switch.supervisor.device_closer import DeviceCloser
 from appswitch.switch.supervisor.isolation import Isolation
 from appswitch.switch.supervisor.shutdown import Shutdown
 from appswitch.switch.supervisor.starting import StartingPrograms
+from appswitch.switch.supervisor.tagging import Tagging
 from appswitch.switch.supervisor.worker_memory import WorkerMemory
+from appswitch.table import changes
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
@@ -46,6 +49,7 @@ class Programs:
         self._uid = os.geteuid()
         self._nameserver = resolver_address(self._registry.network)
         self.starting = StartingPrograms(self._relay, self._begin)
+        self.tagging = Tagging(context, self._keep)
         self._device_closer = DeviceCloser(context.loop, context.forks)
         #: Programs whose last process has ended, to be dealt with.
         self._over: deque[Entry] = deque()
@@ -92,6 +96,9 @@ class Programs:
         client.entry = entry
         self._keeper.put("numbers", {"next": entry.number + 1})
         self._control.renew(client)
+        warnings = slips(key for key, _ in entry.identity.tags)
+        for sentence in warnings if container else ():  # no engine would show it
+            log.warning("%s: %s", entry.identity.label, sentence)
         sent = self._control.reply(
             client,
             {
@@ -102,6 +109,7 @@ class Programs:
                 "nameserver": self._nameserver,
                 "resolv_conf": self._run_dir.resolv_conf,
                 "label": entry.identity.label,
+                "warnings": warnings,
             },
         )
         if not sent:
@@ -164,7 +172,8 @@ class Programs:
         try:
             table = Table(self._run_dir.table)
             try:
-                users.enter(table, [entry.identity.uid])
+                if not users.enter(table, [entry.identity.uid]) and exchange.head_of(table).current:
+                    changes.wake(self._run_dir.table, exchange.HEAD)  # another process looks the name up
                 table.put_program(entry.number, entry.record())
                 table.set_claims(entry.identity.vip, self._registry.claims(entry.identity.vip))
             finally:
@@ -201,6 +210,7 @@ class Programs:
 
     def gone(self, client: Client) -> None:
         """An identity that no program got is free again."""
+        self.tagging.gone(client)
         if client.entry is not None:
             self.starting.forget(client.entry.number)
             if not client.entry.attached:

@@ -1,0 +1,252 @@
+"""`appswitch policy`: check, apply and look at the rules of who may reach whom."""
+
+from __future__ import annotations
+
+import os
+import time
+from base64 import b64encode
+from typing import Any
+
+from appswitch.cli.ask import ask, switch
+from appswitch.cli.main import complain, one_line, show, tell, warn
+from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, suggestion
+from appswitch.cli.output import local_time, report
+from appswitch.cli.policy_report import PAIRS_MOST, Inventory, Row, pair
+from appswitch.cli.settings_file import decoded
+from appswitch.model.access import Policy
+from appswitch.model.documents import indented
+from appswitch.model.policy_document import review
+from appswitch.model.policy_document.reader import SIZE_MOST, Invalid, Problem, read
+from appswitch.model.policy_versions import PACKED_MOST, compress, newest
+from appswitch.switch import client
+from appswitch.switch.paths import SwitchError
+
+_USAGE = "check FILE | apply FILE | show [VERSION] | history | rollback [VERSION] | test CLIENT SERVICE:PORT"
+_NONE = "There is no policy: the group rule decides."
+#: Seconds that other hosts are waited for, and lines of one kind that are printed.
+_PATIENCE, _LINES = 20.0, 50
+
+
+def main(values: Values) -> int:
+    actions = {
+        "check": (_check, 1, 1),
+        "apply": (_apply, 1, 1),
+        "show": (_show, 0, 1),
+        "history": (_history, 0, 0),
+        "rollback": (_rollback, 0, 1),
+        "test": (_test, 2, 2),
+    }
+    action, *words = values.words or [""]
+    if action not in actions:
+        raise UsageError(f"say what to do{suggestion(action, actions)}: {_USAGE}")
+    run, least, most = actions[action]
+    if not least <= len(words) <= most:
+        raise UsageError(f"write policy {next(each for each in _USAGE.split(' | ') if each.startswith(action))}")
+    if values.flag("--cut") and action not in ("apply", "rollback"):
+        raise UsageError("--cut goes with apply and rollback only")
+    return run(values, words)
+
+
+def _check(values: Values, words: list[str]) -> int:
+    text = _text(words[0])
+    connection = client.find(values.one("--run-dir"), os.environ, os.geteuid())
+    if connection is not None:
+        connection.close()
+    found = _review(values, words[0], text, live=connection is not None)
+    return (_is_json(values) and show(indented(found))) or int(bool(found["errors"]))
+
+
+def _apply(values: Values, words: list[str]) -> int:
+    text = _text(words[0])
+    if not text.strip():  # as when the command before it in a pipe has failed
+        raise SwitchError(f'{words[0]} is empty: to go back to the group rule, apply the line default = "group"')
+    return _change(values, words[0], text, os.path.basename(words[0]))
+
+
+def _rollback(values: Values, words: list[str]) -> int:
+    kept = _ask(values, "history")
+    if not kept:
+        raise SwitchError("no policy was applied yet, so there is none to go back to")
+    wanted = words[0] if words else str(kept[-1]["version"] - 1)
+    text = 'default = "group"\n' if wanted == "0" else _ask(values, "show", version=wanted)["text"]
+    return _change(values, f"policy {wanted}", text, f"rollback to {wanted}")
+
+
+def _show(values: Values, words: list[str]) -> int:
+    found = _ask(values, "show", version=words[0] if words else None)
+    if _is_json(values):
+        return show(indented(found))
+    text = found["text"].removesuffix("\n") if found else f"# {_NONE}"
+    return show("".join(char if char.isprintable() or char in "\n\t" else f"\\U{ord(char):08X}" for char in text))
+
+
+def _history(values: Values, _: list[str]) -> int:
+    found = _ask(values, "history")
+    if not found and not _is_json(values):
+        return show(_NONE)
+    rows = [
+        (
+            f"{row['version']}{' (in force)' * row['current']}",
+            row["id"],
+            local_time(row["time"]),
+            row["user"],
+            row["host"],
+            row["note"] + " --cut" * row["cut"],
+        )
+        for row in found
+    ]
+    return report(values, found, ("VERSION", "ID", "TIME", "USER", "HOST", "SOURCE"), rows)
+
+
+def _test(values: Values, words: list[str]) -> int:
+    found = Inventory(_ask(values, "inventory")).test(_current(values)[1], *words)
+    rows = [
+        (pair(row), " → ".join(host or "-" for host in row["hosts"]), row["decision"], row["rule"]) for row in found
+    ]
+    code = report(values, found, ("CONNECTION", "HOSTS", "DECISION", "RULE"), rows)
+    return code or int(all(row["decision"] == "denied" for row in found))
+
+
+def _text(path: str) -> str:
+    try:
+        with open(0 if path == "-" else path, "rb", closefd=path != "-") as file:
+            data = file.read(SIZE_MOST + 1)
+    except OSError as error:
+        raise SwitchError(f"cannot read {path} ({error.strerror}): name a file with a policy") from None
+    text = decoded(path, data).replace("\r\n", "\n").replace("\r", "\n") if len(data) <= SIZE_MOST else None
+    if text is None or len(compress(text)) > PACKED_MOST:
+        raise SwitchError(
+            f"{path} is too large: a policy has {SIZE_MOST >> 20} MiB, {PACKED_MOST >> 10} KiB compressed"
+        )
+    return text
+
+
+def _review(values: Values, source: str, text: str, *, live: bool) -> Row:
+    """Says what it finds, unless JSON is wanted. `live`: there is a switch to compare with."""
+    found: Row = {"rules": 0, "tests": 0, "errors": [], "warnings": [], "changes": None, "replaces": None}
+    try:
+        document = read(text)
+    except Invalid as invalid:
+        return found | {"errors": _problems(source, [invalid.problem], "")}
+    errors = list(review.failed_tests(document))
+    warnings = [*document.warnings, *review.shadowed_rules(document)]
+    if live and not errors:
+        inventory = Inventory(_ask(values, "inventory"))
+        found["replaces"], old = _current(values)
+        warnings += review.unmatched_selectors(document, inventory.programs)
+        found["changes"], whole = inventory.changes(old, document.policy(source))
+        if not whole:
+            warn(f"only the first {PAIRS_MOST} pairs of a program and a service were compared")
+        if inventory.unanswered:
+            warn(f"of these hosts, only programs that listen were compared: {', '.join(inventory.unanswered)}")
+    found |= {"rules": len(document.rules), "tests": len(document.tests)}
+    found |= {"warnings": _problems(source, warnings, "warning: "), "errors": _problems(source, errors, "")}
+    if not errors:
+        _say(values, f"{source}: {_count(found['rules'], 'rule')}, {_count(found['tests'], 'test')} passed.")
+        lines = [f"{pair(row)}: {row['before']} → {row['after']}" for row in found["changes"] or ()]
+        none = "It changes nothing for the programs that run now." if live else "No switch is up to compare it with."
+        for line in _first(lines) or [none]:
+            _say(values, line)
+    return found
+
+
+def _problems(source: str, problems: list[Problem], prefix: str) -> list[Row]:
+    for line in _first([f"{source}:{line}:{column}: {text}" for line, column, text in sorted(problems)]):
+        complain(prefix + line, 0)
+    return [problem._asdict() for problem in sorted(problems)]
+
+
+def _change(values: Values, source: str, text: str, note: str) -> int:
+    found = _review(values, source, text, live=True)
+    if found["errors"]:
+        return (_is_json(values) and show(indented(found))) or complain("nothing was applied", 1)
+    request = {"op": "policy", "action": "apply", "after": found["replaces"], "cut": values.flag("--cut"), "note": note}
+    with switch(values) as connection:
+        found |= connection.request(request | {"text": b64encode(compress(text)).decode()})["result"]
+    cut = f"; {_count(found['cut'], 'TCP connection')} cut here" if values.flag("--cut") else ""
+    _say(values, f"Policy {found['version']} is in force on this host{cut}.")
+    others = _await_members(values, found["id"])
+    found["missing"] = [row["name"] for row in others if row["policy"] != found["id"]]
+    for row in others:
+        if row["groups_only"]:
+            warn(f"host {row['name']} runs a version that knows groups only: upgrade it")
+        elif _lacks(row, found["id"]):
+            warn(f"host {row['name']} ({row['state']}) does not have it yet: it catches up when it is in reach")
+        elif row["policy"] != found["id"]:
+            warn(f"host {row['name']} has the newer policy {row['policy']}, which wins: see `appswitch policy history`")
+    if others:
+        _say(values, f"Hosts that have it: {1 + len(others) - len(found['missing'])} of {1 + len(others)}.")
+    return (_is_json(values) and show(indented(found))) or (3 if found["missing"] else 0)
+
+
+def _await_members(values: Values, id_: str) -> list[Row]:
+    """The other hosts, once all that can have this version do."""
+    deadline = time.monotonic() + _PATIENCE
+    while True:
+        members = ask(values, {"op": "members"})
+        others = [row for row in members if row["kind"] == "switch" and not row["own"] and row["state"] != "left"]
+        awaited = any(row["state"] == "alive" and not row["groups_only"] and _lacks(row, id_) for row in others)
+        if not awaited or time.monotonic() > deadline:
+            return others
+        time.sleep(0.2)
+
+
+def _lacks(member: Row, id_: str) -> bool:
+    return member["policy"] is None or newest([member["policy"], id_])[-1] != member["policy"]
+
+
+def _current(values: Values) -> tuple[str | None, Policy | None]:
+    found = _ask(values, "show", version=None)
+    return (found["id"], read(found["text"]).policy(f"policy {found['version']}")) if found else (None, None)
+
+
+def _ask(values: Values, action: str, **more: object) -> Any:
+    return ask(values, {"op": "policy", "action": action, **more})
+
+
+def _is_json(values: Values) -> bool:
+    return values.one("--output") == "json"
+
+
+def _say(values: Values, line: str) -> None:
+    if not _is_json(values):
+        tell(one_line(line))
+
+
+def _first(lines: list[str]) -> list[str]:
+    return lines if len(lines) <= _LINES else [*lines[:_LINES], f"and {len(lines) - _LINES} more: -o json lists all"]
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number} {noun}{'s' * (number != 1)}"
+
+
+COMMAND = Command(
+    "policy",
+    "check | apply | show | history | rollback | test ... [OPTIONS]",
+    "Who may reach whom: one TOML document for all hosts, with its own tests (docs/policy.md).",
+    (Option("--cut", help="apply, rollback: also end the open connections that it forbids"), OUTPUT, RUN_DIR),
+    main,
+    """
+    check FILE                      run its tests, and say what it would change (`-`: standard input)
+    apply FILE                      the same, then put it in force on all hosts
+    show [VERSION]                  print the document
+    history                         list the last 10 versions
+    rollback [VERSION]              apply the version before, or this one, again; 0 is the group rule
+    test CLIENT SERVICE:PORT[/udp]  ask about two that run: by name, address, id, or outside:ADDRESS
+
+    default = "group"               # or "allow", "deny"
+    [[rule]]                        # the first that matches decides
+    from = { name = "web-*" }       # name, ip, tag, user, host, outside
+    to = { tag = "tier=db", port = [5432, "9000-9100"], protocol = "tcp" }
+    action = "allow"                # or "deny", "audit"
+
+Only root and the switch's user apply and roll back.
+Exit code 1: the document is refused, or `test` finds only denials. 3: applied, but a host does not have it.
+JSON: check: {rules, tests, errors and warnings: [{line, column, text}], changes: [{client, server, port, protocol,
+before, after, rule, line}], replaces (an id)}; apply and rollback add {version, id, cut, missing: [host]}; history:
+[{version, id, current, cut, time, user, host, note}]; show: one of these with text, or null; test: [{client, server,
+port, protocol, hosts, decision: allowed | audited | denied, rule, line}].""",
+    words=True,
+    mixed=True,
+)

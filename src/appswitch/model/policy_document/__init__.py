@@ -1,0 +1,1 @@
+"""A policy as people write it: reading it, running its tests, and finding likely mistakes. Pure."""

@@ -1,0 +1,234 @@
+"""From the text of a policy to its rules and tests. docs/policy.md describes the text."""
+
+from __future__ import annotations
+
+import difflib
+import re
+import tomllib
+import unicodedata
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, NamedTuple, TypeVar
+
+from appswitch.model.access import Policy
+from appswitch.model.party import Party, outsider
+from appswitch.model.policy import GROUP, is_slip
+from appswitch.model.policy_document import values
+from appswitch.model.policy_document.positions import Path, Positions
+from appswitch.model.rule_index import RuleIndex, compile_rules
+from appswitch.model.rules import ALLOW, AUDIT, DENY, Rule, Selector, is_pattern
+from appswitch.model.service import TCP
+
+#: Bytes of a document, and its rules.
+SIZE_MOST, RULES_MOST = 4 << 20, 20_000
+_ACTIONS = ALLOW, DENY, AUDIT
+_OF_CLIENT = "name", "ip", "tag", "user", "host", "outside"
+_KEYS = {"from": _OF_CLIENT, "to": (*_OF_CLIENT, "port", "protocol")}
+_MEANT = {"group": 'tag = "group=…"', "address": "ip", "cidr": "ip", "port": "to.port", "protocol": "to.protocol"}
+#: For the sides of a test that state none: in no network, and not the same.
+_NO_ADDRESS = {"from": b"", "to": b"\0"}
+T = TypeVar("T")
+Table = dict[str, Any]
+
+
+class Problem(NamedTuple):
+    line: int
+    column: int
+    text: str
+
+
+class Invalid(Exception):
+    """The text is no policy."""
+
+    def __init__(self, line: int, column: int, text: str) -> None:
+        super().__init__(f"line {line}, column {column}: {text}")
+        self.problem = Problem(line, column, text)
+
+
+class Expectation(NamedTuple):
+    """One [[test]]. `at`: its line and column."""
+
+    client: Party
+    server: Party
+    ports: Sequence[int]
+    protocols: Sequence[int]
+    action: str
+    at: tuple[int, int]
+
+
+class Document(NamedTuple):
+    """`compiled`: the rules, for a RuleIndex. `selectors`: the line and column where each stands first."""
+
+    default: str
+    default_line: int
+    rules: list[Rule]
+    compiled: bytes
+    tests: list[Expectation]
+    selectors: dict[Selector, tuple[int, int]]
+    warnings: list[Problem]
+
+    def policy(self, title: str) -> Policy:
+        return Policy(title, RuleIndex(self.compiled), self.default, self.default_line)
+
+
+def read(text: str) -> Document:
+    """Invalid."""
+    text = text.replace("\r\n", "\n").replace("\r", "\n")
+    try:
+        top, positions = tomllib.loads(text), Positions(text)
+    except RecursionError:
+        raise Invalid(1, 1, "its brackets are nested too deeply") from None
+    except ValueError as error:
+        raise _not_toml(text, str(error)) from None
+    return _Reader(positions).document(top)
+
+
+def _not_toml(text: str, error: str) -> Invalid:
+    lines = text.split("\n")
+    found = re.search(r"\(at line (\d+), column (\d+)\)$", error)
+    line, column = (int(found[1]), int(found[2])) if found else (len(lines), len(lines[-1]) + 1)
+    rest = lines[line - 1][column - 1 :]
+    odd = [char for char in rest[:1] or lines[line - 1] if char != "\t" and not " " <= char <= "~"]
+    hint = 'write as in to = { name = "db", port = 5432 }, on one line'
+    if odd:
+        hint = f"replace the {unicodedata.name(odd[-1], 'control character')} (U+{ord(odd[-1]):04X}) by plain ASCII"
+    return Invalid(line, column, f"this is not TOML ({error.partition(' (at ')[0]}): {hint}")
+
+
+class _Reader:
+    def __init__(self, positions: Positions) -> None:
+        self._at = positions.of
+        self._warnings: list[Problem] = []
+        self._selectors: dict[Selector, tuple[int, int]] = {}
+
+    def document(self, top: Table) -> Document:
+        self._warn_of_keys(top, (), ("default", "rule", "test"), "it is ignored")
+        default = self._one(top, ("default",), partial(values.choice, (GROUP, ALLOW, DENY)))
+        tables = self._tables(top, "rule")
+        if len(tables) > RULES_MOST:
+            raise self._invalid(("rule", RULES_MOST), f"a policy has at most {RULES_MOST} rules: use lists or patterns")
+        rules = [rule for number, table in enumerate(tables) if (rule := self._rule(table, ("rule", number)))]
+        tests = [self._test(table, ("test", number)) for number, table in enumerate(self._tables(top, "test"))]
+        line = self._at(("default",))[0] if default else 0
+        return Document(default or GROUP, line, rules, compile_rules(rules), tests, self._selectors, self._warnings)
+
+    def _rule(self, table: Table, path: Path) -> Rule | None:
+        """An unknown key is an attribute that is not known: it never lets more pass."""
+        action = self._action(table, (*path, "action"))
+        effect = "the rule denies without it" if action == DENY else "the rule never matches"
+        doubtful = self._check_entry(table, path, "action", effect)
+        client, server = (self._selector(table.get(side, {}), (*path, side)) for side in _KEYS)
+        ports, protocols = self._ports(table, path)
+        name = self._one(table, (*path, "name"), values.text) or ""
+        if doubtful and action != DENY:
+            return None
+        self._selectors.setdefault(client, self._at((*path, "from")))
+        self._selectors.setdefault(server, self._at((*path, "to")))
+        return Rule(
+            client, server, ports, protocols[0] if len(set(protocols)) == 1 else 0, action, self._at(path)[0], name
+        )
+
+    def _test(self, table: Table, path: Path) -> Expectation:
+        action = self._action(table, (*path, "expect"))
+        self._check_entry(table, path, "expect", "it is ignored")
+        client, server = (self._party(table.get(side, {}), (*path, side)) for side in _KEYS)
+        ports, protocols = self._ports(table, path)
+        if not ports or any(first != last for first, last in ports):
+            raise self._invalid((*path, "to", "port"), "a test needs a port, and no range: write to = { port = 80 }")
+        return Expectation(client, server, [port for port, _ in ports], protocols or [TCP], action, self._at(path))
+
+    def _action(self, table: Table, path: Path) -> str:
+        action = self._one(table, path, partial(values.choice, _ACTIONS))
+        if action is None:
+            raise self._invalid(path, f'this {path[0]} needs {path[-1]} = "allow", "deny" or "audit"')
+        return action
+
+    def _ports(self, table: Table, path: Path) -> tuple[tuple[tuple[int, int], ...], tuple[int, ...]]:
+        to = table.get("to", {})
+        ports = self._many(to, (*path, "to", "port"), values.ports)
+        return ports, self._many(to, (*path, "to", "protocol"), values.protocol)
+
+    def _selector(self, table: Table, path: Path) -> Selector:
+        found = Selector(
+            self._many(table, (*path, "name"), values.name),
+            tuple(span for spans in self._many(table, (*path, "ip"), values.network) for span in spans),
+            self._many(table, (*path, "tag"), values.tag),
+            self._many(table, (*path, "user"), values.user),
+            self._many(table, (*path, "host"), values.host),
+            self._one(table, (*path, "outside"), values.flag),
+        )
+        if found.outside and (found.names or found.tags or found.users or found.hosts):
+            raise self._invalid(path, "what is outside has no name, tag, user or host: select it by ip")
+        for key in (key for key, _ in found.tags if is_slip(key)):
+            self._warnings.append(Problem(*self._at((*path, "tag")), f"the tag's key is {key!r}: did you mean group?"))
+        return found
+
+    def _party(self, table: Table, path: Path) -> Party:
+        """It has the attributes that are stated, and no others."""
+        stated = self._selector(table, path)
+
+        def single(key: str, given: Sequence[T], none: T) -> T:
+            if len(given) > 1 or any(isinstance(value, str) and is_pattern(value) for value in given):
+                raise self._invalid((*path, key), f"a side of a test has one {key}, not a list, pattern or network")
+            return given[0] if given else none
+
+        address = single("ip", list({end for span in stated.networks for end in span}), _NO_ADDRESS[str(path[-1])])
+        if stated.outside:
+            return outsider(address)
+        return Party(
+            single("name", stated.names, ""),
+            address,
+            tuple(sorted(stated.tags)),
+            single("user", [user for user in stated.users if isinstance(user, int)], -1),
+            single("user", [user for user in stated.users if isinstance(user, str)], ""),
+            single("host", stated.hosts, ""),
+        )
+
+    # shapes ---------------------------------------------------------------------------------------
+
+    def _tables(self, top: Table, key: str) -> list[Table]:
+        found = top.get(key, [])
+        if not isinstance(found, list) or not all(isinstance(item, dict) for item in found):
+            raise self._invalid((key,), f"begin each {key} with [[{key}]], in double brackets")
+        return found
+
+    def _check_entry(self, table: Table, path: Path, action_key: str, effect: str) -> bool:
+        """Whether a rule or test has unknown keys."""
+        if "default" in table:
+            raise self._invalid((*path, "default"), "move default to the top, before the first [[rule]] or [[test]]")
+        doubtful = self._warn_of_keys(table, path, ("name", *_KEYS, action_key), effect)
+        for side, keys in _KEYS.items():
+            if not isinstance(table.get(side, {}), dict):
+                raise self._invalid((*path, side), f'write {side} = {{ name = "web" }}; leave it out for everybody')
+            doubtful |= self._warn_of_keys(table.get(side, {}), (*path, side), keys, effect)
+        return doubtful
+
+    def _warn_of_keys(self, table: Table, path: Path, known: Sequence[str], effect: str) -> bool:
+        unknown = [key for key in table if key not in known]
+        for key in unknown:
+            meant = _MEANT | {name: name for name in known}
+            near = difflib.get_close_matches(key[:80].lower(), meant, 1)
+            hint = f"did you mean {meant[near[0]]}?" if near else f"the keys here are {', '.join(known)}"
+            text = f"the key {values.shown(key)} is unknown, so {effect}: {hint}"
+            self._warnings.append(Problem(*self._at((*path, key)), text))
+        return bool(unknown)
+
+    def _one(self, table: Table, path: Path, convert: Callable[[object], T]) -> T | None:
+        value = table.get(str(path[-1]))
+        return None if value is None else self._convert(value, path, convert)
+
+    def _many(self, table: Table, path: Path, convert: Callable[[object], T]) -> tuple[T, ...]:
+        value = table.get(str(path[-1]))
+        if value == []:
+            raise self._invalid(path, f"an empty list may mean all or none: give a {path[-1]}, or leave the key out")
+        items = value if isinstance(value, list) else [] if value is None else [value]
+        return tuple(self._convert(item, (*path, number), convert) for number, item in enumerate(items))
+
+    def _convert(self, value: object, path: Path, convert: Callable[[object], T]) -> T:
+        try:
+            return convert(value)
+        except ValueError as error:
+            raise self._invalid(path, str(error)) from None
+
+    def _invalid(self, path: Path, text: str) -> Invalid:
+        return Invalid(*self._at(path), text)

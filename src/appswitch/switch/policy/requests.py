@@ -1,0 +1,78 @@
+"""Answers to `appswitch policy`, each in a process of its own."""
+
+from __future__ import annotations
+
+import os
+from base64 import b64decode
+from typing import Any
+
+from appswitch.model.policy_versions import decompress, number_of
+from appswitch.switch import wire
+from appswitch.switch.paths import SwitchError
+from appswitch.switch.policy import history, inventory, users
+from appswitch.switch.policy.history import History
+from appswitch.switch.policy.store import Store
+
+Row = dict[str, Any]
+_NOTE_MOST = 200
+
+
+def answer(store: Store, uid: int, message: wire.Message) -> Any:
+    """`uid`: who asks. SwitchError."""
+    privileged = uid in (0, os.geteuid())
+    match message:
+        case {"action": "history"}:
+            kept = history.load(store.path)
+            return [_listed(kept, id_) for id_ in kept.packed]
+        case {"action": "show", "version": str() | None as wanted}:
+            return _shown(history.load(store.path), wanted)
+        case {"action": "inventory"}:
+            return _inventory(store, ask=privileged)
+        case {"action": "apply"} if not privileged:
+            raise SwitchError(f"only root and the switch's user ({os.geteuid()}) may change the policy")
+        case {"action": "apply", "text": str(packed), "after": str() | None as after, "cut": bool(cut), "note": str()}:
+            return _apply(store, uid, packed, after, cut, message["note"][:_NOTE_MOST])
+    raise SwitchError("the request is not as this switch knows it: use `appswitch` of the same version")
+
+
+def _apply(store: Store, uid: int, packed: str, after: str | None, cut: bool, note: str) -> Row:
+    try:
+        text = str(decompress(b64decode(packed)))
+    except ValueError:
+        raise SwitchError("the request has no policy: use `appswitch` of the same version") from None
+    try:
+        id_, ended = store.apply(text, after=after, cutting=cut, user=users.name_of(uid) or str(uid), note=note)
+    except OSError as error:
+        where = f"{store.path} and {store.view.run_dir}"
+        raise SwitchError(f"cannot write the policy down ({error.strerror}): see that {where} can be written") from None
+    return {"version": number_of(id_), "id": id_, "cut": ended}
+
+
+def _listed(kept: History, id_: str) -> Row:
+    fields = kept.version(id_)._asdict()
+    del fields["text"]
+    return {"version": fields.pop("number"), "id": id_, "current": id_ == kept.current} | fields
+
+
+def _shown(kept: History, wanted: str | None) -> Row | None:
+    """By number or id; None when the current one is wanted, and there is none."""
+    found = [id_ for id_ in kept.packed if wanted in (None, id_, str(number_of(id_)))]
+    if not found and wanted is not None:
+        raise SwitchError(f"there is no version {wanted[:80]!r}: `appswitch policy history` shows those that are kept")
+    return _listed(kept, found[-1]) | {"text": kept.version(found[-1]).text} if found else None
+
+
+def _inventory(store: Store, *, ask: bool) -> Row:
+    table, entries = store.table, store.view.entries
+    users.look_up(table, {entry.identity.uid for entry in entries})
+    answers = inventory.ask(table) if ask else {}
+    access = table.policy.access()
+    services = {(access.party(row), row.port, row.proto, row.own_only): None for row in table.all_services()}
+    programs = inventory.of_this_host(table, entries) + [party for told in answers.values() for party in told]
+    programs += [party for party, *_ in services]
+    return {
+        "programs": [party.document() for party in dict.fromkeys(programs)],
+        "numbers": {entry.number: access.party(entry.identity).document() for entry in entries},
+        "services": [[party.document(), *rest] for party, *rest in services],
+        "unanswered": sorted(inventory.other_hosts(table) - answers.keys()),
+    }

@@ -1,0 +1,103 @@
+"""The supervisor's part in policy. It has other processes do the work: to read a large document takes seconds."""
+
+from __future__ import annotations
+
+import logging
+import os
+import select
+import signal
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+from functools import partial
+from typing import Any
+
+from appswitch.switch import wire
+from appswitch.switch.paths import SwitchError
+from appswitch.switch.policy import exchange, history, inventory, requests, users
+from appswitch.switch.policy.store import Store
+from appswitch.switch.queries.view import View
+from appswitch.switch.supervisor.cluster import Cluster
+from appswitch.switch.supervisor.context import Context
+from appswitch.table.changes import Watcher
+from appswitch.table.store import Table
+
+log = logging.getLogger("appswitch.policy")
+
+#: Seconds between two runs: in a large cluster every host tells of a new version. And after a run that failed.
+_PAUSE, _RETRY = 0.05, 10.0
+
+
+class PolicyUpdates:
+    """Catches up whenever another host has said something. `memory`: the file that keeps the cluster."""
+
+    def __init__(self, context: Context, cluster: Cluster, view: Callable[[], View], memory: str) -> None:
+        self._run_dir, self._loop, self._forks = context.run_dir, context.loop, context.forks
+        self._cluster, self._view, self._path = cluster, view, history.path_beside(memory)
+        self._wanted = self._running = False
+        self._not_before = 0.0
+        self._founded: str | None = None
+        cluster.founded = self._on_founded
+
+    def open(self) -> None:
+        """Before the router starts."""
+        for kind in (exchange.HEAD, exchange.PIECE, inventory.ASK):
+            watcher = Watcher(self._run_dir.table, kind)
+            self._loop.watch(watcher.fd, select.EPOLLIN, partial(self._on_change, watcher))
+        with closing(Table(self._run_dir.table)) as table:
+            with suppress(OSError):  # a full disk must not keep a supervisor from taking over
+                users.enter(table, ())
+                inventory.withdraw_questions(table)
+            self._wanted = bool(table.records.of_kind(exchange.HEAD)) or os.path.lexists(self._path)
+
+    def restore(self) -> None:
+        """In a new switch. SwitchError when the policy cannot be read: the switch must not run without it."""
+        with closing(Table(self._run_dir.table)) as table:
+            self._store(self._view(), table).restore()
+
+    def answer(self, uid: int, view: View, _operation: str, message: wire.Message) -> Any:
+        """In a query's process."""
+        with closing(Table(self._run_dir.table)) as table:
+            return requests.answer(self._store(view, table), uid, message)
+
+    def moments(self) -> list[float]:
+        return [self._not_before] if self._wanted and not self._running else []
+
+    def due(self, now: float) -> None:
+        if not any(moment <= now for moment in self.moments()):
+            return
+        self._not_before = now + _RETRY  # should there be no process for it
+        view = self._view()
+        keep = [entry.fds["diags"][1] for entry in view.entries]
+        pidfd = os.pidfd_open(self._forks.fork("appswitch-policy", partial(self._run, view), keep, signal.SIGTERM))
+        self._loop.watch(pidfd, select.EPOLLIN, partial(self._on_ended, pidfd))
+        self._wanted, self._running = False, True
+
+    def _run(self, view: View) -> None:
+        with closing(Table(self._run_dir.table)) as table:
+            try:
+                self._store(view, table).catch_up()
+                inventory.answer(table, view.entries)
+            except (SwitchError, OSError) as error:
+                log.error("the policy of this host stays as it is: %s", error)
+                raise SystemExit(isinstance(error, OSError)) from None  # only that may pass by itself
+
+    def _store(self, view: View, table: Table) -> Store:
+        label = self._cluster.membership.label if self._cluster.membership else ""
+        return Store(view, table, self._path, label, label == self._founded)
+
+    def _on_ended(self, pidfd: int, _: int) -> None:
+        ended = os.waitid(os.P_PIDFD, pidfd, os.WEXITED | os.WNOHANG)
+        if ended is not None:
+            self._loop.close_later([pidfd])
+            self._running = False
+            self._wanted |= bool(ended.si_status)
+            self._not_before = time.monotonic() + (_RETRY if ended.si_status else _PAUSE)
+
+    def _on_change(self, watcher: Watcher, _: int) -> None:
+        watcher.clear()
+        self._wanted = True
+
+    def _on_founded(self, label: str) -> None:
+        self._founded = label
+        self._wanted |= os.path.lexists(self._path)

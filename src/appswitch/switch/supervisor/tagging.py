@@ -1,0 +1,83 @@
+"""`appswitch tag`: programs get new tags. The client is answered when their workers and the relay go by them."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import replace
+from itertools import count
+
+from appswitch.model.address import unpack
+from appswitch.model.identity import Refusal, changed_tags
+from appswitch.switch import wire
+from appswitch.switch.paths import SwitchError
+from appswitch.switch.registry import Entry
+from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.control import Client
+from appswitch.table.store import Table
+
+
+class Tagging:
+    """`keep` saves a program for the next supervisor."""
+
+    def __init__(self, context: Context, keep: Callable[[Entry], None]) -> None:
+        self._context, self._keep = context, keep
+        self._numbers = count()
+        #: The numbers of the messages that children have yet to confirm, and the client's answer.
+        self._waiting: dict[Client, tuple[set[int], list[wire.Message]]] = {}
+
+    def handle(self, client: Client, message: wire.Message) -> None:
+        """SwitchError, and nothing is changed."""
+        match message:
+            case {"target": str(target), "changes": list(words)} if all(isinstance(word, str) for word in words):
+                entries = self._select(target, client.uid)
+            case _:
+                raise SwitchError("the request is not as this switch knows it: use `appswitch` of the same version")
+        try:
+            new = [replace(entry.identity, tags=changed_tags(entry.identity.tags, words)) for entry in entries]
+            with closing(Table(self._context.run_dir.table)) as table:
+                for entry, identity in zip(entries, new, strict=True):
+                    table.put_program(entry.number, replace(entry, identity=identity).record())
+        except Refusal as refusal:
+            raise SwitchError(str(refusal)) from None
+        except OSError as error:
+            raise SwitchError(f"cannot write the tags ({error.strerror}): make room in the run directory") from None
+        client.busy = True
+        awaited, rows = self._waiting[client] = set(), []
+        roles = self._context.roles
+        for entry, identity in zip(entries, new, strict=True):
+            entry.identity = identity
+            self._keep(entry)
+            rows.append({"id": entry.number, "name": identity.name, "tags": entry.record()["tags"]})
+            for child in (roles.workers[entry.worker], roles.relay):
+                if child.alive:  # else its successor is told of the whole program
+                    awaited.add(number := next(self._numbers))
+                    told = {"op": "tag", "id": entry.number, "tags": identity.tags, "request": number}
+                    self._context.children.tell(child, 0, told)
+        self.confirmed(-1)
+
+    def confirmed(self, number: int) -> None:
+        for client, (awaited, rows) in list(self._waiting.items()):
+            awaited.discard(number)
+            if not awaited:
+                self._context.control.reply(client, {"ok": True, "result": rows})
+                self._context.control.drop(client)
+
+    def gone(self, client: Client) -> None:
+        self._waiting.pop(client, None)
+
+    def _select(self, target: str, uid: int) -> list[Entry]:
+        found = [
+            entry
+            for entry in self._context.registry.attached()
+            if target.lower() in (str(entry.number), entry.identity.name, unpack(entry.identity.vip))
+        ]
+        if not found:
+            raise SwitchError(f"no program {target[:80]!r} runs on this host: `appswitch ps` shows those that do")
+        for entry in found:
+            if uid not in (0, os.geteuid(), entry.identity.uid):
+                raise SwitchError(
+                    f"program {entry.number} is user {entry.identity.uid}'s: only that user and root may tag it"
+                )
+        return found

@@ -1,0 +1,23 @@
+"""A program that runs has new tags: so have its listeners' rows, and its next connections."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from appswitch.model.identity import Tags
+from appswitch.model.service import TCP
+from appswitch.trap.program import Program
+from appswitch.trap.worker import Worker
+
+
+def retag(worker: Worker, program: Program, tags: Tags) -> None:
+    program.identity = replace(program.identity, tags=tags)
+    worker.decisions.forget()
+    for row in worker.table.services(program.number, TCP):
+        listener = worker.listeners.get(row.cookie)
+        if listener is not None and listener.row.state != "down" and row.tags != tags:
+            listener.row = replace(listener.row, tags=tags)
+            try:
+                worker.table.put_service(listener.row)
+            except OSError as error:
+                worker.table_failed(error)
