@@ -2,6 +2,7 @@
  *
  * For `create`, `start` and `exec` it asks the switch (switch/container_runtime.py), which reads our command line in
  * /proc. The first reply brings descriptors for runc to pass on. The second one says how it has ended.
+ * Before a `kill` it lets the switch drain the container.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -18,7 +19,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-enum { PASSED = 3, REPLY_SECONDS = 90, TRIES_A_SECOND = 10, TEXT = 8192 };
+enum { PASSED = 3, REPLY_SECONDS = 90, KILL_REPLY_SECONDS = 3, TRIES_A_SECOND = 10, TEXT = 8192 };
 static const char REQUEST[] = "{\"op\":\"container\",\"version\":1}";
 static const char GRANTED[] = "{\"ok\":true}", REFUSED[] = "{\"ok\":false,\"error\":\"";
 
@@ -107,15 +108,26 @@ static void read_settings(void)
     fclose(file);
 }
 
+static void set_patience(int sock, int seconds)
+{
+    struct timeval patience = {.tv_sec = seconds};
+    setsockopt(sock, SOL_SOCKET, SO_SNDTIMEO, &patience, sizeof patience);
+    setsockopt(sock, SOL_SOCKET, SO_RCVTIMEO, &patience, sizeof patience);
+}
+
+static bool is_roots(int sock)
+{
+    struct ucred peer;
+    return !getsockopt(sock, SOL_SOCKET, SO_PEERCRED, &peer, &(socklen_t){sizeof peer}) && !peer.uid;
+}
+
 /* Waits for a switch: at boot the engine may be up first, and Docker tries a start only once. */
 static int reach_switch(void)
 {
     struct sockaddr_un address = {.sun_family = AF_UNIX};
-    struct timeval patience = {.tv_sec = REPLY_SECONDS};
     strcpy(address.sun_path, control);
     int sock = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    setsockopt(sock, SOL_SOCKET, SO_SNDTIMEO, &patience, sizeof patience);
-    setsockopt(sock, SOL_SOCKET, SO_RCVTIMEO, &patience, sizeof patience);
+    set_patience(sock, REPLY_SECONDS);
     for (int left = wait_seconds * TRIES_A_SECOND; connect(sock, (struct sockaddr *)&address, sizeof address); left--) {
         if (errno != ENOENT && errno != ECONNREFUSED)
             fail("cannot reach the switch at %s (%s): engine and switch must run as root", control, strerror(errno));
@@ -123,8 +135,7 @@ static int reach_switch(void)
             fail("no switch is up at %s: start one with `sudo appswitch up`, then try again", control);
         usleep(1000000 / TRIES_A_SECOND);
     }
-    struct ucred peer;
-    if (getsockopt(sock, SOL_SOCKET, SO_PEERCRED, &peer, &(socklen_t){sizeof peer}) || peer.uid)
+    if (!is_roots(sock))
         fail("the switch at %s is not root's: end it, and start one with `sudo appswitch up`", control);
     return sock;
 }
@@ -155,6 +166,23 @@ static bool hear(int sock, int fds[PASSED])
         return false;
     memcpy(fds, CMSG_DATA(rights), PASSED * sizeof *fds);
     return true;
+}
+
+/* Returns when the switch has ended the connection. A kill never fails for its sake, and SIGKILL never waits. */
+static void drain(void)
+{
+    const char *last = words[word_count - 1];
+    if (!strcmp(last, "9") || !strcasecmp(last, "KILL") || !strcasecmp(last, "SIGKILL"))
+        return;
+    struct sockaddr_un address = {.sun_family = AF_UNIX};
+    strcpy(address.sun_path, control);
+    int sock = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    set_patience(sock, KILL_REPLY_SECONDS);
+    if (connect(sock, (struct sockaddr *)&address, sizeof address) || !is_roots(sock))
+        return;
+    ask(sock);
+    for (char text[TEXT]; recv(sock, text, sizeof text, 0) > 0;)
+        set_patience(sock, REPLY_SECONDS);
 }
 
 static _Noreturn void become_runc(char **line)
@@ -196,6 +224,8 @@ int main(int argc, char **argv)
     read_settings();
     if (command_is("run") || command_is("checkpoint") || command_is("restore"))
         fail("this runtime has no `%s`: use runc for this container", words[command_at]);
+    if (command_is("kill"))
+        drain();
     if (!command_is("create") && !command_is("start") && !command_is("exec"))
         become_runc(words);
     if (command_is("create") && getenv("LISTEN_FDS"))

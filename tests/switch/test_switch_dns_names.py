@@ -8,6 +8,7 @@ import pytest
 from appswitch.model.address import ANY, LOOPBACK4, pack
 from appswitch.model.identity import Claim
 from appswitch.model.service import TCP, Service
+from appswitch.model.states import DRAIN, DRAINING, Mark
 from appswitch.switch.dns_names import TableDirectory
 from appswitch.table.store import Table
 
@@ -41,9 +42,10 @@ def test_services_that_all_may_find(table: Table, tmp_path: Path) -> None:
         row(80),
         row(81, bound=LOOPBACK4),
         row(82, alone=True),
-        row(83, state="draining"),
+        row(83, program=83),
     ):
         table.put_service(one)
+    table.marks.put([83], DRAIN, Mark(DRAINING))
     table.replace_host_rows("b", [row(84, uid=9, host="b")])
     table.close()
     directory = TableDirectory(Table(str(tmp_path / "table"), readonly=True))

@@ -15,7 +15,10 @@ _WITH_VALUE = {
 
 
 class CommandLine(NamedTuple):
-    """`root`: runc's state. `process`: the file that describes an exec. `first_fd`: the first descriptor for us."""
+    """`root`: runc's state. `process`: the file that describes an exec. `first_fd`: the first descriptor for us.
+
+    `signal`: that of a kill.
+    """
 
     command: str
     container: str
@@ -23,6 +26,7 @@ class CommandLine(NamedTuple):
     bundle: str
     process: str
     first_fd: int
+    signal: str = ""
 
 
 def parse(words: Sequence[str]) -> CommandLine:
@@ -36,7 +40,8 @@ def parse(words: Sequence[str]) -> CommandLine:
         elif not word.startswith("-"):
             others.append(word)
     process, preserved = options.get("--process", ""), options.get("--preserve-fds", "0")
+    signal = others.pop() if others[:1] == ["kill"] and len(others) == 3 else ""
     if len(others) != 2 or not preserved.isdecimal() or (others[0] == "exec" and not process):
         raise Refusal("the runtime does not know this command line: call it through Docker, Podman or containerd")
     root, bundle = options.get("--root", "/run/runc"), options.get("--bundle", ".")
-    return CommandLine(others[0], others[1], root, bundle, process, 3 + int(preserved))
+    return CommandLine(others[0], others[1], root, bundle, process, 3 + int(preserved), signal)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import signal
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -14,11 +15,13 @@ from appswitch.model.identity import Identity, Refusal, check_name, check_tags
 from appswitch.model.number import whole
 
 _PREFIX, _TAG = "appswitch.", "tag."
-_LISTS = ("wait-for", "expose")
+_LISTS = ("wait-for", "expose", "at")
 _SINGLE = ("transport", "balance", "egress", "wait-timeout", "weight", "health", *health.SETTINGS)
-_KEYS = ("name", "ip", "ports", *_SINGLE, *_LISTS)
+_KEYS = ("name", "ip", "ports", "drain", *_SINGLE, *_LISTS)
 _PORTS_MOST = 2048
 POD = "pod "
+#: Seconds that open connections are given before a container gets its stop signal; and the most.
+_DRAIN, _DRAIN_MOST = 2.0, 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +42,7 @@ class Facts:
     expose: Sequence[str] = ()
     internal: bool = False
     folder: str = ""
+    stop_signal: str = ""
 
 
 class Wishes(NamedTuple):
@@ -48,6 +52,17 @@ class Wishes(NamedTuple):
     name_given: bool
     owner: str
     ports: Sequence[str] | None
+    drain: float = _DRAIN
+    stop_signal: str = ""
+
+    def stops(self, sent: str) -> bool:
+        """Is this signal meant to end the container? The kubelet sends no others."""
+        return self.owner.startswith(POD) or _signal(sent) in (_signal("TERM"), _signal(self.stop_signal))
+
+
+def _signal(text: str) -> str:
+    """Its number, from a number or a name; SIGTERM's from nothing."""
+    return str(signal.Signals.__members__.get("SIG" + (text or "TERM").upper().removeprefix("SIG"), text))
 
 
 def ours(pairs: Mapping[str, str]) -> dict[str, str]:
@@ -68,13 +83,17 @@ def decide(facts: Facts) -> Wishes:
     options: dict[str, Any] = {"egress": "deny"} if facts.internal else {}
     options |= {key.replace("-", "_"): said[key] for key in _SINGLE if key in said}
     options |= {key.replace("-", "_"): _split(said.get(key, "")) for key in _LISTS}
+    if options["at"] and facts.expose:
+        raise Refusal("with --at, the ports of -p would be opened at gateways: give them as --expose instead")
     options["expose"] += facts.expose
     if (check := health.check_of(options)) is not None and check.kind == health.COMMAND:
         raise Refusal("--health cannot run a command within a container's limits: give tcp or http:/PATH")
     request = {"name": said.get("name", facts.name), "ip": said.get("ip"), "tags": tags, "options": options}
     # Any program can connect to the engine's address: with all ports open there, a group would keep nobody out.
     ports = said.get("ports", "none" if _TAG + policy.GROUP in said else "all")
-    return Wishes(request, "name" in said, facts.owner, _ports(ports, facts.published))
+    drain = health.seconds(_PREFIX + "drain", said.get("drain", _DRAIN), 0, _DRAIN_MOST)
+    stop_signal = facts.stop_signal or facts.annotations.get("org.opencontainers.image.stopSignal", "")
+    return Wishes(request, "name" in said, facts.owner, _ports(ports, facts.published), drain, stop_signal)
 
 
 def _said(facts: Facts) -> dict[str, str]:

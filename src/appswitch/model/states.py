@@ -30,11 +30,15 @@ HOST = 0
 
 
 class Mark(NamedTuple):
-    """What one cause says. `signal_at`: when a program that is stopped gets SIGTERM at the latest (monotonic)."""
+    """What one cause says.
+
+    `until`: so long a stopped program's connections are waited for (monotonic clock). `signal`: it gets SIGTERM then.
+    """
 
     state: str
     reason: str = ""
-    signal_at: float | None = None
+    until: float | None = None
+    signal: bool = False
 
 
 Marks = Mapping[str, Mark]

@@ -1,4 +1,4 @@
-"""The switch's part of a container's `create`, `start` and `exec`, for native/container/runc.c.
+"""The switch's part of a container's `create`, `start`, `exec` and `kill`, for native/container/runc.c.
 
 Each runs in a process of its own, forked from the supervisor, which ends with it: descriptors are left to that.
 It then asks the supervisor for an identity as `appswitch run` does. An exec is one more program with the same identity.
@@ -10,6 +10,7 @@ import json
 import logging
 import os
 import socket
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -18,6 +19,7 @@ from appswitch.container import command_line, engines, init, network, spec, wish
 from appswitch.container.spec import Document
 from appswitch.launch import host_files
 from appswitch.launch.namespace_setup import Plan, SetupError
+from appswitch.model import draining
 from appswitch.model.address import pack, unpack
 from appswitch.model.container import Container
 from appswitch.model.identity import Refusal, link_local
@@ -30,6 +32,8 @@ log = logging.getLogger("appswitch.supervisor")
 #: Of the exchanges with the two programs of native/container.
 VERSION = 1
 _NOTES = "appswitch.json"
+#: Seconds between two questions whether a container is drained, and that the answer may be late.
+_ASK_EVERY, _LATE = 0.05, 2.0
 
 
 class Notes(NamedTuple):
@@ -85,6 +89,8 @@ class _Call:
             self._exec(config)
         elif (notes := json.loads((bundle / _NOTES).read_bytes())) is None:
             self._run_runc([])
+        elif self._line.command == "kill":
+            self._kill(wishes.Wishes(*notes[0]))
         else:
             self._start(config, Notes(wishes.Wishes(*notes[0]), *notes[1:]), state["init_process_pid"])
 
@@ -137,8 +143,25 @@ class _Call:
             Path(notes.hosts).write_bytes(network.hosts_file(hosts, hostname, vip, vips))
             init.release(to_init)
 
+    def _programs(self) -> list[Entry]:
+        return [entry for entry in self._containers if entry.container and entry.container.id == self._line.container]
+
+    def _kill(self, wished: wishes.Wishes) -> None:
+        """Drain it first if it is to end. The runtime sends the signal after the second reply."""
+        wire.send(self._runtime, {"ok": True})
+        if not wished.stops(self._line.signal):
+            return
+        request = {"op": "drain", "programs": [entry.number for entry in self._programs()], "seconds": wished.drain}
+        action, latest = draining.WITHDRAW, time.monotonic() + wished.drain + _LATE
+        while time.monotonic() < latest and (switch := client.connect(self._run_dir, uid=0)):
+            with switch, suppress(client.Ended):
+                if not any(row["waiting"] for row in switch.request(request | {"action": action})["result"]):
+                    return
+                action = draining.SHOW
+            time.sleep(_ASK_EVERY)
+
     def _exec(self, config: Document) -> None:
-        same = [entry for entry in self._containers if entry.container and entry.container.id == self._line.container]
+        same = self._programs()
         if not same:
             raise Refusal("the switch that served this container has ended, so it has no network: restart it")
         path = Path(self._line.process)

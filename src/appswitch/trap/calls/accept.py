@@ -175,6 +175,7 @@ def _give(worker: Worker, program: Program, call: Call, flags: int, listener: Li
         return True
     os.close(end)
     worker.counters.add("accepted")
+    listener.accepts += 1
     return True
 
 

@@ -162,6 +162,7 @@ def _begin(
             since=time.time(),
             uid=identity.uid,
             cookie=cookie_of(stand_in),
+            weight=program.options.weight,
             alone=not identity.named,
         )
         native = os.dup(sock.fileno())

@@ -1,0 +1,18 @@
+"""`appswitch drain`: no new connections for a program or a host."""
+
+from functools import partial
+
+from appswitch.cli import draining
+from appswitch.cli.options import Command
+from appswitch.model.draining import DRAIN
+
+COMMAND = Command(
+    "drain",
+    "[NAME] [OPTIONS]",
+    "Give programs no new connections; those that are open go on.",
+    draining.OPTIONS,
+    partial(draining.main, DRAIN),
+    "--host alone drains the whole host, also programs that start there later." + draining.DETAILS,
+    words=True,
+    mixed=True,
+)

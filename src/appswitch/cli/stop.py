@@ -1,0 +1,67 @@
+"""`appswitch stop`: drain programs, then end them."""
+
+from __future__ import annotations
+
+import time
+
+from appswitch.cli import draining
+from appswitch.cli.draining import Row, Selection
+from appswitch.cli.options import Command, Option, UsageError, Values
+from appswitch.model.draining import LONGEST, SHOW, STOP, Request
+from appswitch.model.health import seconds
+from appswitch.model.identity import Refusal
+from appswitch.model.states import STOPPING
+
+_ASK_EVERY = 0.1
+
+
+def main(values: Values) -> int:
+    drain, timeout = _seconds(values, "--drain", "10"), _seconds(values, "--timeout", "30")
+    selection = Selection(values, STOP, drain)
+    rows, latest = selection.carry_out(), time.monotonic() + drain + timeout
+    outcome: list[Row] = []
+    for host in dict.fromkeys(row["host"] for row in rows):
+        outcome += _await_end(selection, [row for row in rows if row["host"] == host], latest)
+    for row in outcome:
+        if row["state"] != "ended":
+            why = "give it time, or kill it" if row["state"] == STOPPING else "it was undrained"
+            selection.problems.append(f"{row['name']} (program {row['program']}) has not ended: {why}")
+    return selection.report(outcome)
+
+
+def _await_end(selection: Selection, rows: list[Row], latest: float) -> list[Row]:
+    """What has become of these programs of one host."""
+    request, problems = Request(SHOW, programs=[row["program"] for row in rows]), len(selection.problems)
+    while True:
+        time.sleep(_ASK_EVERY)
+        left = {row["program"]: row for row in selection.ask(rows[0]["host"], request)}
+        if len(selection.problems) > problems:
+            return rows
+        if time.monotonic() >= latest or all(row["state"] != STOPPING for row in left.values()):
+            return [left.get(row["program"], row | {"state": "ended"}) for row in rows]
+
+
+def _seconds(values: Values, option: str, default: str) -> float:
+    try:
+        return seconds(option, values.one(option) if values.flag(option) else default, 0, LONGEST)
+    except Refusal as refusal:
+        raise UsageError(str(refusal)) from None
+
+
+COMMAND = Command(
+    "stop",
+    "[NAME] [OPTIONS]",
+    "Drain programs, wait for their open connections, then send SIGTERM.",
+    (
+        Option("--drain", "TIME", "how long open connections are waited for at most (default: 10s)"),
+        Option("--timeout", "TIME", "how much longer this command waits for the programs' end (default: 30s)"),
+        *draining.OPTIONS,
+    ),
+    main,
+    """
+The switch goes on with it when this command is interrupted; `appswitch undrain` calls it off. Nothing gets SIGKILL:
+the exit code is 1 when a program is left. In a systemd unit: ExecStop=-appswitch stop --pid $MAINPID"""
+    + draining.DETAILS,
+    words=True,
+    mixed=True,
+)

@@ -1,0 +1,68 @@
+"""`drain`, `undrain` and `stop`: which programs of a host are meant, and who may."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from appswitch.model.address import unpack
+from appswitch.model.identity import Identity, Refusal
+from appswitch.model.states import DRAINING, STOPPING, Mark
+
+DRAIN, UNDRAIN, STOP = "drain", "undrain", "stop"
+#: As STOP, but whoever asks sends the signal.
+WITHDRAW = "withdraw"
+#: Changes nothing.
+SHOW = "show"
+#: Seconds that open connections may be given.
+LONGEST = 86400.0
+
+
+class Request(NamedTuple):
+    """`name`: or virtual IP. Without a name, `programs` or `pid` the whole host is meant."""
+
+    action: str
+    name: str | None = None
+    programs: list[int] | None = None
+    pid: int | None = None
+    seconds: float = 0.0
+
+    @classmethod
+    def of(cls, message: Mapping[str, object]) -> Request:
+        """Refusal."""
+        match [message.get(field, cls._field_defaults.get(field)) for field in cls._fields]:
+            case [
+                str(action),
+                str() | None as name,
+                list() | None as programs,
+                int() | None as pid,
+                int() | float() as seconds,
+            ] if action in (DRAIN, UNDRAIN, STOP, WITHDRAW, SHOW) and 0 <= seconds <= LONGEST:
+                request = cls(action, name, programs, pid, seconds)
+                if action in (DRAIN, UNDRAIN) or not request.of_host:
+                    return request
+        raise Refusal("the request is not as this switch knows it: use `appswitch` of the same version")
+
+    @property
+    def of_host(self) -> bool:
+        return self.name is None and self.programs is None and self.pid is None
+
+    def means(self, number: int, who: Identity) -> bool:
+        """As far as name and number say."""
+        return self.name in (None, who.name, unpack(who.vip)) and (self.programs is None or number in self.programs)
+
+    def mark(self, now: float) -> Mark | None:
+        if self.action == DRAIN:
+            return Mark(DRAINING, "the host is drained" if self.of_host else "")
+        return None if self.action == UNDRAIN else Mark(STOPPING, "", now + self.seconds, self.action == STOP)
+
+
+def permitted(request: Request, meant: Mapping[int, Identity], uid: int | None) -> list[int]:
+    """Those of the programs that this user may do it to. None: root, or the switch's user. Refusal."""
+    if uid is not None and request.of_host:
+        raise Refusal(f"only root and the switch's user may {request.action} a host: name a program of your own")
+    own = [number for number, who in meant.items() if uid in (None, who.uid)]
+    if meant and not own:
+        who = next(iter(meant.values()))
+        raise Refusal(f"{who.label} is a program of user {who.uid}: {request.action} it as that user, or as root")
+    return own

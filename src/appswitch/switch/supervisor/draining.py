@@ -1,0 +1,116 @@
+"""Requests to drain, undrain and stop (model.draining). All that they change is in the table, and outlives us."""
+
+from __future__ import annotations
+
+import logging
+import os
+import select
+import signal
+import time
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
+
+from appswitch.linux import namespace, procfs
+from appswitch.model import draining, states
+from appswitch.model.draining import Request
+from appswitch.model.identity import Refusal
+from appswitch.switch import wire
+from appswitch.switch.paths import SwitchError
+from appswitch.switch.queries.view import View
+from appswitch.switch.registry import Entry
+from appswitch.switch.supervisor import stopping
+from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.control import Client
+from appswitch.table.store import Table
+
+log = logging.getLogger("appswitch.supervisor")
+
+
+class Draining:
+    """`view` shows the supervisor's state."""
+
+    def __init__(self, context: Context, view: Callable[[], View]) -> None:
+        self._context, self._view = context, view
+        #: Programs that a process of `stopping` attends to.
+        self._attended: set[int] = set()
+
+    def handle(self, client: Client, message: wire.Message) -> None:
+        """The result lists the programs that were meant, as they are now. SwitchError."""
+        context = self._context
+        try:
+            request = Request.of(message)
+            entries = self._chosen(request, None if client.uid in (0, os.geteuid()) else client.uid)
+            with closing(Table(context.run_dir.table)) as table:
+                if request.action != draining.SHOW:
+                    _mark(table, request, entries)
+                result = [_row(table, None)] if request.of_host else [_row(table, entry) for entry in entries]
+        except Refusal as refusal:
+            raise SwitchError(str(refusal)) from None
+        except OSError as error:
+            raise SwitchError(f"the switch cannot write it down ({error}): make room in {context.run_dir}") from None
+        if any(row["waiting"] and row["program"] not in self._attended for row in result):
+            self.attend()
+        context.control.reply(client, {"ok": True, "result": result})
+        context.control.drop(client)
+
+    def _chosen(self, request: Request, uid: int | None) -> list[Entry]:
+        registry = self._context.registry
+        meant = {
+            entry.number: entry.identity
+            for entry in registry.attached()
+            if not request.of_host and request.means(entry.number, entry.identity) and _has(entry, request.pid)
+        }
+        return [registry.entries[number] for number in draining.permitted(request, meant, uid)]
+
+    def attend(self) -> None:
+        """Start a process for the programs that are stopped and have none, also after another supervisor."""
+        context, view = self._context, self._view()
+        with closing(Table(context.run_dir.table, readonly=True)) as table:
+            entries = [one for one in view.entries if one.number not in self._attended and stopping.pending(table, one)]
+        if not entries:
+            return
+        keep = [fd for entry in view.entries for fd in (entry.fds["diags"][1], *entry.fds.get("engine", ()))]
+        try:
+            pid = context.forks.fork("appswitch-stop", partial(stopping.attend, view, entries), keep, signal.SIGTERM)
+        except OSError as error:  # tried again when `stop` asks how far it is
+            log.error("no process can be started to stop programs: %s", error)
+            return
+        numbers, pidfd = {entry.number for entry in entries}, os.pidfd_open(pid)
+        self._attended |= numbers
+        context.loop.watch(pidfd, select.EPOLLIN, partial(self._on_end, pidfd, numbers))
+
+    def _on_end(self, pidfd: int, numbers: set[int], _: int) -> None:
+        if (end := os.waitid(os.P_PIDFD, pidfd, os.WEXITED | os.WNOHANG)) is not None:
+            self._context.loop.close_later([pidfd])
+            self._attended -= numbers
+            if end.si_status in (0, signal.SIGKILL):  # else it has failed, and would again
+                self.attend()
+
+
+def _has(entry: Entry, pid: int | None) -> bool:
+    try:
+        return pid is None or procfs.network_namespace(pid) == namespace.of_socket(entry.fds["diags"][1])
+    except OSError:
+        return False
+
+
+def _mark(table: Table, request: Request, entries: list[Entry]) -> None:
+    if request.action == draining.DRAIN:  # it must not call a stop off
+        entries = [entry for entry in entries if states.DRAIN not in table.marks.of(entry.number)]
+    numbers = [states.HOST] if request.of_host else [entry.number for entry in entries]
+    if numbers:
+        table.marks.put(numbers, states.DRAIN, request.mark(time.monotonic()))
+        log.info("%s: %s", request.action, "this host" if request.of_host else f"programs {numbers}")
+
+
+def _row(table: Table, entry: Entry | None) -> wire.Message:
+    """None: the host."""
+    mark = states.gravest(table.marks.of(states.HOST), table.marks.of(entry.number) if entry else {}, 0)
+    return {
+        "program": entry and entry.number,
+        "name": entry and entry.identity.label,
+        "state": mark.state,
+        "reason": mark.reason or None,
+        "waiting": mark.until is not None,
+    }
