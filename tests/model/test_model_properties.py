@@ -208,7 +208,7 @@ def check_decision(client: Identity, destination: bytes, found: list[Service], *
     reached = decision.instances if isinstance(decision, Reach) else []
     for row in found:
         may = (
-            row.state == "up"
+            (own or row.state == "up")
             and policy.check(client.tags, row.tags).allowed
             and (own or not (row.alone or address.is_loopback(row.bound)))
             and row.takes(where(client, destination)[1])

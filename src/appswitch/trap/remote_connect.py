@@ -19,6 +19,7 @@ from socket import AF_INET6, IPPROTO_TCP, SOL_SOCKET
 from typing import Final
 
 from appswitch.linux import libc
+from appswitch.model import balance
 from appswitch.model.identity import Tags
 from appswitch.model.party import Party
 from appswitch.model.service import Service
@@ -40,6 +41,7 @@ _MSG_FASTOPEN = 0x20000000
 _WITH_SYN = int(_MSG_FASTOPEN | socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 _AT_ONCE = int(socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 _UNSPEC = bytes(16)
+_OF_THE_INSTANCE = (errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH)
 
 Address = tuple[bytes, int]
 
@@ -85,7 +87,7 @@ class RemoteConnect:
         self._rest = b""
         self._early = False
         self._peer: Peer | None = None
-        self._address = ""
+        self._address = self._endpoint = ""
 
     @property
     def more(self) -> bool:
@@ -126,11 +128,16 @@ class RemoteConnect:
                 if state != _SYN_SENT:
                     self.established(sock)
             except OSError as error:
-                self.code = error.errno or errno.ECONNREFUSED
+                self._failed(error)
                 _reset(sock)
                 continue
             return True
         return False
+
+    def _failed(self, error: OSError) -> None:
+        self.code = error.errno or errno.ECONNREFUSED
+        if self.code in _OF_THE_INSTANCE:
+            self._hosts.pass_over(self._endpoint, time.monotonic())
 
     def take_over(self, unsent: bytes) -> None:
         """The compiled core has begun with the first instance: the SYN took the header, but for this rest."""
@@ -139,8 +146,11 @@ class RemoteConnect:
 
     def _turn_to(self, row: Service) -> Peer:
         self.began = time.monotonic()
-        self._address = row.real[0]
+        self._address, self._endpoint = row.real[0], balance.endpoint(row)
         self._peer = self._hosts.peer(self._address)
+        if self._peer.unanswered:  # this connect alone finds out whether it is back
+            self._peer.unanswered = False
+            self._hosts.pass_over(self._address, self.began, 2 * PATIENCE)
         return self._peer
 
     def _begin(self, sock: _socket.socket, row: Service, peer: Peer) -> None:
@@ -172,6 +182,7 @@ class RemoteConnect:
             raise OSError(errno.ENOBUFS, "no room for the header")
         now = time.monotonic()
         self._hosts.has_answered(self._address)
+        self._hosts.has_answered(self._endpoint)
         if self._early and now - self.began > PATIENCE / 2 and _retransmissions(sock) > 1:
             # one is what did not go with the SYN, or was not taken from it
             self._peer.early_data_was_lost(now)
@@ -195,7 +206,7 @@ class RemoteConnect:
             self._hosts.was_silent(self._address, time.monotonic())
             raise TimeoutError(errno.ETIMEDOUT, "no answer")
         except OSError as error:
-            self.code = error.errno or errno.ECONNREFUSED
+            self._failed(error)
         _reset(sock)
         if not self.next(sock):
             self.spent = True
