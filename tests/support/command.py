@@ -25,7 +25,7 @@ sys.exit(main())
 
 
 def dependencies() -> list[str]:
-    """The distributions that AppSwitch needs at run time, directly or not; each is imported by its own name."""
+    """The distributions that AppSwitch needs at run time, directly or not."""
     found: list[str] = []
     waiting = ["appswitch"]
     while waiting:
@@ -69,7 +69,8 @@ def python_for_everybody() -> str:
 
 def _runs(person: Person, command: Path, package: Path) -> bool:
     """Whether this person can run the command and read all of its package and what it imports."""
-    check = f"import appswitch.cli, {', '.join(dependencies())}; open({str(command)!r})"
+    check = f"import appswitch.cli, importlib.metadata as m; [*map(m.version, {dependencies()})]"
+    check += f"; open({str(command)!r})"
     # Not the compiled ones, which come and go while others import the package; Python does without.
     paths = [path for path in (package, *package.rglob("*")) if "__pycache__" not in path.parts]
     readable = all(path.stat().st_mode & (0o005 if path.is_dir() else 0o004) for path in paths)

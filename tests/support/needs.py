@@ -37,6 +37,9 @@ _PACKAGES = {
     "ssh": "openssh-client",
     "vsftpd": "vsftpd",
     "serf": "serf",
+    "zsh": "zsh",
+    "fish": "fish",
+    "groff": "groff-base",
     "prometheus-alertmanager": "prometheus-alertmanager",
 }
 
