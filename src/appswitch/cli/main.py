@@ -30,6 +30,8 @@ COMMANDS = {
     "drain": "give a program or a host no new connections",
     "undrain": "give it new connections again",
     "stop": "drain a program, then end it",
+    "policy": "check, apply and roll back the rules of who may reach whom",
+    "tag": "change the tags of a program that runs",
     "token": "what another host needs to join this one's cluster",
     "key": "list or change the cluster's keys",
     "join": "make the running switch a member of a cluster",

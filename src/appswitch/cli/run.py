@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from appswitch.cli import health_options
-from appswitch.cli.main import complain, leave_out_features
+from appswitch.cli.main import complain, leave_out_features, warn
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.launch import confine
 from appswitch.launch.namespace_setup import Plan
@@ -42,6 +42,8 @@ def main(values: Values) -> int:
         request = _request(values, user)
         runner = health_options.runner(values)
         switch, ours = _register(values.one("--run-dir"), request, user)
+        for sentence in ours.get("warnings", ()):
+            warn(sentence)
         with switch:
             environment = confine.inherited_environment()
             if user is not None:

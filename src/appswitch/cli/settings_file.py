@@ -60,14 +60,14 @@ def read(path: str, must: bool) -> File:
         raise SwitchError(f"cannot read {path} ({error.strerror}): see to it, or give --config another file") from None
     if len(data) > _SIZE:
         raise SwitchError(f"{path} is larger than {_SIZE >> 20} MiB: give --config a file of settings")
-    text = _decoded(path, data).replace("\r\n", "\n").replace("\r", "\n")
+    text = decoded(path, data).replace("\r\n", "\n").replace("\r", "\n")
     try:
         return File(path, text, tomllib.loads(text), bool(mode & _OTHERS_READ))
     except (ValueError, RecursionError) as error:
         raise SwitchError(f"{path} is not TOML: {_explained(text, str(error))}") from None
 
 
-def _decoded(path: str, data: bytes) -> str:
+def decoded(path: str, data: bytes) -> str:
     encoding = next((name for mark, name in _MARKS if data.startswith(mark)), "utf-8")
     if encoding == "utf-8" and b"\0" in data[:2]:  # no text of TOML has a zero: it is one of UTF-16 without a mark
         encoding = "utf-16-be" if data[0] == 0 else "utf-16-le"

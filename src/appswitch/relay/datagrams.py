@@ -10,6 +10,7 @@ import logging
 import random
 import struct
 import time
+from dataclasses import replace
 from typing import NamedTuple
 
 from appswitch.dns.forward import Poller, Stats
@@ -19,14 +20,15 @@ from appswitch.model import balance
 from appswitch.model.address import is_any, is_link_local, is_loopback, is_multicast, unpack
 from appswitch.model.egress import OUTSIDE, Nobody, Outside, Virtual, leave
 from appswitch.model.gateway import NO_WAY_OUT, RESOLVER
-from appswitch.model.identity import behind
+from appswitch.model.identity import Tags, behind
 from appswitch.model.node import Node
 from appswitch.model.party import outsider
-from appswitch.model.resolve import Decision, Deny, Egress, Reach, Refuse, resolve, where
+from appswitch.model.resolve import Audited, Decision, Deny, Egress, Reach, Refuse, resolve, where
 from appswitch.model.service import UDP, Place, Service
 from appswitch.relay import packets
 from appswitch.relay.bound_ports import BoundPorts
 from appswitch.relay.burst import Burst
+from appswitch.relay.cut import Cuts
 from appswitch.relay.egress_conversations import EgressConversations
 from appswitch.relay.egress_gateways import EgressGateways
 from appswitch.relay.engine_ports import EnginePorts, Outsider
@@ -41,6 +43,7 @@ from appswitch.relay.readdress import complaint, readdressed
 from appswitch.relay.remote_conversations import ASKED, DENIED, OTHERS, RemoteConversations
 from appswitch.relay.who_listens import ABOUT_TCP, ListenerQuestions
 from appswitch.relay.who_takes import Question, TakerQuestions
+from appswitch.table import audit
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.relay")
@@ -73,6 +76,7 @@ class Datagrams:
         self._hosts = PeerRelays(poller, stats, self._arrived)
         self.gateways = EgressGateways(poller, table, self._hosts, self._gateways_gone)
         self._listening = ListenerQuestions(self._hosts, table, stats)
+        self._cuts = Cuts(poller, table, self._flows)
         self._loopback = Loopback(run_dir)
         self._engine_ports = EnginePorts(poller, self._flows, write, self._is_virtual)
         self._bound = BoundPorts(
@@ -147,6 +151,11 @@ class Datagrams:
             self._bound.attach(program)
             self._offload.attach(program)
 
+    def retag(self, program: Program, tags: Tags) -> None:
+        if program.identity is not None:
+            program.identity = replace(program.identity, tags=tags)
+            self._bound.renew(program)
+
     def detach(self, program: Program) -> None:
         """It has ended: nobody is held to it. Before its descriptors are closed."""
         self._bound.detach(program)
@@ -168,6 +177,7 @@ class Datagrams:
     def close(self) -> None:
         """Close the host's sockets."""
         self._egress.close()
+        self._cuts.close()
         self._bound.close()
         self._hosts.close()
         self.gateways.close()
@@ -278,7 +288,9 @@ class Datagrams:
             if beside is not None and self._asking.begin(program, packet, key, vip, *ends, now, beside.to.life):
                 return None
             rows, known = self._rows(program, destination, source_port, port)
-        decision = resolve(who, destination, port, rows, known=known)
+        decision = resolve(who, destination, port, rows, known=known, access=self._table.policy.access())
+        if isinstance(decision, Audited):
+            audit.record_reach(self._table, decision, program.id, port)
         if isinstance(decision, Reach):
             instances = decision.instances
             if len(instances) > 1:
@@ -303,7 +315,11 @@ class Datagrams:
                 return None
         here = is_loopback(destination) or is_any(destination) or is_multicast(destination)
         if isinstance(outcome, Outside) and not here:
-            return (self._by_gateway if program.by_gateway else self._egress.begin)(program, packet, key, now)
+            audit.record(self._table, verdict, access.party(who), program.id, OUTSIDE, (destination, port))
+            hop = (self._by_gateway if program.by_gateway else self._egress.begin)(program, packet, key, now)
+            if hop is not None:
+                hop.flow.allowed = program, outsider(destination), port
+            return hop
         self._stats.add("refused")
         self._refuse(program, packet, Reason.NOBODY if isinstance(outcome, Nobody | Outside) else Reason.PORT)
         return None

@@ -5,6 +5,7 @@ The supervisor tells it about programs over the control socket (SOCK_SEQPACKET),
     {"op": "attach", "id": ..., "kind": "tun" | "packet", "vips": [...]}    device, then UDP sockets on the
                                                                             program's loopback, port 53
     {"op": "detach", "id": ...}
+    {"op": "tag", "id": ..., "tags": ..., "request": ...}    answered by {"op": "tagged", "request": ...}
     {"op": "node", ...}             this host as a member of a cluster (model.node); answered by {"op": "node"}
 
 An attach may carry "name", what the log calls the program, and "expected", names with the addresses that they are
@@ -213,6 +214,10 @@ class Relay:
             finally:
                 if message.get("answer"):
                     self._tell({"op": "attached", "number": program.id})
+        elif message["op"] == "tag":
+            if old is not None and self._datagrams is not None:
+                self._datagrams.retag(old, tuple((key, value) for key, value in message["tags"]))
+            self._tell({"op": "tagged", "request": message["request"]})
         elif message["op"] != "detach":
             raise ValueError("unknown operation")
         elif old is not None:

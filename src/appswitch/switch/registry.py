@@ -10,11 +10,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any, Protocol
 
-from appswitch.model import balance, exposure, health, policy
+from appswitch.model import balance, exposure, health
 from appswitch.model.address import unpack
 from appswitch.model.container import Container
 from appswitch.model.exposure import Place
 from appswitch.model.identity import (
+    TAG_COUNT_MOST,
     Claim,
     Identity,
     Refusal,
@@ -150,15 +151,9 @@ def check_request(message: dict[str, Any]) -> Request:
     user = message.get("user")
     if user is not None and (type(user) is not int or not 0 <= user < _NO_USER):
         raise Refusal("the request's user is no number of a user: use `appswitch run` of the same version")
-    if len(tags) > 64:
-        raise Refusal(f"{len(tags)} tags are too many: give at most 64")
+    if len(tags) > TAG_COUNT_MOST:
+        raise Refusal(f"{len(tags)} tags are too many: give at most {TAG_COUNT_MOST}")
     checked = check_tags(tags)
-    for key, value in checked:
-        if policy.is_slip(key):
-            raise Refusal(
-                f"{key}={value} is no `group` tag and would keep nobody out: write --tag {policy.GROUP}={value}, "
-                "or choose a key that is less like it"
-            )
     options = _options(wanted)
     if (options.expose or options.publish) and name is None and ip is None:
         raise Refusal("--expose publishes a service, and a program without a name offers none: give it one with --name")

@@ -36,6 +36,7 @@ from appswitch.trap.options import ProgramOptions, WorkerSettings
 from appswitch.trap.program import Program
 from appswitch.trap.reactions import ListenerReactions
 from appswitch.trap.supervisor_link import SupervisorLink
+from appswitch.trap.tagging import retag
 from appswitch.trap.tracing.program import TracedProgram
 from appswitch.trap.tracing.sink import Sink
 from appswitch.trap.worker import Worker
@@ -125,6 +126,10 @@ class Loop:
             self._kept.setdefault(message["number"], {})[message["key"]] = fds
         elif message["op"] == "attach":
             self._attach(message, fds)
+        elif message["op"] == "tag":
+            if (program := self._worker.programs.get(message["id"])) is not None:
+                retag(self._worker, program, tuple((key, value) for key, value in message["tags"]))
+            self._supervisor.tell({"op": "tagged", "request": message["request"]})
         elif message["op"] == "workers":
             self._worker.know_others(message["count"])
         elif message["op"] == "node":
@@ -183,6 +188,7 @@ class Loop:
         """After a predecessor's death: its listeners from the table, and its unanswered calls made again."""
         kept = self._kept.pop(program.number, {})
         self._worker.listeners.recover(program, kept)
+        retag(self._worker, program, program.identity.tags)  # it may have died before it heard of new ones
         self._make_again(self._worker.pending.left_over())
         if seccomp.any_received(program.listener):
             # one that could not even be listed any more

@@ -7,7 +7,7 @@ import logging
 import os
 import time
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import fields, replace
 from functools import partial
 from ipaddress import IPv4Network
@@ -57,6 +57,8 @@ class Cluster:
         self._waiting: list[Client] = []
         self._asked: dict[int, Client] = {}  # about keys, by number
         self._number = itertools.count()
+        #: Called with the label of a cluster that this host begins.
+        self.founded: Callable[[str], None] = lambda label: None
         #: Why it could not join.
         self.failure: str | None = None
 
@@ -79,6 +81,8 @@ class Cluster:
         """Become a member: start the router. `must_join`: one of the seeds must take us."""
         self.membership, self._must_join, self.failure, self._leaving = settings, must_join, None, False
         self._join_seeds = list(settings.seeds)
+        if not settings.seeds:
+            self.founded(settings.label)
         self.deadline = time.monotonic() + _PATIENCE
         self._children.start(self.router)
 

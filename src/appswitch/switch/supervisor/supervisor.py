@@ -42,6 +42,7 @@ from appswitch.switch.supervisor.host_files_watch import HostFiles
 from appswitch.switch.supervisor.isolation import Isolation
 from appswitch.switch.supervisor.keeper_link import KeeperLink
 from appswitch.switch.supervisor.orphans import await_orphans
+from appswitch.switch.supervisor.policy import PolicyUpdates
 from appswitch.switch.supervisor.programs import Programs
 from appswitch.switch.supervisor.query_processes import QueryProcesses
 from appswitch.switch.supervisor.roles import Roles
@@ -83,7 +84,9 @@ class Supervisor:
         )
         self._shutdown = Shutdown(context)
         self._serve_runtime = partial(containers.serve_runtime, context)
-        self._cluster = Cluster(context, settings.memory or f"{settings.run_dir}.cluster")
+        memory = settings.memory or f"{settings.run_dir}.cluster"
+        self._cluster = Cluster(context, memory)
+        self._policy = PolicyUpdates(context, self._cluster, self._view, memory)
         self._gateway = GatewayLink(context)
         self._isolation = Isolation(self._workers, self._add_worker, self._registry, self._children)
         self._programs = Programs(context, self._cluster, self._isolation, self._shutdown)
@@ -119,6 +122,8 @@ class Supervisor:
     def _begin(self) -> None:
         try:
             self._furnish()
+            self._policy.restore()
+            self._policy.open()
         except OSError as error:
             raise SwitchError(
                 f"cannot furnish the run directory {self._run_dir} ({error.strerror or error}): make room there, "
@@ -146,6 +151,7 @@ class Supervisor:
         self._isolation.resume()
         self._gateway.resume()
         await_orphans(self._keeper, self._workers, self._programs.heard)
+        self._policy.open()
         self._cluster.resume()  # first: a worker that is told of its host at once can go on with the real ports
         for child in (*filter(self._isolation.wanted, self._workers), self._relay):
             self._children.start(child)
@@ -240,13 +246,14 @@ class Supervisor:
         self._control.due(now)
         self._keeper.due(now)
         self._cluster.due(now)
+        self._policy.due(now)
         self._children.due(now)
         self._shutdown.due(now)
 
     def _timeout(self) -> float | None:
         """Seconds until something is due; None when nothing is."""
         moments = [*self._children.moments(), *self._control.moments(), *self._keeper.moments()]
-        moments += [*self._programs.moments(), *self._shutdown.moments()]
+        moments += [*self._programs.moments(), *self._shutdown.moments(), *self._policy.moments()]
         if self._cluster.deadline is not None:
             moments.append(self._cluster.deadline)
         return max(0.0, min(moments) - time.monotonic()) if moments else None
@@ -275,6 +282,10 @@ class Supervisor:
             self._serve_runtime(client, message)
         elif operation == "drain":
             self._draining.handle(client, message)
+        elif operation == "policy":
+            self._queries.ask(client, message, partial(self._policy.answer, client.uid))
+        elif operation == "tag":
+            self._programs.tagging.handle(client, message)
         elif operation == "down":
             self._shutdown.down(client, message)
         elif operation == "upgrade":
@@ -309,6 +320,9 @@ class Supervisor:
             self._programs.greet_worker(child)
 
     def _heard(self, child: Child, message: wire.Message, fds: list[int]) -> None:
+        if message.get("op") == "tagged":
+            self._programs.tagging.confirmed(message["request"])
+            return
         if child in self._workers:
             if message.get("op") == "alarm" and len(fds) == 1 and self._isolation.shared(child):
                 self._watchdog.watch(child, *fds)

@@ -20,11 +20,12 @@ from appswitch.linux import sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_ERROR, SO_RCVBUF
 from appswitch.model.address import is_loopback, is_v4, unpack
-from appswitch.model.egress import OUTSIDE, Nobody, leave
+from appswitch.model.egress import OUTSIDE, Nobody, Outside, leave
 from appswitch.model.party import outsider
-from appswitch.model.resolve import Deny, Reach, Refuse
+from appswitch.model.resolve import Audited, Deny, Reach, Refuse
 from appswitch.model.service import Service
 from appswitch.model.states import STALLED
+from appswitch.table import audit
 from appswitch.trap import handoff, memory, options
 from appswitch.trap.calls import waiting
 from appswitch.trap.calls.accept import to_waiting_call
@@ -203,6 +204,8 @@ def _go(attempt: Attempt, destination: bytes, port: int) -> None:
         _ask_switch(attempt, destination, port)
         return
     decision = attempt.worker.decide(attempt.program, destination, port)
+    if isinstance(decision, Audited):
+        audit.record_reach(attempt.worker.table, decision, attempt.program.number, port)
     if isinstance(decision, Reach):
         _reach(attempt, decision, port)
     elif isinstance(decision, Refuse):
@@ -215,8 +218,11 @@ def _go(attempt: Attempt, destination: bytes, port: int) -> None:
 
 def _leave(attempt: Attempt, destination: bytes, port: int) -> None:
     way, access = attempt.program.options.egress, attempt.worker.table.policy.access()
-    verdict = access.verdict(access.party(attempt.program.identity), outsider(destination), port, IPPROTO_TCP)
+    client = access.party(attempt.program.identity)
+    verdict = access.verdict(client, outsider(destination), port, IPPROTO_TCP)
     decision = leave(destination, attempt.worker.virtual, denied=way == options.DENY, verdict=verdict)
+    if isinstance(decision, Outside):
+        audit.record(attempt.worker.table, verdict, client, attempt.program.number, OUTSIDE, (destination, port))
     if isinstance(decision, Deny):
         _deny(attempt, decision.service, destination, port, decision.rule)
     elif isinstance(decision, Nobody):
