@@ -1,7 +1,7 @@
 # Every target works from a bare clone: it does its own set-up first.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help venv core lock another demo demo-cluster test test-no-core oldest compat differential soak suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway test-new-docker sim clean
+.PHONY: help venv dev core lock another demo demo-cluster test test-no-core oldest compat differential soak suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway test-new-docker sim clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -23,7 +23,7 @@ DIFF_SEED ?= 1
 DIFF_PROGRAM ?=
 
 help: ## Show this list
-	@awk -F ': .*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ': .*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 # What Python has compiled is kept by who may write here alone; all others who run it would compile it at each start.
 # Who may not write goes on without.
@@ -32,7 +32,7 @@ venv: $(INSTALLED) ## Make .venv with .venv/bin/appswitch, and the compiled core
 	@$(VENV_PYTHON) tools/build_runtime.py
 	@$(VENV_PYTHON) -m compileall -q src >/dev/null || true
 
-# PYTHON=/path/to/python3 chooses another interpreter than the one that .venv was made with.
+# PYTHON, a path or a command, chooses another interpreter than the one that .venv was made with.
 ifneq ($(PYTHON),)
 ifneq ($(shell tools/venv.sh --made-with "$(PYTHON)" $(VENV) && echo yes),yes)
 $(INSTALLED): another
@@ -43,14 +43,20 @@ $(INSTALLED): pyproject.toml $(wildcard requirements-dev.txt) tools/venv.sh tool
 	@tools/venv.sh $(VENV)
 	@touch $@
 
+dev: venv $(INSTALLED)-dev ## Add the tools for tests and static checks to .venv
+
+$(INSTALLED)-dev: $(INSTALLED) | venv
+	@tools/venv.sh $(VENV) dev
+	@touch $@
+
 # What needs the compiled core installs a compiler for it, where it may.
-core: venv
+core: dev
 	@tools/debian-packages.sh gcc libc6-dev python3-dev >/dev/null
 	@$(VENV_PYTHON) tools/build_core.py
 
 lock: venv ## Renew requirements-dev.txt: the newest versions that pyproject.toml allows
 	@$(VENV_PYTHON) tools/lock.py
-	@$(MAKE) --no-print-directory venv
+	@$(MAKE) --no-print-directory dev
 
 demo: venv ## Show the main job on real programs
 	@tools/debian-packages.sh curl >/dev/null
@@ -69,38 +75,38 @@ test-no-core: ## The tests of trapped calls again, with Python alone
 	@APPSWITCH_WITHOUT=core $(MAKE) --no-print-directory test \
 	  PYTEST_ARGS="--one-mode tests/trap tests/service tests/hostile tests/security $(PYTEST_ARGS)"
 
-test-new-docker: venv ## Docker's tests with Debian 13's Docker 26, or with the programs in DOCKER_DIR (as root)
+test-new-docker: dev ## Docker's tests with Debian 13's Docker 26, or with the programs in DOCKER_DIR (as root)
 	@tools/debian-packages.sh --for-tests >/dev/null
 	@folder="$(DOCKER_DIR)" && folder="$${folder:-$$(tools/new-docker.sh build/new-docker)}" && \
 	  DOCKER_DIR="$$folder" $(VENV_PYTHON) -m pytest tests/containers/test_docker*.py tests/containers/new_docker.py $(PYTEST_ARGS)
 
-oldest: venv ## Try the oldest versions of the libraries that pyproject.toml allows
+oldest: dev ## Try the oldest versions of the libraries that pyproject.toml allows
 	@tools/debian-packages.sh gcc libc6-dev python3-dev >/dev/null
 	@tools/oldest.sh $(VENV)
 
-differential: venv ## Random programs, natively and under the switch (DIFF_EXAMPLES, DIFF_SEED, DIFF_PROGRAM)
+differential: dev ## Random programs, natively and under the switch (DIFF_EXAMPLES, DIFF_SEED, DIFF_PROGRAM)
 	@tools/debian-packages.sh iproute2 >/dev/null
 	@DIFF_EXAMPLES="$(DIFF_EXAMPLES)" DIFF_SEED="$(DIFF_SEED)" DIFF_PROGRAM='$(DIFF_PROGRAM)' \
 	  $(VENV_PYTHON) -m pytest tests/differential/campaign.py -q -s -o timeout=0 $(PYTEST_ARGS)
 
-soak: venv ## Kill the switch's processes a thousand times under load; SOAK_ARGS="--kills 100 --seed 1"
+soak: dev ## Kill the switch's processes a thousand times under load; SOAK_ARGS="--kills 100 --seed 1"
 	$(VENV_PYTHON) -m pytest -s tests/service/test_service_kills.py --kills 1000 --within 1 $(SOAK_ARGS)
 
-suites: venv ## CPython's own network tests, natively and under the switch; writes docs/suites.md
+suites: dev ## CPython's own network tests, natively and under the switch; writes docs/suites.md
 	@left_out="$$(tools/debian-packages.sh python3.11 libpython3.11-testsuite)" && test -z "$$left_out"
 	@PYTHONPATH=tools:tests $(VENV_PYTHON) -m suites $(SUITES_ARGS)
 
-compat: venv ## Some forty programs, natively and by every transport; writes docs/compatibility.md (COMPAT_ARGS="nginx"; as root)
+compat: dev ## Some forty programs, natively and by every transport; writes docs/compatibility.md (COMPAT_ARGS="nginx"; as root)
 	@tools/debian-packages.sh iproute2 python3 >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m compat $(COMPAT_ARGS)
 
-lint: venv ## Style, types and import layers
+lint: dev ## Style, types and import layers
 	$(VENV)/bin/ruff check .
 	$(VENV)/bin/ruff format --check --quiet .
 	$(VENV)/bin/mypy
 	$(VENV)/bin/lint-imports
 
-fuzz: venv ## Fuzz every decoder for a minute; what it finds stays in build/fuzz
+fuzz: dev ## Fuzz every decoder for a minute; what it finds stays in build/fuzz
 	@$(VENV_PYTHON) -m pip install --quiet --disable-pip-version-check --editable '.[fuzz]'
 	@mkdir -p build/fuzz && cd build/fuzz && for target in $(FUZZ_TARGETS); do \
 	  echo "== $$target" && PYTHONPATH=../../tools ../../$(VENV_PYTHON) -m fuzz.run $$target $(FUZZ_SECONDS) $$target || exit 1; \
@@ -118,20 +124,20 @@ bench-cluster: core ## Measure five hosts beside native TCP (as root); writes do
 	@tools/debian-packages.sh iperf iproute2 nginx-light wrk redis-server redis-tools >/dev/null
 	@$(VENV_PYTHON) -m bench.cluster $(BENCH_ARGS)
 
-bench-udp: venv ## Measure UDP beside native loopback and a bridge; writes docs/udp-benchmarks.md
+bench-udp: dev ## Measure UDP beside native loopback and a bridge; writes docs/udp-benchmarks.md
 	@tools/debian-packages.sh sockperf iperf iproute2 gcc libc6-dev >/dev/null
 	@$(VENV_PYTHON) -m bench.udp $(BENCH_ARGS)
 
-bench-containers: venv ## Measure Docker's bridge beside AppSwitch (as root); writes docs/container-benchmarks.md
+bench-containers: dev ## Measure Docker's bridge beside AppSwitch (as root); writes docs/container-benchmarks.md
 	@tools/debian-packages.sh docker.io busybox-static iproute2 iperf nginx-light wrk redis-server redis-tools gcc libc6-dev >/dev/null
 	@$(VENV_PYTHON) tools/build_runtime.py
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.containers $(BENCH_ARGS)
 
-bench-gateway: venv ## Measure a gateway beside HAProxy (as root); writes docs/gateway-benchmarks.md
+bench-gateway: dev ## Measure a gateway beside HAProxy (as root); writes docs/gateway-benchmarks.md
 	@tools/debian-packages.sh haproxy iperf iproute2 nginx-light wrk >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.gateway $(BENCH_ARGS)
 
-sim: venv ## Simulate up to 5,000 hosts (about 2 minutes on 2 cores); writes docs/scale.md
+sim: dev ## Simulate up to 5,000 hosts (about 2 minutes on 2 cores); writes docs/scale.md
 	@$(VENV_PYTHON) -m bench.scale $(SIM_ARGS)
 
 clean: ## Remove .venv and everything that was generated

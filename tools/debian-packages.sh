@@ -43,10 +43,16 @@ runc            runc
 podman          podman
 docker-compose  docker-compose
 containernetworking-plugins  -
+chromium        chromium
+chromium-driver chromedriver
+prometheus      promtool
+zsh             zsh
+fish            fish
+groff-base      groff
 '
 services='nginx redis-server iperf3 serf prometheus-alertmanager postgresql haproxy apache2 apache-htcacheclean mariadb
   memcached nats-server ssh rsync vsftpd named inetutils-inetd epmd docker containerd podman podman-restart podman-auto-update
-  cni-dhcp'
+  cni-dhcp prometheus'
 
 say() { printf '%s\n' "$*" >&2; }
 

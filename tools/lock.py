@@ -7,7 +7,7 @@ from pathlib import Path
 
 LOCK = Path("requirements-dev.txt")
 HEAD = """\
-# What `make venv` installs for development. Renewed by `make lock`; users have the ranges of pyproject.toml.
+# The versions that `make venv` and `make dev` install. Renewed by `make lock`; pip has the ranges of pyproject.toml.
 """
 
 

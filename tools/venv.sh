@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Make the virtual environment named on the command line (or repair it) and install the project into it, editable.
+# With "dev" after its name: add the tools for development.
 # With --made-with PYTHON before its name: tell by the exit status whether it is of that interpreter.
 #
 # The interpreter is Python 3.11 or later; one that every user may execute is preferred, because programs of ordinary
@@ -31,16 +32,31 @@ made_with() {
   [[ $("$1" -c "$which" 2>/dev/null) == $("$venv/bin/python" -c "$which" 2>/dev/null) ]]
 }
 
+# executable TEXT: the interpreter that TEXT means: a path (also ~/…), its folder, a version, or a command with arguments.
+executable() {
+  local text=${1/#\~\//${HOME:-}/} words
+  [[ ! $text =~ ^3\.[0-9]+$ ]] || text=python$text
+  [[ ! -x $text/bin/python3 ]] || text=$text/bin/python3
+  if command -v "$text" >/dev/null; then
+    echo "$text"
+  else
+    read -ra words <<<"$text"
+    "${words[@]}" -c 'import sys; print(sys.executable)' 2>/dev/null || echo "$text"
+  fi
+}
+
 if [[ $1 == --made-with ]]; then
   venv=$3
-  made_with "$2"
+  made_with "$(executable "$2")"
   exit
 fi
-venv=$1
+venv=$1 extra=${2:-}
+[[ -z ${PYTHON:-} ]] || PYTHON=$(executable "$PYTHON")
 
 choose() {
   local candidate private=
   if [[ -n ${PYTHON:-} ]]; then
+    command -v "$PYTHON" >/dev/null || { say "PYTHON=$PYTHON is not found."; return 1; }
     new_enough "$PYTHON" || { say "PYTHON=$PYTHON is not Python 3.11 or later."; return 1; }
     echo "$PYTHON"
     return
@@ -78,9 +94,10 @@ if ! "$venv/bin/python" -c 'import pip, sys; sys.exit(sys.version_info < (3, 11)
   say "Making $venv with $python"
   "$python" -m venv "$venv"
 fi
-say "Installing AppSwitch and its development tools into $venv"
+say "Installing AppSwitch${extra:+ and its development tools} into $venv"
 install() {
-  "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --retries 10 --timeout 60 --editable '.[dev]' "$@"
+  "$venv/bin/python" -m pip install --disable-pip-version-check --retries 10 --timeout 60 --editable ".${extra:+[$extra]}" "$@" |
+    sed -unE 's/^Collecting ([[:alnum:]_.-]+).*/  fetching \1/p; s/^(Building|Installing) .*collected.*/  \l\1/p' >&2
 }
 if [[ ! -e requirements-dev.txt ]]; then
   install
@@ -90,3 +107,5 @@ elif ! install --constraint requirements-dev.txt; then
   install || { say 'These neither: see above. Check the network, or name another Python with PYTHON=/path/to/python3.'; exit 1; }
   say 'It is installed, with other versions. To write down those that can be had here: make lock'
 fi
+# Python would run this file at each start; the library is found without it.
+rm -f "$venv"/lib/python3*/site-packages/[Xx][Ss]tatic*-nspkg.pth
