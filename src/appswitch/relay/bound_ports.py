@@ -107,6 +107,11 @@ class BoundPorts:
         for program in self._named:
             self._read(program)
 
+    def renew(self, program: Program) -> None:
+        """It has other tags."""
+        if program in self._named:
+            self._read(program)
+
     def close(self) -> None:
         """Take no more messages; the rows stay, for the relay after this one."""
         self._poller.forget(self._socket.fileno())
@@ -212,7 +217,8 @@ class BoundPorts:
         for (address, port), item in wanted.items():
             old = known.get((address, port))
             row = self._row(program, address, port, item) if old is None else old
-            row = replace(row, real=self._hosts.real, epoch=self._hosts.life)
+            assert program.identity is not None
+            row = replace(row, tags=program.identity.tags, real=self._hosts.real, epoch=self._hosts.life)
             if row != old:
                 self._table.put_service(row)
 
