@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from appswitch.linux import sock_diag
 from appswitch.model.address import pack
-from appswitch.model.service import Service
+from appswitch.model.service import TCP, Service
 from appswitch.trap.program import Program
 from appswitch.trap.sockets import REMOTE, read_ends_among
 
@@ -38,6 +38,10 @@ class OpenConnections:
 
     def to(self, client: int, row: Service) -> int:
         """`client`: the program that asks; 0 for a published port."""
+        if row.proto != TCP:
+            return 0
+        if row.remote and 0 not in self._clients:
+            self._until = 0.0  # the last sample has left other hosts out
         self._clients.add(0 if row.remote else client)
         if (now := time.monotonic()) >= self._until:
             with suppress(OSError):  # the last one must do

@@ -1,0 +1,82 @@
+"""The figures of docs/health.md and docs/balancing.md: `python -m bench.health`.
+
+Two hosts are network namespaces on a bridge, those of the tests; needs root.
+"""
+
+from __future__ import annotations
+
+import argparse
+import signal
+import sys
+import time
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+from .lab import HERE
+from .switch import command
+
+sys.path.insert(0, str(HERE.parent / "tests"))
+
+from health.pools import await_states, site, taught
+from service.acting import SOURCES, Actor, start_actor
+from support.hosts import Host, Hosts
+
+_SECONDS, _CLIENTS, _RUNS = 10, 10, 5
+#: One request at a time. The first `cold` ones take ten times as long.
+_SERIAL = """
+def serve(listener, pause, cold):
+    for number in range(1 << 60):
+        with listener.accept()[0] as sock:
+            sock.recv(4096)
+            time.sleep(pause * (10 if number < cold else 1))
+            sock.sendall(b"HTTP/1.0 200 So\\r\\n\\r\\na")
+threading.Thread(target=serve, args=(listen(80), {}, {}), daemon=True).start()
+"""
+_QUICK = (0.04, 0)
+_FIFTH = {"like the others": _QUICK, "slow": (0.5, 0), "cold": (0.04, 10), "hanging": (1000, 0)}
+
+
+def _start(stack: ExitStack, host: Host, name: str | None = None, *options: str) -> Actor:
+    return stack.enter_context(closing(start_actor(host, SOURCES, sys.executable, name, options=options)))
+
+
+def detection(hosts: Hosts, check: str) -> str:
+    """Seconds from a program's SIGSTOP until another host passes it over."""
+    one, two = hosts
+    name, found = check.partition(":")[0], []
+    with ExitStack() as stack:
+        server = site(_start(stack, one, name, "--health", check, "--health-interval=1", "--health-timeout=0.5"), "a")
+        for _ in range(_RUNS):
+            await_states(two, name, "up")  # just after a check: the worst moment
+            began = time.monotonic()
+            server.program.send_signal(signal.SIGSTOP)
+            await_states(two, name, "unhealthy")
+            found.append(time.monotonic() - began)
+            server.program.send_signal(signal.SIGCONT)
+    return f"{min(found):.2f} to {max(found):.2f} s"
+
+
+def rate(host: Host, method: str, fifth: tuple[float, int]) -> str:
+    """Requests a second of five instances. A client gives a request up after five seconds."""
+    with ExitStack() as stack:
+        for kind in [_QUICK] * 4 + [fifth]:
+            _start(stack, host, "five", "--balance", method)(_SERIAL.format(*kind))
+        client = taught(_start(stack, host))
+        client(f"TIMEOUT = 5; load = Load('five', clients={_CLIENTS})")
+        first, both = (client(f"time.sleep({_SECONDS}) or load.answers.count('a')") for _ in range(2))
+    return f"{first / _SECONDS:.0f} a second in the first {_SECONDS} s, then {(both - first) / _SECONDS:.0f}"
+
+
+def main() -> None:
+    argparse.ArgumentParser(description=__doc__).parse_args()
+    with closing(Hosts(2, lambda person: Path(command()))) as hosts:
+        hosts.up()
+        for check in ("tcp", "http:/", "cmd:curl -fs http://localhost/"):
+            print(f"{check}: passed over after {detection(hosts, check)}", flush=True)
+        for method in ("round-robin", "least-connections"):
+            for label, fifth in _FIFTH.items():
+                print(f"{method}, the fifth is {label}: {rate(hosts[0], method, fifth)}", flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,135 @@
+"""The pure parts: who is picked, what checks come to, what is asked for."""
+
+from collections import Counter
+from dataclasses import replace
+from random import Random
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from appswitch.container import wishes
+from appswitch.model import balance, health
+from appswitch.model.accept_queue import AcceptQueue
+from appswitch.model.draining import Request
+from appswitch.model.identity import Refusal
+from appswitch.model.service import Service
+
+ROW = Service(bytes(16), 80, 0, 0, "web", (), bytes(16), False, "", ("", 0), "round-robin", "auto", 1.0, 0, 0)
+STATES = ["up", "slow", "stalled", "starting", "unhealthy", "draining", "stopping", "of a later version"]
+
+
+def row(number: int, **fields: Any) -> Service:
+    return replace(ROW, instance=number, program=number, real=(f"10.0.0.{number}", 1), **fields)
+
+
+def picks(rows: list[Service], turns: int, **more: Any) -> list[int]:
+    random = Random(1)
+    return [balance.order(rows, turn, random, client=turn.to_bytes(16), **more)[0].instance for turn in range(turns)]
+
+
+@given(st.lists(st.tuples(st.sampled_from(STATES), st.sampled_from(["", "b"]))), st.sampled_from(balance.METHODS))
+def test_who_is_tried(kinds: list[tuple[str, str]], method: str) -> None:
+    rows = [row(number, state=state, host=host, balance=method) for number, (state, host) in enumerate(kinds)]
+    ordered = balance.order(rows, 7, Random(1), connections=lambda one: one.instance % 3)
+    tried = STATES[:3] if any(state in STATES[:3] for state, _ in kinds) else STATES[3:5]
+    assert Counter(ordered) == Counter(one for one in rows if one.state in tried)
+    assert list(ordered) == sorted(ordered, key=lambda one: one.state == "stalled")
+
+
+@given(st.lists(st.integers(1, 20), min_size=1, max_size=5))
+def test_a_round_gives_each_its_weight(weights: list[int]) -> None:
+    rows = [row(number, weight=weight) for number, weight in enumerate(weights)]
+    assert Counter(picks(rows, sum(weights))) == dict(enumerate(weights))
+
+
+def test_large_weights_take_turns() -> None:
+    assert set(picks([row(0, weight=1000), row(1, weight=999)], 3)) == {0, 1}
+
+
+@pytest.mark.parametrize("method", ["random", "hash"])
+def test_chance_follows_weights(method: str) -> None:
+    assert 700 < sum(picks([row(0, balance=method), row(1, weight=3)], 1000)) < 800
+
+
+def test_hash_is_the_same_on_all_hosts_and_moves_few_clients() -> None:
+    rows = [row(number, balance="hash", host=f"h{number}") for number in range(4)]
+    before = picks(rows, 200)
+    assert picks([replace(rows[3], host=""), *rows[:3]], 200) == before
+    assert {old for old, new in zip(before, picks(rows[1:], 200), strict=True) if old != new} == {0}
+
+
+def test_the_share_of_one_that_failed_goes_to_all_others() -> None:
+    rows = [row(number, host="b") for number in range(3)]
+    assert Counter(picks(rows, 6, silent={balance.endpoint(rows[0])})) == {1: 3, 2: 3}
+
+
+def test_thresholds() -> None:
+    check, now, seen = health.check_of({"health": "tcp"}), health.Health(), ""
+    assert check is not None
+    for result in "-+--+---+-++":
+        now = now.after(check, passed=result == "+")
+        seen += {"starting": "s", "up": "+", "unhealthy": "-"}[now.state]
+    assert seen == "s++++++----+"
+
+
+@pytest.mark.parametrize(
+    ("samples", "states"),
+    [
+        ([(1, 0), (2, 0), (3, 0), (3, 0), (0, 3)], "up up up stalled up"),
+        ([(5, 0), (5, 100), (5, 200), (5, 300)], "up up up up"),
+        ([(5, 0), (5, 1), (5, 2), (0, 7)], "up slow slow slow"),
+        ([(0, 0), (0, 0), (0, 0), (0, 0), (1, 0)], "up up up up up"),
+    ],
+)
+def test_a_queue_second_by_second(samples: list[tuple[int, int]], states: str) -> None:
+    queue = AcceptQueue()
+    assert [(queue := queue.after(*sample, now)).state for now, sample in enumerate(samples)] == states.split()
+
+
+def test_checks_as_people_write_them() -> None:
+    for text, meant in {
+        " TCP:81\r": ("tcp", 81, ""),
+        "http": ("http", 0, "/"),
+        "http:8080/a?b=c:d": ("http", 8080, "/a?b=c:d"),
+        "http:8080:/ä\r\nX: y": ("http", 8080, "/%C3%A4%0D%0AX:%20y"),
+        "cmd:pg_isready -h ::1": ("cmd", 0, "pg_isready -h ::1"),
+    }.items():
+        assert health.check_of({"health": text, "health_interval": "500ms"}) == (*meant, 0.5, 0.5, 3, 2)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        *({"health": text} for text in ("", "udp", "tcp:0", "tcp:/x", "http:x", "cmd: ", "cmd:\udc80", [1])),
+        {"health_interval": "1"},
+        {"health": "tcp", "health_interval": "1ms"},
+        {"health": "tcp", "health_interval": "1", "health_timeout": "2"},
+        {"health": "tcp", "health_failures": "0"},
+    ],
+)
+def test_wrong_checks_are_refused(options: dict[str, object]) -> None:
+    with pytest.raises(Refusal, match="--health"):
+        health.check_of(options)
+
+
+def test_answers() -> None:
+    early = b"HTTP/1.1 103 Early Hints\r\n\r\n"
+    answers = [b"HTTP/1.0 30", early, early + b"HTTP/1.1 302\r\n", b"HTTP/1.1 404 No\n", b"SSH-2.0\r\n"]
+    assert list(map(health.http_failure, answers)) == [None, None, "", "HTTP status 404", "the answer is not HTTP"]
+
+
+@pytest.mark.parametrize("fields", [{"name": None}, {"seconds": float("nan")}, {"pid": "self"}, {"action": "kill"}])
+def test_wrong_requests_are_refused(fields: dict[str, object]) -> None:
+    right = {"action": "stop", "name": "web"}
+    assert Request.of(right).name == "web"
+    with pytest.raises(Refusal):
+        Request.of(right | fields)
+
+
+def test_a_container_has_no_command_and_knows_its_stop_signal() -> None:
+    with pytest.raises(Refusal, match="container's limits"):
+        wishes.decide(wishes.Facts("web", {"appswitch.health": "CMD:true"}))
+    wished = wishes.decide(wishes.Facts("web", stop_signal="SIGQUIT"))
+    assert [sent for sent in ("1", "3", "15", "TERM", "hup", "") if wished.stops(sent)] == ["3", "15", "TERM", ""]
