@@ -153,7 +153,7 @@ def test_what_another_user_finds_in_the_run_directory(shared: Switch, python: st
     if shared.mode.switch_owner.uid == 0:
         expected.add("resolv.conf")
     if "0666" in shared.mode.up_options:
-        expected.add("control.sock")
+        expected |= {"control.sock", "api.sock"}
     assert look(STRANGER) == expected
     found = look(shared.mode.switch_owner)
     # What an earlier test's listener has left may have gone meanwhile.

@@ -1,0 +1,67 @@
+"""`appswitch ui`: the map of who talks to whom, in a browser."""
+
+from __future__ import annotations
+
+import os
+import socket
+import threading
+import webbrowser
+
+from appswitch.cli.main import tell
+from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
+from appswitch.client import Client
+from appswitch.model.listen_address import LOOPBACK
+from appswitch.model.number import whole
+from appswitch.switch import paths
+from appswitch.switch.api.web import Server
+from appswitch.switch.paths import SwitchError
+from appswitch.ui.site import Site
+
+
+def main(values: Values) -> int:
+    text = values.one("--port")
+    wanted = 0 if text is None else whole(text.strip(), 1, 65535)
+    if wanted is None:
+        raise UsageError(f"--port takes a port from 1 to 65535, not {text!r}")
+    client = Client(values.one("--run-dir"))
+    client.status()
+    named = paths.named(values.one("--run-dir"), os.environ)
+    with _listen(wanted) as listener:
+        port = listener.getsockname()[1]
+        site: Site = Site(
+            client,
+            ["--run-dir", named.path] if named else [],
+            lambda: tell(f"A browser has opened it. For another: {site.link(port)}"),
+        )
+        link = site.link(port)
+        tell(f"The map is at {link}\nThe link works once. Ctrl-C ends the map.")
+        if "SSH_CONNECTION" in os.environ:
+            tell(f"To reach it from your own machine: ssh -L {port}:{LOOPBACK}:{port} {socket.gethostname()}")
+        if not values.flag("--no-browser") and any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER"))):
+            threading.Thread(target=webbrowser.open, args=(link,), daemon=True).start()
+        Server({listener: site.answer}).serve()
+    return 0
+
+
+def _listen(port: int) -> socket.socket:
+    try:
+        return socket.create_server((LOOPBACK, port))
+    except OSError as error:
+        reason = os.strerror(error.errno or 0)
+        raise SwitchError(f"cannot listen at {LOOPBACK}:{port} ({reason}): choose another port with --port") from None
+
+
+COMMAND = Command(
+    "ui",
+    "[OPTIONS]",
+    "Open a live map of who talks to whom in your browser.",
+    (
+        Option("--port", "PORT", f"serve the page at this port of {LOOPBACK} (default: any free one)"),
+        Option("--no-browser", "", "only print the link"),
+        RUN_DIR,
+    ),
+    main,
+    """
+The page shows what your user may see, and changes nothing. It is served on loopback alone, until Ctrl-C. To see it on
+another machine, forward the port: ssh -L 8400:127.0.0.1:8400 HOST appswitch ui --port 8400""",
+)

@@ -1,0 +1,105 @@
+// Draws boxes and arrows. They keep their places until one comes or goes.
+
+import { byId, svg, update } from "./dom.js";
+import { HEIGHT, layOut } from "./layout.js";
+import { unique } from "./model.js";
+import { aspect, setContent } from "./viewport.js";
+import { count, joined, number, rate, shorten } from "./words.js";
+
+const ruler = document.createElement("canvas").getContext("2d");
+let layout = null;
+let shape = "";
+
+export function draw({ boxes, arrows }, selected) {
+  for (const box of boxes) {
+    box.label = shorten(box.name, 30);
+    box.caption = caption(box);
+    const widest = Math.max(measure(box.label, "600 14px"), measure(box.caption, "11px"));
+    box.width = Math.max(100, 20 * Math.ceil(widest / 20) + 20);
+  }
+  const next = JSON.stringify([boxes.map((box) => [box.key, box.width]), arrows.map((arrow) => arrow.key)]);
+  if (next !== shape) {
+    [shape, layout] = [next, layOut(boxes, arrows, aspect())];
+    setContent(layout);
+  }
+  const chosen = boxes.find((box) => box.members.some((node) => node.name === selected));
+  update(byId("arrows"), arrows.map((arrow) => drawArrow(arrow, chosen)));
+  update(byId("boxes"), boxes.map((box) => drawBox(box, chosen)));
+}
+
+function measure(text, font) {
+  ruler.font = `${font} system-ui, sans-serif`;
+  return ruler.measureText(text).width;
+}
+
+function caption({ kind, members, within }) {
+  if (kind === "group") return joined(count(members.length, "member"), within && `${load(within) || "refusals"} within`);
+  if (kind !== "service") return kind === "client" ? "client" : "no instance";
+  const { instances } = members[0];
+  const ports = unique(instances.map((row) => `:${row.port}`));
+  const programs = new Set(instances.map((row) => `${row.host} ${row.program}`)).size;
+  return joined(ports.length > 3 ? count(ports.length, "port") : ports.join(" "), programs > 1 && `×${programs}`);
+}
+
+const classes = (flags) => Object.keys(flags).filter((name) => flags[name]).join(" ");
+export const load = (link) => (link.connects ? `${rate(link.connects_per_s)}/s` : link.open ? `${link.open} open` : "");
+
+function drawBox(box, chosen) {
+  const { x, y } = layout.places.get(box.key);
+  const { key, width, kind, refused, neighbour } = box;
+  const outline = (shift) =>
+    svg("rect", { x: shift - width / 2, y: -shift - HEIGHT / 2, width, height: HEIGHT, rx: kind === "client" ? 24 : 8 });
+  return svg(
+    "g",
+    {
+      class: classes({ box: true, [kind]: true, refused, neighbour, selected: box === chosen }),
+      transform: `translate(${x} ${y})`,
+      role: "button",
+      tabindex: 0,
+      "aria-label": joined(box.name, box.caption, refused && "has refusals"),
+      "data-key": key,
+      "data-open": key,
+    },
+    svg("title", {}, box.name),
+    kind === "group" && outline(4),
+    outline(0),
+    svg("text", { class: "name", y: -2 }, box.label),
+    svg("text", { class: "caption", y: 14 }, box.caption),
+  );
+}
+
+function drawArrow(arrow, chosen) {
+  const { x, y, points } = layout.routes.get(arrow.key);
+  const [flowing, refused] = [load(arrow), arrow.refusals > 0];
+  const faded = chosen && arrow.from !== chosen && arrow.to !== chosen;
+  return svg(
+    "g",
+    { class: classes({ arrow: true, refused, faded }), "data-key": arrow.key, "data-open": arrow.to.key },
+    svg("title", {}, joined(`${arrow.from.name} → ${arrow.to.name}`, arrow.reason)),
+    svg("path", { d: curve(points), "stroke-width": Math.min(4, 1.2 + 0.7 * Math.log10(1 + arrow.connects_per_s)) }),
+    flowing && svg("text", { x, y: y + (refused ? -4 : 4) }, flowing),
+    refused && svg("text", { class: "refusals", x, y: y + (flowing ? 12 : 4) }, `${number(arrow.refusals)} refused`),
+  );
+}
+
+/** A path along the points, with round corners. */
+function curve(points) {
+  const at = ({ x, y }) => `${x} ${y}`;
+  const between = (a, b) => at({ x: (a.x + b.x) / 2, y: (a.y + b.y) / 2 });
+  const bends = points.slice(1, -1).map((point, place) => `Q${at(point)} ${between(point, points[place + 2])}`);
+  return `M${at(points[0])}L${between(points[0], points[1])}${bends.join("")}L${at(points.at(-1))}`;
+}
+
+/** Moves the focus to the nearest box in this direction. */
+export function moveFocus(right, down) {
+  const boxes = [...byId("boxes").children];
+  if (!boxes.includes(document.activeElement)) return boxes[0]?.focus();
+  const from = layout.places.get(document.activeElement.dataset.key);
+  const ahead = boxes.flatMap((box) => {
+    const to = layout.places.get(box.dataset.key);
+    const [x, y] = [to.x - from.x, to.y - from.y];
+    const [along, aside] = [x * right + y * down, Math.abs(x * down + y * right)];
+    return along > 1 ? [{ box, distance: along + 2 * aside }] : [];
+  });
+  return ahead.sort((a, b) => a.distance - b.distance)[0]?.box.focus();
+}

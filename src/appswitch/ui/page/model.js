@@ -1,0 +1,133 @@
+// Decides what the map shows: the API's documents become nodes, and nodes become boxes and arrows. No I/O.
+
+/** More nodes than this are grouped. */
+const BOXES = 36;
+/** More neighbours of what is shown than this are grouped. */
+const NEIGHBOURS = 12;
+/** The map draws this many arrows at most: those with refusals, then the busiest. */
+const ARROWS = 60;
+
+const inOrder = new Intl.Collator("en", { numeric: true }).compare;
+export const sum = (rows, key) => rows.reduce((total, row) => total + row[key], 0);
+export const unique = (values) => [...new Set(values)].sort(inOrder);
+
+export function collect(rows, keyOf) {
+  const found = new Map();
+  for (const row of rows) {
+    const key = keyOf(row);
+    if (!found.has(key)) found.set(key, []);
+    found.get(key).push(row);
+  }
+  return found;
+}
+
+/** Several links as one. */
+export function merge(links) {
+  const keys = ["connects", "refusals", "connects_per_s", "refusals_per_s", "open"];
+  const reason = unique(links.map((link) => link.reason).filter((text) => text)).slice(0, 3).join("; ");
+  return { ...Object.fromEntries(keys.map((key) => [key, sum(links, key)])), reason };
+}
+
+export const byWeight = (a, b) => b.refusals - a.refusals || b.connects - a.connects || b.open - a.open;
+
+/** Services, clients and other addresses, by name. */
+export function nodesOf({ status, services, programs, traffic }) {
+  const nodes = new Map();
+  function note(name, kind, host, tags = []) {
+    if (!nodes.has(name)) nodes.set(name, { name, kind, hosts: new Set(), tags: new Set(), instances: [], programs: [] });
+    const node = nodes.get(name);
+    if (host) node.hosts.add(host);
+    for (const tag of tags) node.tags.add(tag);
+    return node;
+  }
+  for (const row of services) note(row.name ?? row.vip, "service", row.host, row.tags).instances.push(row);
+  for (const row of programs) note(row.name ?? row.vip, "client", status.cluster?.name, row.tags).programs.push(row);
+  for (const link of traffic.links) note(link.client, "client", link.client_host);
+  for (const link of traffic.links) note(link.service, "address", null);
+  return new Map([...nodes].sort(([a], [b]) => inOrder(a, b)));
+}
+
+/** What nodes can be grouped by: "host", and "KEY=" for each key of a tag. */
+export function groupings(nodes) {
+  const keys = unique(nodes.flatMap((node) => [...node.tags].map((tag) => tag.slice(0, tag.indexOf("=") + 1))));
+  return nodes.some((node) => node.hosts.size) ? ["host", ...keys] : keys;
+}
+
+function groupOf(node, by) {
+  if (by === "host") return node.hosts.size > 1 ? "several hosts" : ([...node.hosts][0] ?? "no host");
+  return unique([...node.tags].filter((tag) => tag.startsWith(by))).join(", ") || `no ${by.slice(0, -1)}`;
+}
+
+const groupsBy = (nodes, by) =>
+  [...collect(nodes, (node) => groupOf(node, by))]
+    .map(([name, members]) => ({ name, members, has: (node) => groupOf(node, by) === name }))
+    .sort((a, b) => inOrder(a.name, b.name));
+
+function ranges(nodes) {
+  const size = Math.max(BOXES, Math.ceil(nodes.length / BOXES));
+  return Array.from({ length: Math.ceil(nodes.length / size) }, (_, place) => {
+    const members = nodes.slice(place * size, (place + 1) * size);
+    const [first, last] = [members[0].name, members.at(-1).name];
+    const has = (node) => inOrder(first, node.name) <= 0 && inOrder(node.name, last) <= 0;
+    return { name: `${first} – ${last}`, members, has };
+  });
+}
+
+/** By the tag or host whose largest group is smallest; by ranges of names when none divides them well. */
+function bestGroups(nodes) {
+  const largest = (groups) => Math.max(...groups.map((group) => group.members.length));
+  const good = groupings(nodes)
+    .map((by) => groupsBy(nodes, by))
+    .filter((groups) => groups.length <= BOXES && largest(groups) < 0.9 * nodes.length);
+  return good.sort((a, b) => largest(a) - largest(b))[0] ?? ranges(nodes);
+}
+
+function matches(node, words) {
+  const addresses = node.instances.map((row) => `${row.vip}:${row.port}`);
+  const text = [node.name, ...node.tags, ...node.hosts, ...addresses].join("\n").toLowerCase();
+  return words.every((word) => text.includes(word));
+}
+
+const nodeBox = (node) => ({ key: `node ${node.name}`, name: node.name, kind: node.kind, members: [node] });
+const groupBox = (group) => ({ ...group, key: `group ${group.name}`, kind: "group" });
+
+/**
+ * Boxes and arrows. `grouping` is "auto", "none" or one of `groupings`; `trail` holds the groups that were opened.
+ * What the search or the trail leaves out appears only as a neighbour of what is shown.
+ */
+export function picture(nodes, links, { grouping, search, trail }) {
+  const words = search.toLowerCase().split(/\s+/).filter((word) => word);
+  const shown = nodes.filter((node) => trail.every((group) => group.has(node)) && matches(node, words));
+  const chosen = grouping !== "auto" && grouping !== "none";
+  const topGroups = () => (chosen ? groupsBy(nodes, grouping) : bestGroups(nodes)).map(groupBox);
+  let boxes = shown.map(nodeBox);
+  if (chosen && !words.length && !trail.length) boxes = topGroups();
+  else if (grouping !== "none" && shown.length > BOXES) boxes = bestGroups(shown).map(groupBox);
+
+  const names = new Set(shown.map((node) => node.name));
+  const touching = links.filter((link) => names.has(link.client) || names.has(link.service));
+  const ends = new Set(touching.flatMap((link) => [link.client, link.service]));
+  const isNeighbour = (node) => ends.has(node.name) && !names.has(node.name);
+  let neighbours = nodes.filter(isNeighbour).map(nodeBox);
+  if (neighbours.length > NEIGHBOURS) {
+    neighbours = topGroups()
+      .map((box) => ({ ...box, key: `other ${box.key}`, members: box.members.filter(isNeighbour) }))
+      .filter((box) => box.members.length);
+  }
+  return connect([...boxes, ...neighbours.map((box) => ({ ...box, neighbour: true }))], touching);
+}
+
+function connect(boxes, links) {
+  const boxOf = new Map(boxes.flatMap((box) => box.members.map((node) => [node.name, box])));
+  const pairs = collect(links, (link) => JSON.stringify([boxOf.get(link.client).key, boxOf.get(link.service).key]));
+  const all = [...pairs].map(([key, same]) => (
+    { key, from: boxOf.get(same[0].client), to: boxOf.get(same[0].service), ...merge(same) }
+  ));
+  for (const arrow of all) {
+    arrow.to.refused ||= arrow.refusals > 0;
+    if (arrow.from === arrow.to) arrow.to.within = arrow;
+  }
+  const between = all.filter((arrow) => arrow.from !== arrow.to).sort(byWeight);
+  const arrows = between.slice(0, ARROWS).sort((a, b) => inOrder(a.key, b.key));
+  return { boxes, arrows, leftOut: between.length - arrows.length };
+}

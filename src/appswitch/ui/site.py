@@ -1,0 +1,82 @@
+"""What the browser gets: the page's files, the graph library, and the API's documents."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from dataclasses import replace
+from http import HTTPStatus
+from pathlib import Path
+from urllib.parse import parse_qs
+
+from appswitch.client import ApiError, Client
+from appswitch.switch.api.web import Refused, Request, Response, check_reads
+from appswitch.switch.paths import SwitchError
+from appswitch.ui.access import Access, check_site
+
+_MEDIA_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
+_TEXT = "text/plain; charset=utf-8"
+#: What the page needs of the API.
+_DOCUMENTS = frozenset(f"v1/{name}" for name in ("status", "services", "programs", "traffic", "flows"))
+_HEADERS = {
+    # With trusted types the browser refuses to make markup of any text.
+    "Content-Security-Policy": "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+    "require-trusted-types-for 'script'",
+    "Cross-Origin-Opener-Policy": "same-origin",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Referrer-Policy": "no-referrer",
+}
+
+
+def _files() -> dict[str, Response]:
+    """By their names. SwitchError."""
+    try:
+        from xstatic.pkg import dagre
+    except ImportError:
+        raise SwitchError(
+            "the map needs the library Dagre: `pip install XStatic-Dagre`, or `apt install python3-xstatic-dagre`"
+        ) from None
+    paths = [*Path(__file__).with_name("page").iterdir(), Path(dagre.BASE_DIR, "dagre.min.js")]
+    return {
+        path.name: Response(path.read_bytes(), f"{_MEDIA_TYPES[path.suffix]}; charset=utf-8")
+        for path in paths
+        if path.suffix in _MEDIA_TYPES
+    }
+
+
+class Site:
+    """`options`: what a command needs to reach this switch. `opened` is called when a browser has used the link."""
+
+    def __init__(self, client: Client, options: list[str], opened: Callable[[], object]) -> None:
+        self._client, self._opened = client, opened
+        self._access = Access()
+        self._files = _files() | {"options.json": Response(json.dumps(options).encode())}
+
+    def link(self, port: int) -> str:
+        """The address that lets one browser in."""
+        return f"http://127.0.0.1:{port}/?secret={self._access.secret}"
+
+    def answer(self, request: Request) -> Response:
+        try:
+            response = self._answer(request)
+        except Refused as refusal:
+            response = replace(refusal.response(), body=f"{refusal}\n".encode(errors="replace"), media_type=_TEXT)
+        return replace(response, headers={**response.headers, **_HEADERS})
+
+    def _answer(self, request: Request) -> Response:
+        check_site(request)
+        check_reads(request)
+        if request.path == "/":
+            cookie = self._access.exchange(request.query.removeprefix("secret="))
+            self._opened()
+            # No redirect: after a click in a web terminal, that would go without the strict cookie.
+            return Response(b"", "text/html", headers={"Set-Cookie": cookie, "Refresh": f"0; url={self._access.path}"})
+        name = self._access.check(request) or "index.html"
+        if name in self._files:
+            return self._files[name]
+        if name not in _DOCUMENTS:
+            raise Refused(HTTPStatus.NOT_FOUND, "there is no such page")
+        try:
+            return Response(self._client.get(f"/{name}", parse_qs(request.query)))
+        except ApiError as error:
+            raise Refused(error.status or HTTPStatus.BAD_GATEWAY, str(error)) from None
