@@ -36,6 +36,7 @@ from appswitch.header.keys import KeyRing as HeaderRing
 from appswitch.header.refused import Refused as HeaderRefused
 from appswitch.header.window import Windows
 from appswitch.model.address import pack
+from appswitch.model.policy_document import reader, review
 from appswitch.model.service import Service
 from appswitch.relay import packets
 from appswitch.relay.flows import Change
@@ -381,6 +382,14 @@ def relay_packet(data: bytes) -> None:
     assert packets.parse(changed) is not None
 
 
+@_target
+def policy_document(data: bytes) -> None:
+    """The text of a policy."""
+    with suppress(reader.Invalid):
+        document = reader.read(data.decode(errors="replace"))
+        assert all(line > 0 for line, *_ in (*review.failed_tests(document), *review.shadowed_rules(document)))
+
+
 def seeds(name: str) -> list[bytes]:
     """Some input of the right kind, to begin with."""
     alive = wire.Alive(1, "a", bytes([10, 0, 0, 2]), 7942, b"\xff\x80", bytes([1, 5, 2, 1, 1, 1]))
@@ -448,6 +457,10 @@ def seeds(name: str) -> list[bytes]:
             b"c" + bytes(27) + rows.claims_value([]),
             bytes(28) + rows.info_value(1),
             bytes(28) + rows.ring_value(keys),
+        ],
+        "policy_document": [
+            b"[[rule]]\nfrom = {name = 'a*', ip = '::/0', user = 1}\nto.port = [1, '2-3']\naction = 'deny'\n" * 2,
+            b'default = "deny"\n[[test]]\nexpect = "allow"\n[test.to]\ntag = "a=b"\nport = 1 # one',
         ],
         "key_ring": [json.dumps(keys.document()).encode()],
         "join_token": [b"\x01a" + bytes(32) + b"\x01\x04" + bytes(6), b"\x41a" + bytes(16) + b"\x01\x06" + bytes(18)],

@@ -1,0 +1,26 @@
+"""Policies for tests."""
+
+import subprocess
+
+from service.acting import Actor
+from support.switch import Switch
+
+ALLOWED, DENIED = ("hello", "?"), ("EACCES", "EHOSTUNREACH")
+SERVE = "greet(listen(80), 'hello'); u = udp(80); echo(u)"
+
+
+def rule(action: str, client: str = "", server: str = "") -> str:
+    """Four lines."""
+    return f"[[rule]]\nfrom = {{ {client} }}\nto = {{ {server} }}\naction = '{action}'\n"
+
+
+def apply(switch: Switch, text: str, *options: str, status: int = 0, **keywords) -> subprocess.CompletedProcess[str]:
+    path = switch.base / "p.toml"
+    path.write_text(text)
+    path.chmod(0o644)
+    return switch.control("policy", "apply", str(path), *options, status=status, **keywords)
+
+
+def outcome(client: Actor, host: str) -> tuple[str, str]:
+    """By TCP and by UDP."""
+    return client(f"outcome_of(lambda: read_all(call('{host}', 80)))"), client(f"ask('{host}', 80)")
