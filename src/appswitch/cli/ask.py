@@ -6,8 +6,9 @@ import os
 from collections.abc import Callable
 from typing import Any, TypeVar
 
+from appswitch.cli import which_switch
 from appswitch.cli.options import Values
-from appswitch.switch import client
+from appswitch.switch import client, paths
 from appswitch.switch.paths import SwitchError
 
 T = TypeVar("T")
@@ -22,6 +23,8 @@ def switch(values: Values, *, own: bool = False) -> client.Connection:
     found = client.connect(home, uid=uid) if own else client.find(option, os.environ, uid)
     if found is None:
         last = f"; the last one's log is {home.last_log}" if os.path.exists(home.last_log) else ""
+        if home == paths.own(os.environ, uid) and (other := which_switch.barred(uid)):
+            last += f"; {other}"
         raise SwitchError(
             f"no switch is up in {home}: start one with `appswitch up`, or a program with `appswitch run`{last}"
         )

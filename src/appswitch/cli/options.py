@@ -42,6 +42,10 @@ class Values:
     def all(self, name: str) -> list[str]:
         return self._found.get(name, [])
 
+    def put(self, name: str, value: str) -> None:
+        """As if it had been given, too."""
+        self._found.setdefault(name, []).append(value)
+
 
 class Command(NamedTuple):
     """`usage` is what follows the command's name; `words`: whether words may follow the options.
@@ -62,8 +66,14 @@ class Command(NamedTuple):
 
 
 RUN_DIR = Option("--run-dir", "DIR", RUN_DIR_HELP)
+SWITCH = Option("--switch", "WHICH", "system, which is root's, or own (default: own, if it is up)", ("system", "own"))
 OUTPUT = Option("--output", "FORMAT", "table or json (default: table)", ("table", "json"), short="-o")
 HELP = Option("--help", "", "show this text", short="-h")
+
+
+def all_options(command: Command) -> tuple[Option, ...]:
+    """Its own options, and those that come by themselves."""
+    return (*command.options, *([SWITCH] if RUN_DIR in command.options else []), HELP)
 
 
 def read(command: Command, argv: Sequence[str]) -> Values | None:
@@ -72,7 +82,7 @@ def read(command: Command, argv: Sequence[str]) -> Values | None:
     Options end at the first other word (unless the command takes them mixed), or at `--`.
     """
     known = {}
-    for option in (*command.options, HELP):
+    for option in all_options(command):
         known[option.name] = option
         if option.short:
             known[option.short] = option
@@ -140,11 +150,17 @@ def help_text(command: Command) -> str:
     lines = [f"Usage: appswitch {command.name} {command.usage}".rstrip(), "", command.summary]
     if command.details:
         lines += ["", command.details.strip("\n")]
-    shown = []
-    for option in (*command.options, HELP):
-        names = f"{option.short}, {option.name}" if option.short else option.name
-        value = f"[={option.metavar}]" if option.optional else f" {option.metavar}"
-        shown.append((f"{names}{value}".rstrip(), option.help + (" (repeatable)" if option.many else "")))
+    shown = option_rows(command)
     width = max(len(left) for left, _ in shown)
     lines += ["", "Options:", *(f"  {left:<{width}}  {right}" for left, right in shown)]
     return "\n".join(lines)
+
+
+def option_rows(command: Command) -> list[tuple[str, str]]:
+    """How each option is written, and what it does."""
+    shown = []
+    for option in all_options(command):
+        names = f"{option.short}, {option.name}" if option.short else option.name
+        value = f"[={option.metavar}]" if option.optional else f" {option.metavar}"
+        shown.append((f"{names}{value}".rstrip(), option.help + (" (repeatable)" if option.many else "")))
+    return shown

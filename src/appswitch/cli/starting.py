@@ -7,13 +7,22 @@ import pwd
 import resource
 import shutil
 import subprocess
+import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
+from appswitch.cli import which_switch
 from appswitch.switch import control_groups, paths
 
 _LINGER = "/var/lib/systemd/linger"
 _LIMITS = (resource.RLIMIT_CPU, resource.RLIMIT_FSIZE, resource.RLIMIT_AS, resource.RLIMIT_DATA)
+
+
+def own_command() -> list[str]:
+    """`appswitch` of this installation, whatever the current directory holds (python3 -P)."""
+    script = sys.argv[0]
+    ours = os.path.basename(script) == "appswitch" and os.access(script, os.R_OK)
+    return [sys.executable, "-P", *([script] if ours else ["-m", "appswitch.cli.main"])]
 
 
 def launch(command: Sequence[str], run_dir: str, patience: float) -> tuple[subprocess.CompletedProcess[bytes], str]:
@@ -34,11 +43,11 @@ def launch(command: Sequence[str], run_dir: str, patience: float) -> tuple[subpr
     if done.returncode != 0:
         return done, ""
     told = [
-        *([_in_unit(unit)] if unit is not None and not placed else []),
-        *([_at_logout(run_dir)] if is_removed_at_logout(run_dir, os.environ, uid) else []),
-        *([_ROOTS] if _is_barred_from_roots(run_dir, uid) else []),
+        _in_unit(unit) if unit is not None and not placed else "",
+        at_logout(run_dir),
+        which_switch.barred(uid) if run_dir == paths.own(os.environ, uid).path else "",
     ]
-    return done, "; ".join(told)
+    return done, "; ".join(filter(None, told))
 
 
 def _run(
@@ -85,19 +94,6 @@ def is_removed_at_logout(run_dir: str, environ: Mapping[str, str], uid: int) -> 
         return True
 
 
-def _is_barred_from_roots(run_dir: str, uid: int) -> bool:
-    """Is root's switch up, too, and does not admit this user, who has named none?"""
-    control = paths.RunDir(paths.ROOTS).control
-    own = paths.own(os.environ, uid).path
-    return uid != 0 and run_dir == own and os.path.exists(control) and not os.access(control, os.W_OK)
-
-
-_ROOTS = (
-    f"root's switch in {paths.ROOTS} does not admit you, so that its services are not seen under this one of your own: "
-    "root can admit a group by `appswitch up --socket-group GROUP`"
-)
-
-
 def _in_unit(unit: str) -> str:
     return (
         f"the switch was started within {unit} and ends with it, and all its programs lose their network then: "
@@ -105,7 +101,10 @@ def _in_unit(unit: str) -> str:
     )
 
 
-def _at_logout(run_dir: str) -> str:
+def at_logout(run_dir: str) -> str:
+    """A sentence when the switch there does not outlive this user's log-out, else nothing."""
+    if not is_removed_at_logout(run_dir, os.environ, os.geteuid()):
+        return ""
     return (
         f"{run_dir} is removed at your last log-out, and programs that run on lose their network then: "
         "`loginctl enable-linger` prevents that"

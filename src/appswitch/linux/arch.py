@@ -41,6 +41,7 @@ X86_64 = COMMON | {
     "process_vm_writev": 311,
     "kcmp": 312,
     "seccomp": 317,
+    "memfd_create": 319,
     "bpf": 321,
 }
 AARCH64 = COMMON | {
@@ -65,6 +66,7 @@ AARCH64 = COMMON | {
     "process_vm_writev": 271,
     "kcmp": 272,
     "seccomp": 277,
+    "memfd_create": 279,
     "bpf": 280,
 }
 _AUDIT = {"x86_64": 0xC000003E, "aarch64": 0xC00000B7}

@@ -1,0 +1,74 @@
+"""Checks of this host: the kernel, permissions, the switch, the disk."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+from appswitch import __version__
+from appswitch.cli import starting, which_switch
+from appswitch.cli.checks import NOTE, OK, PROBLEM, Facts, Finding, of_sentence
+from appswitch.linux import features, probe
+from appswitch.switch import membership
+from appswitch.trap import core
+
+_MIB = 1 << 20
+_ROOM = 32 * _MIB
+
+
+def kernel(facts: Facts) -> Iterator[Finding]:
+    missing = probe.missing()
+    for name, without in missing.items():
+        feature = features.FEATURES[name]
+        if feature.needed or name == features.USER_NAMESPACES:
+            yield of_sentence(PROBLEM if feature.needed or facts.uid else NOTE, without)
+        else:
+            yield Finding(NOTE, f"no {name}: {without}", f"it takes {feature.since}")
+    if not missing:
+        yield Finding(OK, f"Linux {os.uname().release} has all that AppSwitch uses")
+
+
+def permissions(facts: Facts) -> Iterator[Finding]:
+    folder = Path(facts.run_dir.path)
+    if not folder.exists() and not os.access(folder.parent, os.W_OK | os.X_OK):
+        yield Finding(PROBLEM, f"you cannot make {folder}", "choose another directory with --run-dir")
+    elif folder.exists() and not facts.status and folder.stat().st_uid != facts.uid:
+        yield Finding(PROBLEM, f"{folder} is another user's", "choose another directory with --run-dir")
+    else:
+        yield Finding(OK, f"you may use {folder}")
+    if other := which_switch.barred(facts.uid):
+        yield of_sentence(NOTE, other)
+    if logout := starting.at_logout(facts.run_dir.path):
+        yield of_sentence(NOTE, logout)
+
+
+def switch(facts: Facts) -> Iterator[Finding]:
+    status = facts.status
+    if reason := core.why_not():
+        yield of_sentence(NOTE, f"connecting is slower without the compiled core; {reason}")
+    if not status:
+        yield Finding(NOTE, f"none answers in {facts.run_dir}", "`appswitch up`, or the first `run`, starts one")
+    elif status["version"] != __version__:
+        yield Finding(NOTE, f"{status['version']} is up, {__version__} is installed", "`appswitch up --upgrade`")
+    else:
+        yield Finding(OK, f"version {__version__} is up in {facts.run_dir}")
+    if status.get("restarts"):
+        yield Finding(NOTE, f"processes that were started again: {status['restarts']}", f"see {facts.run_dir.log}")
+    for row in status.get("unserved", []):
+        yield Finding(PROBLEM, f"process {row['pid']} has outlived its switch and has no network", "start it again")
+
+
+def disk(facts: Facts) -> Iterator[Finding]:
+    places = map(Path, (facts.run_dir.path, membership.memory_path(facts.run_dir, os.environ, facts.uid)))
+    folders = [next(filter(os.path.isdir, (place, *place.parents))) for place in places]
+    for folder in {folder.stat().st_dev: folder for folder in folders}.values():
+        found = os.statvfs(folder)
+        free = found.f_bavail * found.f_frsize
+        text = f"{folder} has {free // _MIB:,} MiB free"
+        if found.f_files and not found.f_favail:
+            yield Finding(PROBLEM, f"{folder} has no free inodes", "remove files there")
+        elif found.f_blocks and free < _ROOM:
+            yield Finding(PROBLEM, text, f"free {_ROOM // _MIB} MiB there, for the table and the log")
+        else:
+            yield Finding(OK, text)

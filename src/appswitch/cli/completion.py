@@ -1,0 +1,77 @@
+"""`appswitch completion`: the scripts for shells, and the answers that they ask for at each Tab."""
+
+from __future__ import annotations
+
+import signal
+from importlib import import_module
+from pathlib import Path
+
+from appswitch.cli import candidates, which_switch
+from appswitch.cli.ask import ask
+from appswitch.cli.candidates import FILES, HOSTS, PROGRAMS, TAGS, Candidates
+from appswitch.cli.main import COMMANDS, show
+from appswitch.cli.options import Command, Option, UsageError, Values, either
+from appswitch.switch.paths import SwitchError
+
+SHELLS = ("bash", "zsh", "fish")
+#: Seconds that a shell waits for the switch at most.
+_PATIENCE = 5
+
+
+def main(values: Values) -> int:
+    if values.flag("--words"):
+        return show("\n".join(answer(values.words or [""])))
+    if len(values.words) != 1 or (shell := Path(values.words[0]).name.lower()) not in SHELLS:
+        raise UsageError(f"name the shell: {either(SHELLS)}")
+    return show(script(shell).rstrip())
+
+
+def script(shell: str) -> str:
+    return (Path(__file__).parent / f"shells/completion.{shell}").read_text()
+
+
+def answer(words: list[str]) -> list[str]:
+    """The lines for a shell; `words` follow `appswitch`, and the last one is not finished."""
+    *before, last = words
+    found, live = Candidates(COMMANDS if before in ([], ["help"]) else {}), set[str]()
+    if before and before[0] in COMMANDS:
+        found, given = candidates.find(import_module(f"{__package__}.{before[0]}").COMMAND, before[1:], last)
+        if found.kind in (FILES, PROGRAMS):
+            return [found.kind]
+        if found.kind:
+            live = _live(found.kind, given)
+    return ["words"] + [
+        f"{found.prefix}{word}\t{description}".rstrip("\t")
+        for word, description in (found.words | dict.fromkeys(sorted(live), "")).items()
+        if (found.prefix + word).startswith(last) and word.isprintable()
+    ]
+
+
+def _live(kind: str, given: Values) -> set[str]:
+    """Nothing when no switch is up. When the switch does not answer, the alarm ends this process."""
+    signal.alarm(_PATIENCE)
+    try:
+        which_switch.choose("completion", given)
+        rows = [row for op in (["members"] if kind == HOSTS else ["ps", "services"]) for row in ask(given, {"op": op})]
+    except (SwitchError, UsageError):
+        return set()
+    finally:
+        signal.alarm(0)
+    return {word for row in rows for word in (row["tags"] if kind == TAGS else [row["name"]]) if word}
+
+
+COMMAND = Command(
+    "completion",
+    " | ".join(SHELLS),
+    "Print the script by which a shell completes commands, options, and the names and tags of running programs.",
+    (Option("--words", "", "for the scripts: print what completes the words after --"),),
+    main,
+    """
+The packages install the scripts. Otherwise add a line to the shell's start-up file:
+
+    source <(appswitch completion bash)     # ~/.bashrc
+    source <(appswitch completion zsh)      # ~/.zshrc, after compinit
+    appswitch completion fish | source      # ~/.config/fish/config.fish""",
+    words=True,
+    mixed=True,
+)

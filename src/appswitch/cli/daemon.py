@@ -1,0 +1,104 @@
+"""`appswitch daemon`: the main process of systemd's unit. The switch runs beside it, and so outlives a restart."""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import os
+import signal
+import socket
+import subprocess
+import threading
+from pathlib import Path
+
+from appswitch.cli import config
+from appswitch.cli.main import warn
+from appswitch.cli.options import RUN_DIR, Command, Values
+from appswitch.cli.starting import own_command
+from appswitch.switch import client, paths
+from appswitch.switch.paths import RunDir, SwitchError
+
+_RESTART = signal.SIGUSR2
+#: Among the numbers of signals: the switch has ended.
+_ENDED = 0
+_SIGNALS = {signal.SIGTERM, signal.SIGINT, _RESTART}
+_OLD_SETTINGS = (
+    "the settings have changed, but programs run, so the switch keeps the old ones: "
+    "stop the programs, then restart the unit"
+)
+
+
+def main(values: Values) -> int:
+    manager = os.environ.pop("NOTIFY_SOCKET", "")
+    run_dir = client.home(values.one("--run-dir"), os.environ, os.geteuid())
+    # A signal that comes during the start waits in the pipe.
+    signals, wake_up = os.pipe()
+    os.set_blocking(wake_up, False)
+    signal.set_wakeup_fd(wake_up)
+    for each in _SIGNALS:
+        signal.signal(each, lambda *_: None)
+    status = _start(values, run_dir)
+    lock = os.open(run_dir.lock, os.O_RDONLY)
+    threading.Thread(target=_await_end, args=(lock, wake_up), daemon=True).start()
+    _notify(manager, f"READY=1\nSTATUS={status}")
+    [number] = os.read(signals, 1)
+    if number == _ENDED and paths.is_lock(run_dir, lock):
+        raise SwitchError(f"the switch was killed: see {run_dir.log}, and start its programs again")
+    return 0 if number in (_RESTART, _ENDED) else _call(run_dir, "down", "--force")
+
+
+def _start(values: Values, run_dir: RunDir) -> str:
+    """Start the switch, or renew the one that is up. Returns a line for `systemctl status`."""
+    settings = config.collect(values, os.environ, os.geteuid())
+    given = {name: found.values for name, found in settings.found.items() if found.source != "default"}
+    digest, note = hashlib.sha256(repr(given).encode()).hexdigest(), Path(run_dir.state, "settings-digest")
+    outdated = note.exists() and note.read_text() != digest and not _end_if_unused(run_dir)
+    if _call(run_dir, "up", "--upgrade") != 0:
+        raise SwitchError("the switch did not start: the line before says why")
+    if outdated:
+        warn(_OLD_SETTINGS)
+        return _OLD_SETTINGS
+    note.write_text(digest)
+    return f"up in {run_dir}"
+
+
+def _end_if_unused(run_dir: RunDir) -> bool:
+    connection = client.connect(run_dir, uid=os.geteuid())
+    if connection is not None:
+        with connection:
+            try:
+                connection.request({"op": "down", "force": False})
+            except client.Refused:
+                return False
+            connection.wait_end()
+    return True
+
+
+def _call(run_dir: RunDir, *words: str) -> int:
+    """In a new process, for a newer version may be installed by now."""
+    return subprocess.run([*own_command(), *words, "--run-dir", run_dir.path]).returncode
+
+
+def _await_end(lock: int, wake_up: int) -> None:
+    fcntl.flock(lock, fcntl.LOCK_SH)
+    os.write(wake_up, bytes([_ENDED]))
+
+
+def _notify(manager: str, text: str) -> None:
+    """sd_notify(3)."""
+    if manager:
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
+            sock.sendto(text.encode(), "\0" + manager[1:] if manager.startswith("@") else manager)
+
+
+COMMAND = Command(
+    "daemon",
+    "[OPTIONS]",
+    "Start the switch for systemd, or take over the one that is up, and stay until it ends.",
+    (RUN_DIR,),
+    main,
+    """
+appswitch.service runs this command. The settings come from the file and the environment: see `appswitch config --help`.
+SIGTERM takes the switch down. SIGUSR2 ends this process alone, so that programs do not notice a restart of the unit.
+A restart applies changed settings if no program runs; otherwise it says that the old ones stay.""",
+)

@@ -1,0 +1,75 @@
+"""`appswitch doctor`: what is wrong here, and how to mend it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+
+from appswitch.cli import config, plan
+from appswitch.cli.checks import NOTE, OK, PROBLEM, Facts, Finding, host, network, of_sentence
+from appswitch.cli.main import leave_out_features
+from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Values
+from appswitch.cli.output import report
+from appswitch.launch import confine
+from appswitch.switch import client
+from appswitch.switch.paths import SwitchError
+
+_CHECKS = (
+    *(host.kernel, host.permissions, host.switch, host.disk),
+    *(network.resolver, network.addresses, network.ports, network.firewall),
+)
+
+
+def main(values: Values) -> int:
+    if confine.is_nested():
+        raise SwitchError("a program under AppSwitch does not see the host's network: run `appswitch doctor` outside")
+    leave_out_features()
+    found = list(_findings(values))
+    rows = []
+    for check, finding in found:
+        rows += [(check, finding.state, finding.text), *([(" ", "mend", finding.mend)] if finding.mend else [])]
+    document = [{"check": check} | finding._asdict() for check, finding in found]
+    failed = report(values, document, ("CHECK", "STATE", "VALUE"), rows)
+    return failed or int(any(finding.state == PROBLEM for _, finding in found))
+
+
+def _findings(values: Values) -> Iterator[tuple[str, Finding]]:
+    uid, option = os.geteuid(), values.one("--run-dir")
+    facts = Facts(uid, client.home(option, os.environ, uid), None, {}, [], [])
+    try:
+        settings = config.collect(values, os.environ, uid)
+        plan.check_here(settings)
+        facts = facts._replace(settings=settings)
+        yield "settings", Finding(OK, "they are valid")
+    except SwitchError as error:
+        yield "settings", Finding(PROBLEM, str(error), "correct it; `appswitch config --help` explains the settings")
+    try:
+        if (connection := client.find(option, os.environ, uid)) is not None:
+            with connection:
+                answers = {op: connection.request({"op": op})["result"] for op in ("status", "members", "services")}
+            facts = facts._replace(run_dir=connection.run_dir, **answers)
+    except SwitchError as error:
+        yield "switch", of_sentence(PROBLEM, error)
+    for check in _CHECKS:
+        try:
+            for finding in check(facts):
+                yield check.__name__, finding
+        except (OSError, SwitchError) as error:
+            yield check.__name__, Finding(NOTE, f"this cannot be checked: {error}")
+
+
+COMMAND = Command(
+    "doctor",
+    "[OPTIONS]",
+    "Check this host and the way to other members; say what is wrong, and how to mend it. Nothing is changed.",
+    (config.CONFIG, OUTPUT, RUN_DIR),
+    main,
+    f"""
+It works with and without a switch. A problem keeps something from working; a note is good to know.
+It sends one question to each of the host's DNS servers. In a cluster it tries up to {network.MEMBERS} members: it
+connects to the gossip port and to one service's port, which that member may count as a stranger. It waits
+{network.PATIENCE} seconds for each. It sends members no UDP. Run it on both hosts, for a firewall may block one way.
+
+Exit code: 1 when there is a problem, else 0.
+JSON: [{{check, state: ok | note | problem, text, mend (or null)}}].""",
+)

@@ -1,0 +1,44 @@
+"""Names of the standard library that a Python lacks when it was built for old kernels, as conda's and uv's are."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import signal
+
+from appswitch.linux import libc
+from appswitch.linux.arch import NR
+
+_MFD_CLOEXEC = 1
+
+
+def _pidfd_open(pid: int, flags: int = 0) -> int:
+    return libc.syscall(NR.pidfd_open, pid, flags)
+
+
+def _pidfd_send_signal(pidfd: int, number: int, siginfo: None = None, flags: int = 0) -> None:
+    libc.syscall(NR.pidfd_send_signal, pidfd, number, siginfo, flags)
+
+
+def _memfd_create(name: str, flags: int = _MFD_CLOEXEC) -> int:
+    return libc.syscall(NR.memfd_create, os.fsencode(name), flags)
+
+
+NAMES: dict[object, dict[str, object]] = {
+    os: {
+        "pidfd_open": _pidfd_open,
+        "P_PIDFD": 3,
+        "memfd_create": _memfd_create,
+        "MFD_CLOEXEC": _MFD_CLOEXEC,
+        "MFD_ALLOW_SEALING": 2,
+    },
+    signal: {"pidfd_send_signal": _pidfd_send_signal},
+    fcntl: {"F_ADD_SEALS": 1033, "F_SEAL_SEAL": 1, "F_SEAL_SHRINK": 2, "F_SEAL_GROW": 4, "F_SEAL_WRITE": 8},
+}
+
+
+def fill() -> None:
+    """Add the names that are missing. Those that are there stay."""
+    for module, names in NAMES.items():
+        for name, value in names.items():
+            vars(module).setdefault(name, value)
