@@ -49,6 +49,7 @@ SWITCH_OPTIONS = (
     Option("--gateway-allow", "USER[:PATTERN]", "this user may publish here, all names or such", many=True),
     Option("--gateway-connections", "N", f"connections of the gateway at a time (default: {CONNECTIONS})"),
     Option("--proxy-protocol", "CIDR", "load balancers before the gateway, which send a PROXY header", many=True),
+    Option("--metrics", "[ADDR:]PORT", "serve metrics for Prometheus there (default ADDR: 127.0.0.1)"),
     Option(
         "--log-level", "LEVEL", "debug, info, warning or error (default: info)", ("debug", "info", "warning", "error")
     ),

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from appswitch.cli.options import either
 from appswitch.cluster import ring, serf, token, underlay
 from appswitch.dns.resolv_conf import parse_server
+from appswitch.model import listen_address
 from appswitch.model.identity import DEFAULT_RANGE, Refusal, check_range
 from appswitch.model.number import span, whole
 from appswitch.switch.membership import host_name
@@ -179,6 +180,7 @@ MEANINGS = {
     "gateway-allow": Meaning("a user, or a user and a pattern of names such as 'www:shop-*'", _publisher),
     "gateway-connections": number(1, 1_000_000),
     "proxy-protocol": Meaning("an address, or a network such as 192.0.2.0/24", _network),
+    "metrics": Meaning("a port or an IP address with a port, such as 9742 or 0.0.0.0:9742", listen_address.usual),
     "node-interface": Meaning("an interface or one of this host's addresses", _interface),
     "advertise": Meaning("an IPv4 or IPv6 address at which other hosts reach this one", _address),
     "port-range": Meaning("two ports such as 40000-41000", _ports),

@@ -43,6 +43,7 @@ def switch(given: Given, run_dir: RunDir, uid: int) -> Settings:
         per_user=int(per_user) if per_user else PER_USER,
         egress=given.one("egress") or ALLOW,
         gateway=_gateway(given),
+        metrics=given.one("metrics") or "",
     )
 
 

@@ -95,9 +95,13 @@ def _missing(uid: int) -> tuple[tuple[str, str], ...]:
 
 def _already_up(run_dir: RunDir, settings: config.Settings, uid: int) -> int:
     line, wish = f"The switch in {run_dir} is already up.", settings.wish()
-    flags = [option.name for option in config.SWITCH_OPTIONS]
+    flags = [option.name for option in config.SWITCH_OPTIONS if option.name != "--metrics"]
     if given := [flag for flag in flags if settings.found[flag.removeprefix("--")].source == f"flag {flag}"]:
         line += f" It keeps the settings that it was started with: {', '.join(given)} would be for a new one."
+    if settings.found["metrics"].source == "flag --metrics":
+        with _connect(run_dir, uid) as connection:
+            connection.request({"op": "metrics", "address": settings.one("metrics")})
+        line += f" Its metrics are at http://{settings.one('metrics')}/metrics."
     if plan.is_for_a_cluster(wish):
         with _connect(run_dir, uid) as connection:
             found = connection.request({"op": "join", "cluster": asdict(wish)})["result"]

@@ -4,6 +4,7 @@ The keeper and the supervisor both hold all of it. Keys:
 
     settings                     the switch's settings
     lock, control                the lock file, the control socket
+    api, metrics                 the API's socket, the listener for metrics
     staff                        {"started": monotonic seconds, "pids": how many pids were entered into the ring}
     restarts, numbers            {"count"}, {"next": the number of the next program}
     child/ROLE                   {"pid"}, and its pidfd and our end of its control socket

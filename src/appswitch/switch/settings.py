@@ -20,6 +20,7 @@ class Settings:
     `cluster`: of which it is to be a member from the start, with `must_join` only if one of the seeds takes it;
     `memory`: the file that keeps the membership. `missing`: features that this kernel lacks, and what follows.
     `per_user`: programs that a user may have at a time. `egress`: of programs that do not choose.
+    `metrics`: the address and port for them, if any.
     """
 
     run_dir: RunDir
@@ -36,6 +37,7 @@ class Settings:
     per_user: int = PER_USER
     egress: str = ALLOW
     gateway: GatewaySettings = field(default_factory=GatewaySettings)
+    metrics: str = ""
 
     def document(self) -> dict[str, Any]:
         """For the supervisors after the first, of whatever version; the cluster is told them apart from it."""

@@ -30,6 +30,7 @@ from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Registry
 from appswitch.switch.settings import Settings
 from appswitch.switch.supervisor import cluster, containers, control, descriptors, run_dir_watch
+from appswitch.switch.supervisor.api_sockets import ApiSockets, act_for_caller
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.children import Children
 from appswitch.switch.supervisor.cluster import Cluster
@@ -83,6 +84,7 @@ class Supervisor:
             self._control,
         )
         self._shutdown = Shutdown(context)
+        self._api = ApiSockets(context)
         self._serve_runtime = partial(containers.serve_runtime, context)
         memory = settings.memory or f"{settings.run_dir}.cluster"
         self._cluster = Cluster(context, memory)
@@ -116,10 +118,12 @@ class Supervisor:
             self._resume()
         else:
             self._begin()
+        self._api.open()
         self._guard_directory()
         self._host_files.open()
 
     def _begin(self) -> None:
+        self._api.bind_metrics(self._settings.metrics)
         try:
             self._furnish()
             self._policy.restore()
@@ -173,6 +177,7 @@ class Supervisor:
     def _remove(self) -> None:
         self._gateway.end_former()
         log.info("the switch is down")
+        self._api.close()
         paths.remove(self._run_dir, self._lock)
         self._keeper.say("over")
 
@@ -276,6 +281,7 @@ class Supervisor:
             self._programs.attach(client, message, fds)
             return
         descriptors.close_all(fds)
+        act_for_caller(client, message)
         if operation == "register":
             self._programs.register(client, message)
         elif operation == "container":
@@ -286,6 +292,8 @@ class Supervisor:
             self._queries.ask(client, message, partial(self._policy.answer, client.uid))
         elif operation == "tag":
             self._programs.tagging.handle(client, message)
+        elif operation == "metrics":
+            self._api.add_metrics(client, message)
         elif operation == "down":
             self._shutdown.down(client, message)
         elif operation == "upgrade":
@@ -383,7 +391,7 @@ class Supervisor:
         return View(
             self._run_dir,
             self._children.started,
-            [("supervisor", os.getpid()), *others],
+            [("supervisor", os.getpid()), *others, *self._api.processes()],
             self._keeper.restarts,
             len(self._workers),
             self._registry.attached(),
