@@ -16,7 +16,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 APPSWITCH = Path(sys.executable).with_name("appswitch")
-DEADLINE = 20.0
+DEADLINE = 300.0
 BOLD, PLAIN = ("\x1b[1m", "\x1b[0m") if sys.stdout.isatty() else ("", "")
 
 
@@ -96,7 +96,7 @@ def clean_up(run_dir: Path) -> None:
 
 
 def demo(base: Path, cleaning: ExitStack) -> None:
-    curl = ["--", "curl", "--silent", "--show-error", "--max-time", "10", "http://web/"]
+    curl = ["--", "curl", "--silent", "--show-error", "--max-time", "60", "http://web/"]
     sites = [base / f"site{number}" for number in (1, 2)]
     for site in sites:
         site.mkdir()

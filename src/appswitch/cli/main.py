@@ -10,7 +10,7 @@ import sys
 from collections.abc import Sequence
 from importlib import import_module
 
-from appswitch.cli import options
+from appswitch.cli import options, which_switch
 from appswitch.cli.options import Command, UsageError
 from appswitch.linux import arch, features
 from appswitch.switch import paths
@@ -39,6 +39,9 @@ COMMANDS = {
     "leave": "take the switch out of its cluster",
     "container": "add the runtime to Docker, Podman or containerd",
     "config": "settings, and where each comes from",
+    "doctor": "what is wrong here, and how to mend it",
+    "daemon": "run the switch as a unit of systemd",
+    "completion": "the script that completes commands in bash, zsh or fish",
     "version": "print the version",
 }
 #: What other tools call them.
@@ -108,6 +111,8 @@ def main() -> int:
         if values is None:
             return show(options.help_text(command))
         _tell_mistyped_variables(command)
+        if remark := which_switch.choose(command.name, values):
+            complain(remark, 0)
         return command.main(values)
     except UsageError as error:
         return complain(f"{error}; see `appswitch {command.name} --help`", command.wrong)

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 _OURS, _NOT_EXECUTABLE, _NOT_FOUND = 125, 126, 127
 #: Seconds that a switch may take to start.
-_START = 30.0
+_START = 120.0
 _TRIES = 3
 #: What of a command line is sent along, for `appswitch ps`.
 _SHOWN = 4096
@@ -239,15 +239,12 @@ def _check(request: wire.Message) -> None:
 
 
 def _start(run_dir: str) -> None:
-    """`appswitch up`, in a process of its own, whatever this one's current directory holds (python3 -P)."""
+    """`appswitch up`, in a process of its own."""
     import subprocess  # here, for most runs need not wait for it
 
-    from appswitch.cli.starting import launch
+    from appswitch.cli.starting import launch, own_command
 
-    script = sys.argv[0]
-    ours = os.path.basename(script) == "appswitch" and os.access(script, os.R_OK)
-    how = [script] if ours else ["-m", "appswitch.cli.main"]
-    command = [sys.executable, "-P", *how, "up", "--run-dir", run_dir]
+    command = [*own_command(), "up", "--run-dir", run_dir]
     try:
         done, told = launch(command, run_dir, _START)
     except (OSError, subprocess.TimeoutExpired) as error:

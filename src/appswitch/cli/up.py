@@ -11,7 +11,7 @@ from importlib import import_module
 
 import appswitch
 from appswitch import __version__
-from appswitch.cli import config, plan
+from appswitch.cli import config, plan, starting
 from appswitch.cli.main import leave_out_features, tell
 from appswitch.cli.options import RUN_DIR, Command, Option, Values
 from appswitch.launch import confine
@@ -57,6 +57,8 @@ def main(values: Values) -> int:
         switch.network, address_range.taken(), asked=plan.has_range(settings), cluster=switch.cluster is not None
     ):
         line += f" {remark}"
+    if logout := starting.at_logout(run_dir.path):
+        line += f" {logout}."
     level = getattr(logging, (settings.one("log-level") or "info").upper())
     if not values.flag("--foreground"):
         daemon.serve_in_background(switch, lock, level)

@@ -5,3 +5,11 @@ A program's network: `namespace`, `device`, `netlink`, `rules`, `landlock`. The 
 Sockets: `sockaddr`, `sockopt`, `sock_diag`, `udp_diag`, `ports`. Waiting: `event_loop`, `timerfd`, `signalfd`.
 What this system lacks or refuses: `features`, `probe`, `access`.
 """
+
+import os
+import sys
+
+if sys.platform == "linux" and not {"P_PIDFD", "pidfd_open", "memfd_create"} <= vars(os).keys():
+    from appswitch.linux import stdlib_gaps
+
+    stdlib_gaps.fill()
