@@ -101,7 +101,9 @@ def seconds(option: str, given: object, least: float, most: float) -> float:
     """A length of time such as 10, 1.5s, 500ms or 2m. Refusal."""
     found = re.fullmatch(r"([0-9]{0,9}\.?[0-9]{1,9}) ?(ms|s|m|h|)", str(given).strip().lower())
     if found is None or not least <= (value := float(found[1]) * _UNITS[found[2]]) <= most:
-        raise Refusal(f"{option} takes a time from {least:g}s to {most:g}s such as 5s or 500ms, not {str(given)[:80]!r}")
+        raise Refusal(
+            f"{option} takes a time from {least:g}s to {most:g}s such as 5s or 500ms, not {str(given)[:80]!r}"
+        )
     return value
 
 
