@@ -26,7 +26,7 @@ from appswitch.switch.registry import Entry
 from appswitch.table import counters
 from appswitch.table.store import Table
 from appswitch.trap import core, sigpipe
-from appswitch.trap.sockets import INGRESS, KINDS, OF_HOST, UNIX, End, read_ends
+from appswitch.trap.sockets import EGRESS, INGRESS, KINDS, OF_HOST, UNIX, End, read_ends
 
 Row = dict[str, Any]
 _PROTOCOLS = {TCP: "tcp", UDP: "udp"}
@@ -292,7 +292,7 @@ def live_connections(ends: list[End], names: dict[int, str], live: Callable[[int
 def _live(view: View, kind: int) -> set[int]:
     found: set[int] = set()
     for entry in view.entries:
-        if entry.container and kind == INGRESS:
+        if entry.container and kind in (INGRESS, EGRESS):
             with other_namespace.of_socket(entry.fds["engine"][0]), sock_diag.open_socket() as netlink:
                 found |= sock_diag.tcp_cookies(netlink)
     if kind == UNIX or kind in OF_HOST:
