@@ -21,6 +21,7 @@ from appswitch.model.service import TCP, UDP, Service
 from appswitch.switch import logfile, member_list, published_ports, unserved_programs
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.queries import inspection, port_owners, resolution
+from appswitch.switch.queries.gateways import Gateways
 from appswitch.switch.queries.view import View, ask_programs
 from appswitch.switch.registry import Entry
 from appswitch.table import counters
@@ -72,6 +73,7 @@ def status(view: View, table: Table) -> Row:
         "processes": [{"role": role, "pid": pid} for role, pid in view.processes],
         "counters": total,
         "cluster": view.cluster,
+        "gateway": Gateways(table, _own(view)).status(),
         "unserved": [
             {"pid": row["pid"], "uid": row["uid"], "name": row["name"], "command": row["argv"]}
             for row in unserved_programs.living(view.run_dir)
@@ -133,6 +135,7 @@ def services(view: View, table: Table) -> list[Row]:
     own = _own(view)
     rows = live_services(table) + [row for row in table.all_services() if row.remote]
     rows.sort(key=lambda row: (row.vip, row.port, row.proto, row.since, row.host, row.instance))
+    gateways = Gateways(table, own)
     places = {entry.number: entry.places for entry in view.entries}
     return [
         {
@@ -152,6 +155,7 @@ def services(view: View, table: Table) -> list[Row]:
             "host": row.host or own,
             "weight": row.weight,
             "uid": row.uid,
+            "gateways": gateways.of_service(row),
             "published": [str(p) for p in places.get(row.program, ()) if p.is_for(row)] if _is_published(row) else [],
         }
         for row in rows
@@ -171,11 +175,12 @@ def inspect(view: View, table: Table, message: dict[str, Any]) -> Row:
     )
 
 
-def members(_: View, table: Table) -> list[Row]:
+def members(view: View, table: Table) -> list[Row]:
     found = table.members()
     if not found:
         return []
     count = table.counts()
+    gateways = Gateways(table, _own(view))
     own = len(live_services(table))
     return [
         {
@@ -190,6 +195,7 @@ def members(_: View, table: Table) -> list[Row]:
             "version": record["version"],
             "kind": record.get("kind", member_list.SWITCH),
             "tags": record.get("tags", {}),
+            "gateway": gateways.roles(name),
         }
         for name, record in sorted(found.items())
     ]
