@@ -51,6 +51,7 @@ static bool give(const struct call *call, Object waiter, Object listener, int en
         METHOD(core.ends, forget, cookie);
     } else {
         count(ACCEPTED);
+        SET(listener, accepts, integer(GET_INT(listener, accepts) + 1));
     }
     return !error || lost;
 }

@@ -58,7 +58,7 @@ void attempt_name_ends(struct attempt *attempt, enum kind kind)
 void attempt_count_turn(const struct attempt *attempt)
 {
     if (length(attempt->rows) > 1)
-        METHOD(FINAL(GET(core.worker, decisions)), count, attempt->rows);
+        METHOD(FINAL(GET(core.worker, balancer)), count, attempt->rows);
 }
 
 /* Close our copy of the caller's old socket; true if nobody else has it. As linux.epoll.LastReference. */

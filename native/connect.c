@@ -85,7 +85,7 @@ bool handle_connect(struct call *call)
         return false;
     attempt.rows = GET(attempt.reach, instances);
     if (length(attempt.rows) > 1)
-        attempt.rows = METHOD(FINAL(GET(core.worker, decisions)), order, attempt.rows, METHOD(core.hosts, silent));
+        attempt.rows = METHOD(FINAL(GET(core.worker, balancer)), order, attempt.reach, call->program);
     attempt.row = item(attempt.rows, 0);
     attempt.touched = lookup(GET(call->program, touched), attempt.cookie);
     return IS(attempt.row, host) ? connect_remote(&attempt) : connect_local(&attempt);

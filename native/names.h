@@ -10,18 +10,18 @@
         X(group) X(identity) X(listener) X(number) X(options) X(refused) X(touch) X(touched) X(acting_uid) \
     /* Epolls */ X(_large) X(_round) X(spares) \
     /* ProgramOptions, Identity */ X(transport) X(wait_for) X(tags) X(uid) \
-    /* Decisions, Reach */ X(_known) X(count) X(order) X(destination) X(instances) X(source) \
+    /* Decisions, Balancer, Reach */ X(balancer) X(_known) X(count) X(order) X(destination) X(instances) X(source) \
     /* Table, LMDB */ X(_env) X(abort) X(begin) X(id) \
     /* Service */ X(cookie) X(dual) X(epoch) X(host) X(instance) X(program) X(real) \
     /* Ends, End */ X(_by_cookie) X(_free) X(_map) X(add) X(forget) X(closed) X(family) X(in_progress) X(kind) \
         X(local) X(peer) X(server) X(slot) X(to) \
     /* Listeners, Listener */ X(_sweeping) X(accepting) X(sweep_soon) X(accepted_by) X(admitted) X(armed) \
-        X(inherited) X(row) X(waiting) X(windows) \
+        X(accepts) X(inherited) X(row) X(waiting) X(windows) \
     /* Accepting */ X(_lives) X(forget_waiter) X(still_waited_for) \
     /* Pending, WaitingCall */ X(_room) X(_slots) X(by_thread) X(_clean_ups) X(_pending) X(_slot) X(_timer) X(call) \
         X(cancelled) X(done) \
     /* Buffers, Peers, Receiver */ X(enough) X(option) X(pass_rights) X(_pids) X(is_connection) X(receive) \
-    /* Hosts, Peer, Sender, KeyRing */ X(_peers) X(_sender) X(_silent) X(ring) X(silent) X(_plain_until) \
+    /* Hosts, Peer, Sender, KeyRing */ X(_peers) X(_sender) X(_silent) X(ring) X(_plain_until) \
         X(_counters) X(_id) X(first) X(mac) \
     /* Arrivals, Admitted, Header */ X(admit) X(bring) X(take) X(header) X(client) X(sender) X(server_port) \
     /* BacklogWaiters, Counters, Memory, OptionOracle, SourcePorts */ X(_waiting) X(made) X(_values) X(_short) \

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from appswitch.cli.ask import ask, ask_for_json
 from appswitch.cli.main import show
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Values
@@ -21,6 +23,7 @@ def main(values: Values) -> int:
             row["protocol"],
             row["host"],
             row["program"],
+            _state(row),
             row["bound"],
             row["address"],
             row["published"],
@@ -31,10 +34,15 @@ def main(values: Values) -> int:
         for row in found
     ]
     header = (
-        *("NAME", "VIP", "PORT", "PROTOCOL", "HOST", "PROGRAM"),
+        *("NAME", "VIP", "PORT", "PROTOCOL", "HOST", "PROGRAM", "STATE"),
         *("BOUND", "ADDRESS", "PUBLISHED", "TAGS", "BALANCE", "AGE"),
     )
     return report(values, found, header, rows)
+
+
+def _state(row: dict[str, Any]) -> str:
+    state = row.get("state", "up")  # a switch of version 0.1.0 tells none
+    return f"{state} ({row['state_reason']})" if row.get("state_reason") else str(state)
 
 
 COMMAND = Command(
@@ -45,7 +53,8 @@ COMMAND = Command(
     main,
     """
 JSON: [{name, vip, port, protocol (tcp or udp), instance, program (its id there), bound, address, listener, transport,
-balance, tags: [text], since_s, host (null outside a cluster), weight, uid (of its owner), published: ["ip:port"]}].
+balance, tags: [text], since_s, host (null outside a cluster), weight, uid (of its owner), published: ["ip:port"],
+state (up, slow, stalled, starting, unhealthy, draining or stopping), state_reason (on its own host, else null)}].
 bound is the address that the program gave to bind(); address the real "ip:port" behind the service, null when it has
 none; listener names the Unix socket below the run directory, null for those of other hosts and of UDP; published are
 the ports of this host that lead to it (`run --expose`).""",

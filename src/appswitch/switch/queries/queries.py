@@ -18,6 +18,7 @@ from appswitch.linux import features, namespace, other_namespace, procfs, sock_d
 from appswitch.model.address import show, unpack
 from appswitch.model.identity import Tags
 from appswitch.model.service import TCP, UDP, Service
+from appswitch.model.states import UP
 from appswitch.switch import logfile, member_list, published_ports, unserved_programs
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.queries import inspection, port_owners, resolution
@@ -154,6 +155,8 @@ def services(view: View, table: Table) -> list[Row]:
             "since_s": round(max(0.0, now - row.since), 1),
             "host": row.host or own,
             "weight": row.weight,
+            "state": row.state,
+            "state_reason": None if row.state == UP else table.marks.reason(row),
             "uid": row.uid,
             "gateways": gateways.of_service(row),
             "published": [str(p) for p in places.get(row.program, ()) if p.is_for(row)] if _is_published(row) else [],
