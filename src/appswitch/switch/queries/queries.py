@@ -21,6 +21,7 @@ from appswitch.model.service import TCP, UDP, Service
 from appswitch.model.states import UP
 from appswitch.switch import logfile, member_list, published_ports, unserved_programs
 from appswitch.switch.paths import SwitchError
+from appswitch.switch.policy import exchange
 from appswitch.switch.queries import inspection, port_owners, resolution
 from appswitch.switch.queries.gateways import Gateways
 from appswitch.switch.queries.view import View, ask_programs
@@ -196,6 +197,7 @@ def members(view: View, table: Table) -> list[Row]:
             "programs": None if _is_foreign(record) else record["programs"],
             "own": record["own"],
             "version": record["version"],
+            **exchange.of_member(table, "" if record["own"] else name),
             "kind": record.get("kind", member_list.SWITCH),
             "tags": record.get("tags", {}),
             "gateway": gateways.roles(name),

@@ -27,6 +27,8 @@ log = logging.getLogger("appswitch.supervisor")
 #: does not read a long answer holds a place for `PATIENCE` seconds.
 _AT_ONCE, _OF_OTHERS, _OF_USER = 8, 6, 2
 
+Answer = Callable[[View, str, wire.Message], object]
+
 
 class QueryProcesses:
     """`view` shows the supervisor's state."""
@@ -35,19 +37,19 @@ class QueryProcesses:
         self._loop, self._control, self._view, self._forks = loop, control, view, forks
         self._uid = os.geteuid()
         self._running: Counter[int] = Counter()
-        self._queued: deque[tuple[Client, wire.Message]] = deque()
+        self._queued: deque[tuple[Client, wire.Message, Answer]] = deque()
 
-    def ask(self, client: Client, message: wire.Message) -> None:
+    def ask(self, client: Client, message: wire.Message, answer: Answer = queries.answer) -> None:
         """See to the answer; SwitchError when no process can be had for it."""
         client.busy = True
         if not self._admits(client.uid):
-            self._queued.append((client, message))
+            self._queued.append((client, message, answer))
             return
         view, fd = self._view(), client.sock.fileno()
         keep = [fd, *(entry.fds["diags"][1] for entry in view.entries)]
         keep += [fd for entry in view.entries for fd in entry.fds.get("engine", ())]
         try:
-            pid = self._forks.fork("appswitch-ask", partial(_answer, fd, view, message), keep, signal.SIGTERM)
+            pid = self._forks.fork("appswitch-ask", partial(_answer, fd, view, message, answer), keep, signal.SIGTERM)
         except OSError as error:
             raise SwitchError(f"the switch cannot start a process for the answer ({error}): try again") from None
         self._control.drop(client)
@@ -71,19 +73,19 @@ class QueryProcesses:
             del self._running[uid]
         self._loop.close_later([pidfd])
         queued, self._queued = self._queued, deque()
-        for client, message in queued:
+        for client, message, answer in queued:
             if client in self._control:
                 try:
-                    self.ask(client, message)  # or back into the queue
+                    self.ask(client, message, answer)  # or back into the queue
                 except SwitchError as error:
                     self._control.refuse(client, str(error))
 
 
-def _answer(fd: int, view: View, message: wire.Message) -> None:
+def _answer(fd: int, view: View, message: wire.Message, answer: Answer) -> None:
     """In a process of its own: work out the answer and send it."""
     gc.disable()  # it ends soon, and each of a hundred thousand rows would be looked at again and again
     with socket.socket(fileno=fd) as sock:
-        data = _reply(view, message)
+        data = _reply(view, message, answer)
         sock.settimeout(PATIENCE)
         try:
             sock.sendall(data, socket.MSG_NOSIGNAL)
@@ -91,9 +93,9 @@ def _answer(fd: int, view: View, message: wire.Message) -> None:
             pass  # the client has gone, or does not read
 
 
-def _reply(view: View, message: wire.Message) -> bytes:
+def _reply(view: View, message: wire.Message, answer: Answer) -> bytes:
     try:
-        result = queries.answer(view, str(message["op"]), message)
+        result = answer(view, str(message["op"]), message)
         if message.get("indented"):
             return wire.granted(indented(result))
         return wire.encode({"ok": True, "result": result}, wire.REPLY_LIMIT)
