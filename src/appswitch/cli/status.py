@@ -73,5 +73,5 @@ cluster: {label, name, address, key: {name, worn (from 0 to 1)}, serf: {port, en
 missing: [{feature (of the kernel), since (when there is such), without (what follows)}],
 unserved (they have outlived their switch and must be started again): [{pid, uid, name, command}],
 fenced: [{program (id), name, pid, uid, reason}]}; traps, denied and strangers are the counters of that name. Fenced
-is a program that made a worker wait: it is served by one of its own.""",
+is a program that made a worker wait: it is served by one of its own. range: where names get their addresses.""",
 )

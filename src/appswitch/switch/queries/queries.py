@@ -63,6 +63,7 @@ def status(view: View, table: Table) -> Row:
         "version": __version__,
         "core": core.document(),
         "run_dir": view.run_dir.path,
+        "range": str(view.network),
         "log": view.run_dir.log if logfile.is_ours(view.run_dir.log) else None,
         "uptime_s": round(time.monotonic() - view.started, 1),
         "programs": len(view.entries),
