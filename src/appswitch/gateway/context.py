@@ -7,15 +7,18 @@ import os
 import resource
 import socket
 from contextlib import suppress
+from glob import glob
 
 from appswitch.gateway.loop import Loop
 from appswitch.gateway.splice import PIPES, Splices
+from appswitch.linux import sock_diag
 from appswitch.model.address import unpack
 from appswitch.model.gateway import GatewaySettings
 from appswitch.model.party import Party
 from appswitch.table.counters import Counters
 from appswitch.table.store import Table
 from appswitch.trap.hosts import Hosts
+from appswitch.trap.open_connections import OpenConnections
 
 log = logging.getLogger("appswitch.gateway")
 #: Descriptors for all that is no connection: pipes, ports, the table.
@@ -31,6 +34,7 @@ class Context:
         self.splices = Splices(self.loop, counters)
         self.hosts = Hosts()
         self.beginning = 0
+        self.connections = OpenConnections(sock_diag.open_socket(), {}, lambda: glob("state/ends-*"))
         descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
         resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
         # Two for each connection, and one for each program's UDP socket that goes out here.

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from random import Random
 
 from appswitch.gateway.context import Context
-from appswitch.model import balance, outsiders, publication, states
+from appswitch.model import outsiders, publication, states
 from appswitch.model.address import is_v4
 from appswitch.model.party import outsider
 from appswitch.model.publication import Publication
 from appswitch.model.service import Service
-
-_random = Random()
+from appswitch.trap.balancer import Balancer
 
 
 class Target:
@@ -21,7 +19,8 @@ class Target:
         self._context = context
         self._held: Sequence[Publication] = ()
         self._rows: dict[bool, list[Service]] = {}
-        self._as_of, self._turn = -1, 0
+        self._as_of = -1
+        self._balancer = Balancer(context.hosts, context.connections)
 
     def lead_to(self, held: Sequence[Publication]) -> None:
         self._held, self._as_of = held, -1
@@ -52,5 +51,6 @@ class Target:
             rule = outsiders.verdict(access, client, first).rule
             context.deny(outsider(client), access.party(first).label, first.vip, first.port, rule)
             return []
-        self._turn += 1
-        return list(balance.order(rows, self._turn, _random, context.hosts.silent(), client=client))
+        ordered = self._balancer.order_for(rows, client)
+        self._balancer.count(ordered)
+        return list(ordered)
