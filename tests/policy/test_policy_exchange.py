@@ -139,3 +139,17 @@ def test_attributes_of_the_wrong_form_are_refused():
     for wrong in (7, good[:5], *([*good[:at], b"x", *good[at + 1 :]] for at in range(6))):
         with pytest.raises(Malformed):
             parse_party(msgpack.packb(wrong), ())
+
+
+def test_a_host_that_cannot_keep_a_policy_applies_none_and_holds_on_to_anothers(stores):
+    one, two, _ = stores
+    apply(two, "")
+    hear(one, two)
+    os.mkdir(f"{two.path}.new")
+    with pytest.raises(OSError):
+        apply(two, "default = 'allow'")
+    assert two.table.policy.access().policy.default == "group"
+    id_ = apply(one, "default = 'deny'")
+    hear(two, one)
+    hear(two, one, lambda _: {})
+    assert current(two) == two.versions().current == id_

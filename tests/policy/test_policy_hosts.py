@@ -1,5 +1,7 @@
 """One policy on several hosts."""
 
+import socket
+from contextlib import ExitStack
 from random import Random
 
 from appswitch.model.policy_document.reader import read
@@ -117,3 +119,31 @@ def test_beside_the_released_version_policy_and_groups_must_both_allow(hosts, ud
     assert outcome(ours, "theirs") == ALLOWED
     assert not set(outcome(theirs, "ours")) & set(ALLOWED)
     assert new.ask("denials")[-1]["rule"] == "the rule at line 5 of policy 2"
+
+
+def test_connections_from_and_to_the_outside_are_cut(hosts, udp_on):
+    edge, inner, outside = hosts(3)
+    edge.up("--node-interface", "eth0", "--gateway", "eth0", "--egress-gateway")
+    inner.up("--join", edge.token())
+    shop = udp_on(inner, "shop", options=["--expose", "8080:80", "--at", "gateways", "--egress", "gateway"])
+    direct = udp_on(inner)
+    shop("l = listen(80)")
+    edge.wait_service("shop")
+
+    with ExitStack() as stack:
+
+        def visit():
+            sock = stack.enter_context(outside.namespace.call(socket.socket))
+            return sock.connect_ex((edge.address, 8080)) == 0 and sock
+
+        stack.enter_context(outside.namespace.call(lambda: socket.create_server((outside.address, 443))))
+        shop("ends = []")
+        for _ in range(3):  # the compiled core admits the later ones
+            wait_until(visit, lambda: "the gateway's port")
+            shop("ends.append(take(l)[0])")
+        shop(f"ends.append(call('{outside.address}', 443))")
+        direct(f"ends = [call('{outside.address}', 443)]")
+        send, there = "[outcome_of(lambda: s.send(b'x')) for s in ends]", f"ip = '{outside.address}'"
+        for selector, wanted in ((there, 1), (f"outside = true, {there}", "ECONNRESET")):
+            apply(inner, rule("deny", selector) + rule("deny", "", selector), "--cut")
+            assert shop(send) + direct(send) == [wanted] * 5

@@ -48,7 +48,7 @@ def test_a_program_sends_from_its_own_and_from_local_addresses_alone() -> None:
 
 def test_another_hosts_datagram_needs_an_identity_a_socket_and_no_loopback() -> None:
     program = Program.__new__(Program)
-    program.id, program.balance, program.since = 1, "", 0.0
+    program.id, program.balance, program.since, program.weight = 1, "", 0.0, 1
     program.identity = Identity("web", THERE, (), 0)
     program.diag = SimpleNamespace(takes=lambda *ends: ends[-1] == 80)
     remote = SimpleNamespace(_table=SimpleNamespace(policy=SimpleNamespace(access=Access)))

@@ -9,7 +9,7 @@ from typing import Any
 from appswitch.model.policy_versions import decompress, number_of
 from appswitch.switch import wire
 from appswitch.switch.paths import SwitchError
-from appswitch.switch.policy import history, inventory, users
+from appswitch.switch.policy import inventory, users
 from appswitch.switch.policy.history import History
 from appswitch.switch.policy.store import Store
 
@@ -22,10 +22,10 @@ def answer(store: Store, uid: int, message: wire.Message) -> Any:
     privileged = uid in (0, os.geteuid())
     match message:
         case {"action": "history"}:
-            kept = history.load(store.path)
+            kept = store.versions()
             return [_listed(kept, id_) for id_ in kept.packed]
         case {"action": "show", "version": str() | None as wanted}:
-            return _shown(history.load(store.path), wanted)
+            return _shown(store.versions(), wanted)
         case {"action": "inventory"}:
             return _inventory(store, ask=privileged)
         case {"action": "apply"} if not privileged:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import fcntl
 import logging
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -33,10 +34,20 @@ class Store:
     cluster: str = ""
     founder: bool = False
 
+    @property
+    def _copy(self) -> str:
+        """What the running switch goes by: the file at `path` may be removed, or on a full disk."""
+        return f"{self.view.run_dir.state}/policy.json"
+
+    def versions(self) -> History:
+        """SwitchError."""
+        return history.load(self._copy if os.path.exists(self._copy) else self.path)
+
     def restore(self) -> None:
         """Put the file's policy in force, in a new table. SwitchError."""
         kept = history.load(self.path)
         if kept.current is not None:
+            history.save(self._copy, kept)
             self._enforce(kept.version(kept.current), _document(kept, kept.current))
             exchange.publish(self.table, kept, {})
 
@@ -68,9 +79,11 @@ class Store:
             new = History(self.cluster, kept.packed).merged({id_of(packed): packed})
             history.save(self.path, new)
             try:
+                history.save(self._copy, new)
                 self._enforce(version, document)
             except OSError:
-                history.save(self.path, kept)
+                for path in (self.path, self._copy):
+                    history.save(path, kept)
                 raise
             ended = self._cut() if cutting else 0
             exchange.publish(self.table, new, heads)
@@ -78,7 +91,7 @@ class Store:
 
     def _catch_up(self) -> History:
         heads = exchange.others(self.table, self.cluster)
-        kept = history.load(self.path)
+        kept = self.versions()
         new = kept._replace(cluster=self.cluster) if self.founder else kept
         # What a host brings from elsewhere holds for itself, and only until its cluster has a policy.
         ours = new if new.cluster == self.cluster else History(self.cluster, {})
@@ -93,6 +106,7 @@ class Store:
                 history.save(self.path, new)
             except OSError as error:
                 log.error("the policy will be forgotten when the switch ends, for %s: %s", self.path, error.strerror)
+            history.save(self._copy, new)
         if document is not None:
             version = new.version(new.current)
             self._enforce(version, document)
