@@ -106,7 +106,10 @@ def _as_client(party: Party) -> Party:
 
 def _row(question: Question) -> Row:
     client, server, port, protocol = question
-    names = {"client": _label(client), "server": _label(server)}
+    names = {
+        "client": "(outside, if published)" if client == _ANY_OUTSIDER else _label(client),
+        "server": _label(server),
+    }
     return names | {"port": port or None, "protocol": "tcp" if protocol == TCP else "udp"}
 
 
