@@ -1,6 +1,7 @@
 """`run --health`, and listeners that are noticed without it."""
 
 import os
+import re
 import signal
 from pathlib import Path
 
@@ -21,7 +22,7 @@ def test_what_fails_is_passed_over_unless_all_fail(shared: Switch, actor: Start,
     one("site.status = 503")
     assert await_states(shared, name, "unhealthy", "up") == ["HTTP status 503", None]
     assert heard(client, name) == ("bbbb", "bbbb")
-    assert "unhealthy (HTTP status 503)" in shared.cli("services")
+    assert re.search("unhealthy .*HTTP status 503", shared.cli("services"))
     two("site.status = 500")
     await_states(shared, name, "unhealthy", "unhealthy")
     assert heard(client, name) == ("aabb", "aabb")

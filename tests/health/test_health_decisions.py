@@ -1,8 +1,11 @@
 """The pure parts: who is picked, what checks come to, what is asked for."""
 
+import time
 from collections import Counter
 from dataclasses import replace
+from pathlib import Path
 from random import Random
+from socket import AF_INET
 from typing import Any
 
 import pytest
@@ -10,11 +13,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from appswitch.container import wishes
+from appswitch.header.keys import KeyRing
 from appswitch.model import balance, health
 from appswitch.model.accept_queue import AcceptQueue
 from appswitch.model.draining import Request
 from appswitch.model.identity import Refusal
 from appswitch.model.service import Service
+from appswitch.table.counters import Counters
+from appswitch.trap.hosts import Hosts
+from appswitch.trap.remote_connect import RemoteConnect
 
 ROW = Service(bytes(16), 80, 0, 0, "web", (), bytes(16), False, "", ("", 0), "round-robin", "auto", 1.0, 0, 0)
 STATES = ["up", "slow", "stalled", "starting", "unhealthy", "draining", "stopping", "of a later version"]
@@ -63,6 +70,15 @@ def test_hash_is_the_same_on_all_hosts_and_moves_few_clients() -> None:
 def test_the_share_of_one_that_failed_goes_to_all_others() -> None:
     rows = [row(number, host="b") for number in range(3)]
     assert Counter(picks(rows, 6, silent={balance.endpoint(rows[0])})) == {1: 3, 2: 3}
+
+
+def test_one_connect_finds_out_whether_a_silent_host_is_back(tmp_path: Path) -> None:
+    hosts, far, end = Hosts(), row(1, host="b", epoch=bytes(8)), (bytes(16), 1)
+    hosts.ring = KeyRing([bytes(32)])
+    hosts.was_silent(far.real[0], time.monotonic() - 11)
+    assert not hosts.silent()
+    RemoteConnect(hosts, Counters(str(tmp_path / "counters")), AF_INET, [far], end, end, ()).take_over(b"")
+    assert far.real[0] in hosts.silent()
 
 
 def test_thresholds() -> None:

@@ -35,6 +35,8 @@ FIELDS: dict[tuple[str, ...], dict[str, type | tuple[type, ...]]] = {
         "since_s": float,
         "host": (str, type(None)),
         "weight": int,
+        "state": str,
+        "state_reason": (str, type(None)),
         "uid": int,
         "published": list,
     },
@@ -71,7 +73,7 @@ FIELDS: dict[tuple[str, ...], dict[str, type | tuple[type, ...]]] = {
     },
 }
 HEADERS = {
-    ("services",): "NAME VIP PORT PROTOCOL HOST PROGRAM BOUND ADDRESS PUBLISHED TAGS BALANCE AGE",
+    ("services",): "NAME VIP PORT PROTOCOL HOST PROGRAM STATE BOUND ADDRESS PUBLISHED TAGS BALANCE AGE REASON",
     ("ps",): "ID PID USER NAME VIP TAGS PORTS AGE COMMAND",
     ("ps", "--connections"): "PROGRAM NAME LOCAL PEER SIDE TRANSPORT",
     ("denials",): "TIME CLIENT PROGRAM SERVICE DESTINATION PORT RULE",

@@ -7,7 +7,7 @@ from typing import Any
 from appswitch.cli.ask import ask
 from appswitch.cli.main import complain
 from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, suggestion
-from appswitch.cli.output import report
+from appswitch.cli.output import printable, report
 from appswitch.model.address import pack, unpack
 from appswitch.model.draining import STOP, Request
 from appswitch.model.identity import Refusal, check_name
@@ -57,7 +57,10 @@ class Selection:
         return [{"host": host} | {key: row[key] for key in ("program", "name", "state", "reason")} for row in rows]
 
     def _ask_other(self, host: str | None, message: Row) -> Any:
-        raise SwitchError("run the command on that host")
+        found = ask(self._values, {"op": "hosts", "hosts": [host], "request": message})
+        if host not in found["answers"]:
+            raise SwitchError(printable(found["problems"].get(host, "it did not answer")))
+        return found["answers"][host]
 
     def _hosts(self) -> list[str | None]:
         given, names = self._values.one("--host"), [member["name"] for member in self._members]

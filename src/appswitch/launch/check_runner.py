@@ -59,6 +59,7 @@ class Runner:
     def _serve(self, environment: Mapping[bytes, bytes]) -> None:
         libc.call("prctl", _PR_SET_NAME, b"appswitch-check\0", 0, 0, 0)
         libc.call("prctl", _PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+        signal.signal(signal.SIGTERM, lambda *_: None)  # meant for the program, which may outlive it
         for fd in {*map(int, os.listdir("/proc/self/fd"))} - {self._line, self._program}:
             with suppress(OSError):
                 os.close(fd)
