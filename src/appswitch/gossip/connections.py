@@ -37,7 +37,7 @@ class Connections:
     async def ask(self, stream: Stream) -> Message:
         """The answer to what the core wants to say. OSError, TimeoutError, Refused, Closed."""
         async with asyncio.timeout_at(stream.deadline):
-            connection = await _connect(stream.to)
+            connection = await connect(stream.to)
             try:
                 await asyncio.get_running_loop().sock_sendall(connection, stream.data)
                 message, _ = await self.read(connection)
@@ -71,7 +71,7 @@ class Connections:
             self._held -= held
 
 
-async def _connect(to: Address) -> socket.socket:
+async def connect(to: Address) -> socket.socket:
     """A connection to a numeric address or the first of a name's that answers. OSError."""
     loop = asyncio.get_running_loop()
     try:

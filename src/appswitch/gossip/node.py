@@ -15,11 +15,12 @@ from appswitch.gossip.connections import Closed, Connections
 from appswitch.gossip.core import Core
 from appswitch.gossip.effect import Changed, Datagram, Effect, MergeState, Stream, Told, UserMessage
 from appswitch.gossip.member import Event, Member
+from appswitch.gossip.queries import Answerer, Queries
 from appswitch.gossip.refused import GossipRefused, NameTaken, Refused, TooLarge
 from appswitch.gossip.settings import Address, NodeSettings
 from appswitch.gossip.sockets import check_reachable, open_pair
 from appswitch.gossip.sync import Ledger
-from appswitch.gossip.wire import Message
+from appswitch.gossip.wire import Message, Query
 
 log = logging.getLogger("appswitch.gossip")
 
@@ -57,9 +58,10 @@ class Node:
         rng: random.Random,
         counters: Callable[[str, int], None],
         ledger: Ledger | None = None,
+        answerer: Answerer | None = None,
     ) -> None:
         """`counters(name, n)` is called with names of `refused.COUNTERS`; `ledger`: see `Core`."""
-        self._ledger = ledger
+        self._ledger, self._answerer = ledger, answerer
         self._settings = settings
         self._delegate = delegate
         self._rng = rng
@@ -92,6 +94,7 @@ class Node:
             raise
         core, limits = self._core, settings.limits
         self._connections = Connections(core.streams.reader, core.streams.refuse, limits.streams_total)
+        self.queries = Queries(self._connections, core.streams.seal)
         self._listen()
         self._arm()
 
@@ -380,6 +383,9 @@ class Node:
         try:
             async with asyncio.timeout(self._settings.timings.stream_timeout):
                 message, cipher = await self._connections.read(connection)
+                if isinstance(message, Query) and self._answerer is not None:
+                    await self.queries.serve(connection, message, self._answerer)
+                    return
                 answer, effects = self._core.serve(message, self._loop.time(), cipher)
                 self._apply(effects)
                 if answer is not None:

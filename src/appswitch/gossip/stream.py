@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from appswitch.gossip import envelope, wire
 from appswitch.gossip.refused import Refused
 from appswitch.gossip.seal import OVERHEAD, KeyRing
-from appswitch.gossip.wire import Exchange, Fields, Kind, Known, Message, PushPull, User, malformed
+from appswitch.gossip.wire import Exchange, Fields, Kind, Known, Message, PushPull, Query, User, malformed
 
 _SEALED_HEADER = 5
 _COUNT_MOST = (1 << 31) - 1
@@ -121,9 +121,9 @@ class _Body:
         if kind == Kind.USER:
             length = (yield from self._map()).number(b"UserMsgLen", self._limit)
             return User((yield from self._octets(length)))
-        if kind == Kind.EXCHANGE:
+        if kind in (Kind.EXCHANGE, Kind.QUERY):
             length = (yield from self._map()).number(b"Len", self._limit)
-            return Exchange((yield from self._octets(length)))
+            return (Exchange if kind == Kind.EXCHANGE else Query)((yield from self._octets(length)))
         if kind == Kind.COMPRESS and not self._compressed:
             fields = yield from self._map()
             return _whole(envelope.expand_fields(fields, self._limit), self._limit, self._members, True)

@@ -110,7 +110,7 @@ class Streams:
                 answer = Exchange(self._sync.answer(said, now))
             case _:
                 raise wire.malformed("a message that does not begin an exchange")
-        return None if answer is None else self._seal(answer, cipher)
+        return None if answer is None else self.seal(answer, cipher)
 
     def done(self, stream_id: int, message: Message | None, now: float) -> None:
         """See `Core.stream_done`. Refused."""
@@ -161,9 +161,9 @@ class Streams:
     def _stream(self, to: Address, message: Message, begun: int | Request | None, deadline: float) -> Stream:
         self._id += 1
         self._begun[self._id] = begun
-        return Stream(self._id, to, self._seal(message), deadline)
+        return Stream(self._id, to, self.seal(message), deadline)
 
-    def _seal(self, message: Message, cipher: AESGCM | None = None) -> bytes:
+    def seal(self, message: Message, cipher: AESGCM | None = None) -> bytes:
         return stream.seal(wire.encode(message), self._label, self._keys, cipher)
 
     def _merge_state(self, message: PushPull) -> None:

@@ -35,6 +35,7 @@ class Kind(enum.IntEnum):
     CRC = 12
     ERROR = 13
     EXCHANGE = 128  # ours; see sync_messages.py
+    QUERY = 129  # ours; see queries.py
     LABEL = 244
 
 
@@ -144,7 +145,14 @@ class Exchange:
     said: bytes
 
 
-Message = Ping | IndirectPing | Ack | Nack | Suspect | Dead | Alive | User | Error | PushPull | Exchange
+@dataclass(frozen=True, slots=True)
+class Query:
+    """One step of a query (`queries`)."""
+
+    said: bytes
+
+
+Message = Ping | IndirectPing | Ack | Nack | Suspect | Dead | Alive | User | Error | PushPull | Exchange | Query
 
 #: What is assumed of one that does not say: protocol 1 to 2, speaking 2; no delegate.
 OLD_VERSIONS = bytes([1, 2, 2, 0, 0, 0])
@@ -203,6 +211,8 @@ def encode(message: Message) -> bytes:
             return _encode_push_pull(message)
         case Exchange(said):
             return _pack(Kind.EXCHANGE, {"Len": len(said)}) + said
+        case Query(said):
+            return _pack(Kind.QUERY, {"Len": len(said)}) + said
 
 
 def encode_stream_user(payload: bytes) -> bytes:

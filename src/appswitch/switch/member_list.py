@@ -17,6 +17,10 @@ SWITCH, SERF = "switch", "serf"
 _STATES = {State.ALIVE: "alive", State.SUSPECT: "suspect", State.DEAD: "failed", State.LEFT: "left"}
 
 
+def is_switch(record: Mapping[str, Any]) -> bool:
+    return bool(record.get("kind", SWITCH) == SWITCH)
+
+
 class MemberList:
     """Written whenever something has changed; `own` is this host's name."""
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import datetime
 import os
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
@@ -19,7 +19,7 @@ from appswitch.model.address import show, unpack
 from appswitch.model.identity import Tags
 from appswitch.model.service import TCP, UDP, Service
 from appswitch.model.states import UP
-from appswitch.switch import logfile, member_list, published_ports, unserved_programs
+from appswitch.switch import logfile, member_list, other_hosts, published_ports, unserved_programs
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.policy import exchange
 from appswitch.switch.queries import inspection, port_owners, resolution
@@ -44,6 +44,8 @@ def answer(view: View, operation: str, message: dict[str, Any]) -> Any:
     try:
         if operation == "ps":
             return ps(view, table, message)
+        if operation == "hosts":
+            return other_hosts.forward(view.run_dir, table, view.asker, message)
         if operation == "resolve":
             return resolution.resolution(view, table, live_services(table), message)
         if operation == "inspect":
@@ -54,7 +56,7 @@ def answer(view: View, operation: str, message: dict[str, Any]) -> Any:
         table.close()  # gives its reader's slot back
 
 
-OPERATIONS = frozenset({"status", "ps", "services", "denials", "members", "inspect", "resolve"})
+OPERATIONS = frozenset({"status", "ps", "services", "denials", "members", "inspect", "resolve", "hosts"})
 
 
 def status(view: View, table: Table) -> Row:
@@ -194,8 +196,8 @@ def members(view: View, table: Table) -> list[Row]:
             "port": record["port"],
             "state": record["state"],
             "since": iso(record["since"]),
-            "services": None if _is_foreign(record) else own if record["own"] else count[name],
-            "programs": None if _is_foreign(record) else record["programs"],
+            "services": (own if record["own"] else count[name]) if member_list.is_switch(record) else None,
+            "programs": record["programs"] if member_list.is_switch(record) else None,
             "own": record["own"],
             "version": record["version"],
             **exchange.of_member(table, "" if record["own"] else name),
@@ -205,10 +207,6 @@ def members(view: View, table: Table) -> list[Row]:
         }
         for name, record in sorted(found.items())
     ]
-
-
-def _is_foreign(record: Mapping[str, Any]) -> bool:
-    return bool(record.get("kind", member_list.SWITCH) != member_list.SWITCH)
 
 
 def ps(view: View, table: Table, message: dict[str, Any]) -> list[Row]:

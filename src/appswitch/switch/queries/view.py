@@ -31,6 +31,8 @@ class View:
     cluster: dict[str, Any] | None = None
     network: ipaddress.IPv4Network = _RANGE
     missing: tuple[tuple[str, str], ...] = ()
+    #: The user who asks.
+    asker: int = -1
 
 
 def ask_programs(view: View, entries: Iterable[Entry], ask: Callable[[socket.socket], None]) -> None:

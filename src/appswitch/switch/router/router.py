@@ -32,7 +32,7 @@ from appswitch.cluster import keys
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.ring import KeyRefused, Ring
 from appswitch.cluster.wear import Wear
-from appswitch.gossip import sync_messages, tags
+from appswitch.gossip import queries, sync_messages, tags
 from appswitch.gossip.member import Event, Member, State
 from appswitch.gossip.node import Node
 from appswitch.gossip.refused import GossipRefused
@@ -41,7 +41,8 @@ from appswitch.model.number import whole
 from appswitch.switch import membership
 from appswitch.switch.member_list import SERF, VERSION, MemberList
 from appswitch.switch.membership import Membership
-from appswitch.switch.paths import SwitchError
+from appswitch.switch.paths import RunDir, SwitchError
+from appswitch.switch.router.host_queries import HostQueries
 from appswitch.switch.router.joining import JOIN, Failure, join, listening
 from appswitch.switch.router.key_changes import KeyChanges
 from appswitch.switch.router.key_renewal import KeyRenewal
@@ -105,6 +106,7 @@ class Router:
         )
         self._own_address = OwnAddress(self._settings)
         self._member_list = MemberList(self._table, self._settings.name)
+        self._host_queries = HostQueries(RunDir(run_dir), name)
         self._serf = self._in_serf()
         self._ending = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -153,6 +155,7 @@ class Router:
             rng=random.Random(),
             counters=self._counters.add,
             ledger=self._replication,
+            answerer=self._host_queries.answer,
         )
         self._replication.node = self._node
         self._replication.begin()
@@ -160,6 +163,7 @@ class Router:
             with listening(address[1], "another switch of this host perhaps: choose one with --gossip-port"):
                 await self._node.start()
             undo.push_async_callback(self._node.close)
+            await self._host_queries.open(self._node)
             if self._serf is not None:
                 with listening(self._serf.port, "an agent of this host perhaps: choose one with --serf-port"):
                     await self._serf.start(address[0], where.any)
@@ -170,7 +174,7 @@ class Router:
 
     def _meta(self) -> bytes:
         serf = {PORT_TAG: str(self._serf.port)} if self._serf else {}
-        return tags.pack({VERSION: __version__} | sync_messages.TAG | serf)
+        return tags.pack({VERSION: __version__} | sync_messages.TAG | queries.TAG | serf)
 
     def _in_serf(self) -> SerfMember | None:
         settings, of = self._settings, self._settings.serf

@@ -10,6 +10,7 @@ import signal
 import socket
 from collections import Counter, deque
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 
 from appswitch.model.documents import indented
@@ -45,7 +46,7 @@ class QueryProcesses:
         if not self._admits(client.uid):
             self._queued.append((client, message, answer))
             return
-        view, fd = self._view(), client.sock.fileno()
+        view, fd = replace(self._view(), asker=client.uid), client.sock.fileno()
         keep = [fd, *(entry.fds["diags"][1] for entry in view.entries)]
         keep += [fd for entry in view.entries for fd in entry.fds.get("engine", ())]
         try:

@@ -1,0 +1,77 @@
+"""Asking other hosts' switches from a query's process. The routers carry the requests (router/host_queries.py)."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Mapping
+from typing import Any, TypedDict
+
+from appswitch.switch import member_list, wire
+from appswitch.switch.paths import RunDir, SwitchError
+from appswitch.table.store import Table
+
+#: All that one host may ask of another.
+OPERATIONS = ("drain", "events", "flows", "ps", "services", "traffic")
+#: Seconds for a host's first sign of life, and for all answers.
+GREETING, PATIENCE = 3.0, 10.0
+#: The key of a request that the router makes for a user of another host.
+ON_BEHALF = "on_behalf_of"
+
+
+class Answers(TypedDict):
+    """By host: its result, which may be of any form; or why there is none."""
+
+    answers: dict[str, Any]
+    problems: dict[str, str]
+
+
+def socket_path(run_dir: RunDir) -> str:
+    return f"{run_dir.state}/ask"  # no longer than the control socket's
+
+
+def names(table: Table) -> list[str]:
+    """The other hosts that have not left."""
+    return [
+        name
+        for name, record in table.members().items()
+        if member_list.is_switch(record) and not record["own"] and record["state"] != "left"
+    ]
+
+
+def acting_user(uid: int, message: wire.Message) -> int:
+    """Whose rights a request of this client has. Only the switch's own user may ask for another."""
+    other = message.get(ON_BEHALF)
+    return other if isinstance(other, int) and uid == os.geteuid() else uid
+
+
+def ask(run_dir: RunDir, uid: int, requests: Mapping[str, wire.Message]) -> Answers:
+    """Give each host its request, all at once, for this user. It blocks."""
+    if not requests:
+        return Answers(answers={}, problems={})
+    try:
+        with socket.socket(socket.AF_UNIX) as router:
+            router.settimeout(PATIENCE + 2)
+            router.connect(socket_path(run_dir))
+            # Who can read the cluster's keys has all rights on all hosts.
+            message = {"uid": None if uid in (0, os.geteuid()) else uid, "requests": requests}
+            wire.send(router, message, limit=wire.REPLY_LIMIT)
+            replies = wire.receive(router)
+    except (OSError, wire.Malformed):
+        problem = "it was not asked, for this host's router does not answer: see `appswitch status`"
+        return Answers(answers={}, problems=dict.fromkeys(requests, problem))
+    return Answers(
+        answers={host: reply.get("result") for host, reply in replies.items() if reply.get("ok")},
+        problems={host: str(reply.get("error")) for host, reply in replies.items() if not reply.get("ok")},
+    )
+
+
+def forward(run_dir: RunDir, table: Table, uid: int, message: wire.Message) -> Answers:
+    """The control socket's operation `hosts`: one request for the named hosts, or for all others."""
+    known, request = names(table), message.get("request")
+    hosts = message.get("hosts", known)
+    if not isinstance(request, dict) or not isinstance(hosts, list):
+        raise SwitchError("the request is not as this switch knows it: use `appswitch` of the same version")
+    found = ask(run_dir, uid, {host: request for host in known if host in hosts})
+    found["problems"] |= {str(host): "it is no other host of this cluster" for host in hosts if host not in known}
+    return found
