@@ -1,7 +1,7 @@
 # Every target works from a bare clone: it does its own set-up first.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help venv dev core lock another demo demo-cluster test test-no-core oldest compat differential soak suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway test-new-docker sim clean
+.PHONY: help venv dev core lock another demo demo-cluster test test-no-core oldest compat differential soak suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway test-new-docker sim packages test-packages kernels pythons clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -17,6 +17,10 @@ FUZZ_TARGETS ?= $$($(VENV_PYTHON) -c 'import sys; sys.path.insert(0, "tools"); f
 FUZZ_SECONDS ?= 60
 SIM_ARGS ?=
 COMPAT_ARGS ?=
+KERNELS_ARGS ?=
+# What follows the version in the names of the deb and the rpm.
+RELEASE ?= 1
+PYTHONS ?= python3.11 python3.12 python3.13 python3.14
 # Programs that `make differential` draws, from which seed on; or one to be played again, as a failure tells it.
 DIFF_EXAMPLES ?= 10000
 DIFF_SEED ?= 1
@@ -79,6 +83,24 @@ test-new-docker: dev ## Docker's tests with Debian 13's Docker 26, or with the p
 	@tools/debian-packages.sh --for-tests >/dev/null
 	@folder="$(DOCKER_DIR)" && folder="$${folder:-$$(tools/new-docker.sh build/new-docker)}" && \
 	  DOCKER_DIR="$$folder" $(VENV_PYTHON) -m pytest tests/containers/test_docker*.py tests/containers/new_docker.py $(PYTEST_ARGS)
+
+packages: core ## Build a deb, an rpm, a wheel and an sdist into dist/
+	@tools/debian-packages.sh rpm >/dev/null
+	@PYTHONPATH=tools $(VENV_PYTHON) -m packages "$(RELEASE)"
+
+test-packages: packages ## Try the packages on bare Debian 12 and 13, and under their systemd (as root)
+	@tools/debian-packages.sh debootstrap >/dev/null
+	@$(VENV_PYTHON) -m pytest tests/installed/check_*.py -o timeout=3600 -o faulthandler_timeout=0 $(PYTEST_ARGS)
+
+kernels: core ## The demo and tests of trapped calls on Debian's kernels and on Arm, emulated (as root; KERNELS_ARGS=-h)
+	@PYTHONPATH=tools $(VENV_PYTHON) -m kernels $(KERNELS_ARGS)
+
+pythons: core ## The demo with each interpreter in PYTHONS
+	@tools/debian-packages.sh curl >/dev/null
+	@for python in $(PYTHONS); do \
+	  PYTHON=$$python tools/venv.sh build/python && build/python/bin/python tools/demo.py >/dev/null || exit 1; \
+	  echo "It works with $$(build/python/bin/python --version)"; \
+	done
 
 oldest: dev ## Try the oldest versions of the libraries that pyproject.toml allows
 	@tools/debian-packages.sh gcc libc6-dev python3-dev >/dev/null

@@ -27,4 +27,11 @@ core = Extension(
     py_limited_api=True,
     optional=True,
 )
-setup(ext_modules=[core], cmdclass={"build_py": BuildWithRuntime}, options={"bdist_wheel": {"py_limited_api": "cp311"}})
+# Units, completion and man pages: `make packages` puts them into the sdist.
+data = [(str(path.parent.relative_to("data")), [str(path)]) for path in Path("data").rglob("*") if path.is_file()]
+setup(
+    ext_modules=[core],
+    data_files=data,
+    cmdclass={"build_py": BuildWithRuntime},
+    options={"bdist_wheel": {"py_limited_api": "cp311"}},
+)

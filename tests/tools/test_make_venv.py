@@ -16,6 +16,8 @@ case "$*" in
   *base_prefix*) echo "$(dirname "$(readlink -f "$0")")" ;;
   "-m venv "*) mkdir -p "$3/bin" && ln -s "$(readlink -f "$0")" "$3/bin/python" ;;
   "-m pip "*--constraint*) ! grep gone requirements-dev.txt ;;
+  "-m pip "*) echo "$*" >>asked ;;
+  *"print(sys.executable)") readlink -f "$0" ;;
   "-m "* | tools/build_*) ;;
   *) exec {sys.executable} "$@" ;;
 esac
@@ -36,9 +38,10 @@ def checkout(tmp_path: Path) -> Path:
     return tmp_path / "checkout"
 
 
-def make(checkout: Path, python: str | Path, status: int = 0) -> str:
-    environment = {"PATH": os.environ["PATH"], "PYTHON": str(python)}
-    done = subprocess.run(["make", "venv"], cwd=checkout, env=environment, capture_output=True, text=True)
+def make(checkout: Path, python: str | Path, status: int = 0, target: str = "venv") -> str:
+    home = checkout.parent
+    environment = {"PATH": f"{os.environ['PATH']}:{home}/a folder/bin", "HOME": str(home), "PYTHON": str(python)}
+    done = subprocess.run(["make", target], cwd=checkout, env=environment, capture_output=True, text=True)
     assert done.returncode == status, done
     return done.stderr
 
@@ -62,3 +65,21 @@ def test_a_locked_version_that_is_gone_stops_nobody(checkout: Path) -> None:
     assert "make lock" not in make(checkout, one)
     lock.write_text("some==2  # gone\n")
     assert "make lock" in make(checkout, one), "a new lock is noticed"
+
+
+@pytest.mark.parametrize("form", ["~/one/python3", "../one/python3", "env ../one/python3", "3.99", "../a folder"])
+def test_the_forms_of_naming_an_interpreter(checkout: Path, form: str) -> None:
+    one, folder = checkout.parent / "one/python3", checkout.parent / "a folder/bin"
+    folder.mkdir(parents=True)
+    for name in ("python3", "python3.99"):
+        (folder / name).symlink_to(one)
+    make(checkout, form)
+    assert (checkout / ".venv/bin/python").resolve() == one
+    assert make(checkout, form) == "", "it is there"
+
+
+def test_the_tools_for_development_come_when_they_are_needed(checkout: Path) -> None:
+    make(checkout, checkout.parent / "one/python3")
+    for _ in range(2):
+        make(checkout, "", target="dev")
+    assert [line.split()[-1] for line in (checkout / "asked").read_text().splitlines()] == [".", ".[dev]"]

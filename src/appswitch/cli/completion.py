@@ -15,11 +15,12 @@ from appswitch.switch.paths import SwitchError
 
 SHELLS = ("bash", "zsh", "fish")
 #: Seconds that a shell waits for the switch at most.
-_PATIENCE = 5
+_PATIENCE = 10
 
 
 def main(values: Values) -> int:
     if values.flag("--words"):
+        signal.alarm(_PATIENCE)  # it ends this process
         return show("\n".join(answer(values.words or [""])))
     if len(values.words) != 1 or (shell := Path(values.words[0]).name.lower()) not in SHELLS:
         raise UsageError(f"name the shell: {either(SHELLS)}")
@@ -48,15 +49,12 @@ def answer(words: list[str]) -> list[str]:
 
 
 def _live(kind: str, given: Values) -> set[str]:
-    """Nothing when no switch is up. When the switch does not answer, the alarm ends this process."""
-    signal.alarm(_PATIENCE)
+    """Nothing when no switch is up."""
     try:
         which_switch.choose("completion", given)
         rows = [row for op in (["members"] if kind == HOSTS else ["ps", "services"]) for row in ask(given, {"op": op})]
     except (SwitchError, UsageError):
         return set()
-    finally:
-        signal.alarm(0)
     return {word for row in rows for word in (row["tags"] if kind == TAGS else [row["name"]]) if word}
 
 

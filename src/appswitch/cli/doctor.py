@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterator
 
 from appswitch.cli import config, plan
+from appswitch.cli.ask import ask
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Facts, Finding, host, network, of_sentence
 from appswitch.cli.main import leave_out_features
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Values
@@ -45,8 +46,8 @@ def _findings(values: Values) -> Iterator[tuple[str, Finding]]:
         yield "settings", Finding(PROBLEM, str(error), "correct it; `appswitch config --help` explains the settings")
     try:
         if (connection := client.find(option, os.environ, uid)) is not None:
-            with connection:
-                answers = {op: connection.request({"op": op})["result"] for op in ("status", "members", "services")}
+            connection.close()
+            answers = {op: ask(values, {"op": op}) for op in ("status", "members", "services")}
             facts = facts._replace(run_dir=connection.run_dir, **answers)
     except SwitchError as error:
         yield "switch", of_sentence(PROBLEM, error)

@@ -1,0 +1,50 @@
+"""Root's switch and a user's own, in a /run of the test's own."""
+
+import os
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from support.modes import MYSELF, ORDINARY, Person
+from support.program import DEADLINE
+from support.switch import PATH
+
+SCRIPT = f"""
+mount -t tmpfs -o mode=755 tmpfs /run && mount -t tmpfs -o mode=755 tmpfs /var/lib || exit
+touch "$APPSWITCH_CONFIG"
+install -do {ORDINARY.uid} /run/user
+user() {{ echo "== $1"; setpriv --reuid {ORDINARY.uid} --regid {ORDINARY.gid} --clear-groups "$0" "${{@:2}}"; }}
+user down run --switch system true
+"$0" up --socket-mode 600
+user none status
+user own up
+user barred resolve web
+user refused run --switch system true
+chmod 666 /run/appswitch/control.sock
+user both run true
+user chosen run --switch own true
+user moved status --switch System
+user twice ps --switch own --run-dir /run/other
+"""
+
+
+@pytest.mark.skipif(MYSELF.uid != 0, reason="root's switch needs root")
+def test_a_user_is_told_of_the_other_switch_and_can_move(appswitch_command: Callable[[Person], Path]) -> None:
+    environment = {"PATH": PATH, "XDG_RUNTIME_DIR": "/run/user", "APPSWITCH_CONFIG": "/run/empty.toml"}
+    command = ["unshare", "-mnp", "--mount-proc", "--kill-child", "bash", "-c", SCRIPT, appswitch_command(ORDINARY)]
+    done = subprocess.run(
+        command, cwd="/", env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=2 * DEADLINE
+    )
+    said = dict(part.split("\n", 1) for part in os.fsdecode(done.stdout).split("== ")[1:])
+    assert "root's switch is not up" in said["down"]
+    assert "`loginctl enable-linger`" in said["own"]
+    for step in ("none", "barred", "refused"):
+        assert "root's switch in /run/appswitch does not admit you" in said[step]
+    for step in ("barred", "both"):
+        assert "your own switch in /run/user/appswitch" in said[step]
+    assert "--switch system" in said["both"]
+    assert said["chosen"] == ""
+    assert " /run/appswitch\n" in said["moved"]
+    assert "exclude each other" in said["twice"]

@@ -1,0 +1,84 @@
+"""The packages in dist/: `make test-packages`."""
+
+import json
+import subprocess
+import tarfile
+import zipfile
+
+import pytest
+
+from appswitch import __version__
+from appswitch.cli.main import COMMANDS
+from installed import systems
+from installed.systems import CHECKOUT, INSTALL, System, package
+
+SETTINGS = "/etc/appswitch/appswitch.toml"
+WEB = "appswitch run --name web -- python3 -m http.server 80 >/dev/null 2>&1 &"
+NEXT_DEB = f"""
+dpkg-deb -R /mnt/*.deb /next
+sed -i 's/{__version__}/99.0/' /next/DEBIAN/control /next/usr/lib/python3/dist-packages/appswitch/__init__.py
+dpkg-deb -Znone -b /next /next.deb
+"""
+
+
+def listing(kind: str) -> str:
+    if kind == "whl":
+        with zipfile.ZipFile(package(kind)) as wheel:
+            return "\n".join(wheel.namelist())
+    if kind == "tar.gz":
+        with tarfile.open(package(kind)) as sdist:
+            return "\n".join(sdist.getnames())
+    command = ["dpkg-deb", "-c"] if kind == "deb" else ["rpm", "-qlp"]
+    return subprocess.check_output([*command, package(kind)], text=True)
+
+
+@pytest.mark.parametrize("kind", ["deb", "rpm", "whl", "tar.gz"])
+def test_nothing_is_missing(kind: str) -> None:
+    wanted = subprocess.check_output(["git", "ls-files", "appswitch"], cwd=CHECKOUT / "src", text=True).split()
+    wanted += [f"man1/appswitch-{name}.1" for name in COMMANDS]
+    wanted += ["system/appswitch.service", "user/appswitch.service", "completions/appswitch", "/_appswitch", "h.fish"]
+    wanted += ["core.h", "runc.c"] if kind == "tar.gz" else ["_core.abi3.so", "appswitch-runc", "appswitch-init"]
+    found = listing(kind)
+    assert [name for name in wanted if name not in found] == []
+
+
+def status(system: System) -> dict:
+    return json.loads(system("appswitch status -o json"))
+
+
+@pytest.mark.parametrize("release", systems.RELEASES)
+def test_the_life_of_the_deb_on_a_bare_system(release: str) -> None:
+    with systems.running(systems.bare(release)) as system:
+        system(f"test ! -e /usr/bin/python3; {INSTALL} /mnt/*.deb")
+        assert "no switch is up" in system("appswitch status", 1)
+        assert system("tail -qn +2 /proc/net/{tcp,udp}{,6}") == ""
+        assert system("dpkg --verify appswitch") == ""
+        system(f"for name in {' '.join(COMMANDS)}; do appswitch $name --help; done; appswitch doctor")
+        system(f"echo 'workers = 1' >>{SETTINGS}; appswitch up --node-interface lo; {WEB}")
+        assert status(system)["core"]["compiled"]
+        with systems.unnoticed(system):
+            system(f"{NEXT_DEB} dpkg -i /next.deb")
+            assert status(system)["version"] == "99.0"
+        system("dpkg --remove appswitch")
+        assert system(f"tail -1 {SETTINGS}; test -e /var/lib/appswitch/cluster.json") == "workers = 1"
+        system("test ! -e /run/appswitch; dpkg --purge appswitch")
+        assert system("find /etc /usr /var/lib /run -name '*appswitch*'") == ""
+
+
+def test_the_life_of_the_rpm() -> None:
+    """On Debian, whose packages rpm does not know: so it cannot check what the rpm requires."""
+    with systems.running(systems.furnished("bookworm")) as system:
+        assert "digests OK" in system("rpm --checksig /mnt/*.rpm")
+        assert "python3dist(lmdb) >= " in system("rpm --install /mnt/*.rpm", 1)
+        system("dpkg --purge python3-xstatic-dagre; rpm --install --nodeps /mnt/*.rpm; rpm --verify --nodeps appswitch")
+        system("cd /usr/lib/appswitch; python3 -c 'import xstatic.pkg.dagre'")
+        assert "no switch is up" in system("appswitch status", 1)
+        system(f"echo 'workers = 1' >>{SETTINGS}; appswitch run true; {WEB}")
+        with systems.unnoticed(system):
+            before = status(system)
+            system("rpm --reinstall --nodeps /mnt/*.rpm")
+            assert status(system)["processes"] != before["processes"]
+            assert before["core"]["compiled"]
+        system("rpm --erase appswitch")
+        assert system(f"tail -1 {SETTINGS}.rpmsave") == "workers = 1"
+        assert system("find /usr -name '*appswitch*'; test ! -e /run/appswitch") == ""

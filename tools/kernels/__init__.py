@@ -1,0 +1,1 @@
+"""`make kernels`: the demo and the tests of trapped calls on Debian's kernels, in emulated machines."""

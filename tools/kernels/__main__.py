@@ -1,0 +1,70 @@
+"""Run the demo and tests in emulated machines, one after the other (as root). The machines have no network."""
+
+import argparse
+import platform
+import shlex
+import subprocess
+import sys
+
+from . import image
+
+MACHINES = {
+    "debian12": ("bookworm", "amd64"),
+    "debian13": ("trixie", "amd64"),
+    "debian13-arm": ("trixie", "arm64"),
+}
+#: Debian's package of the emulator, its options, the console.
+_EMULATORS = {
+    "amd64": ("qemu-system-x86", ["-cpu", "Nehalem"], "ttyS0"),
+    "arm64": ("qemu-system-arm", ["-machine", "virt", "-cpu", "cortex-a72"], "ttyAMA0"),
+}
+_TESTS = "tests/linux/test_epoll_move.py tests/linux/test_sock_diag.py tests/trap/test_transparency_scenes.py"
+_SCRIPT = """
+uname -srm
+appswitch up
+appswitch status | grep -E '^(core|no) '
+appswitch down
+python3 tools/demo.py
+python3 -m pytest -q --one-mode --tb=short --assert=plain -p no:cacheprovider {tests}
+"""
+_LONGEST = "2h"
+
+
+def passes(name: str, tests: str) -> bool:
+    release, architecture = MACHINES[name]
+    package, options, console = _EMULATORS[architecture]
+    processor = image.PROCESSORS[architecture]
+    needed = ["mmdebstrap", "cpio", package]
+    if processor != platform.machine():
+        needed += [f"gcc-{processor.replace('_', '-')}-linux-gnu", f"libc6-dev-{architecture}-cross"]
+    subprocess.run(["tools/debian-packages.sh", *needed], check=True)
+    kernel, initramfs = image.make(release, architecture, _SCRIPT.format(tests=shlex.join(shlex.split(tests))))
+    command = ["timeout", "--foreground", _LONGEST, f"qemu-system-{processor}", *options, "-m", "3G", "-no-reboot"]
+    command += ["-nodefaults", "-display", "none", "-serial", "stdio", "-kernel", str(kernel)]
+    command += ["-initrd", str(initramfs), "-append", f"console={console} quiet panic=-1 mitigations=off"]
+    passed = False
+    with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, errors="replace") as machine:
+        for line in machine.stdout or ():
+            print(f"{name}: {line}", end="", flush=True)
+            passed |= line == "exit status 0\n"
+    return passed
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser("make kernels", description=__doc__)
+    parser.add_argument("--machine", action="append", choices=MACHINES, help="only this one (repeatable)")
+    parser.add_argument("--tests", default=_TESTS, help="arguments for pytest")
+    given = parser.parse_args()
+    try:
+        results = {name: passes(name, given.tests) for name in given.machine or MACHINES}
+    except subprocess.CalledProcessError:
+        sys.exit("The machine cannot be made: see above.")
+    except KeyboardInterrupt:
+        return 130
+    for name, passed in results.items():
+        print(f"{name}: {'passed' if passed else 'FAILED'}")
+    return 0 if all(results.values()) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,80 @@
+"""What an emulated machine starts from: a kernel of Debian's, and an initramfs with Debian 12 and this checkout."""
+
+import shutil
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import build_core
+
+FOLDER = Path("build/kernels")
+PROCESSORS = {"amd64": "x86_64", "arm64": "aarch64"}
+_PACKAGES = "busybox-static bash dash coreutils util-linux libc-bin kmod curl iproute2 netbase python3 libpython3-dev"
+_TEST_TOOLS = ("pytest", "pytest-timeout", "hypothesis", "dnslib")
+#: The kernel loads them when it needs them, as on an installed system.
+_MODULES = ("tun", "veth", "dummy", "*_diag", "sch_ingress", "cls_bpf")
+_UNUSED = shutil.ignore_patterns("doc", "man", "locale", "zoneinfo", "gconv", "include", "*.a")
+
+
+def _run(*words: str | Path) -> None:
+    subprocess.run(words, check=True)
+
+
+def _unpacked(name: str, release: str, architecture: str, packages: str) -> Path:
+    folder = FOLDER / f"{name}-{architecture}"
+    _run("tools/debian-root.sh", folder, release, architecture, *packages.split())
+    return folder
+
+
+def make(release: str, architecture: str, script: str) -> tuple[Path, Path]:
+    """The kernel's file and the initramfs. The machine runs `script` in the checkout."""
+    kernel = _unpacked(release, release, architecture, f"linux-image-{architecture}")
+    system = _unpacked("system", "bookworm", architecture, _PACKAGES)
+    _add_libraries(system, PROCESSORS[architecture])
+    root = FOLDER / "root"
+    shutil.rmtree(root, ignore_errors=True)
+    for name in ("bin", "sbin", "lib", "lib64", "etc", "usr"):
+        if (system / name).exists():
+            shutil.copytree(system / name, root / name, symlinks=True, ignore=_UNUSED)
+    _add_modules(root, kernel)
+    _add_checkout(root / "checkout", system, PROCESSORS[architecture])
+    shutil.copy(Path(__file__).with_name("init.sh"), root / "init")
+    (root / "script").write_text(script)
+    subprocess.run("find . | cpio --quiet -o -H newc >../initramfs", shell=True, cwd=root, check=True)
+    [file] = kernel.glob("boot/vmlinuz-*")
+    return file, FOLDER / "initramfs"
+
+
+def _add_libraries(system: Path, processor: str) -> None:
+    wanted = [*tomllib.loads(Path("pyproject.toml").read_text())["project"]["dependencies"], *_TEST_TOOLS]
+    target = system / "usr/local/lib/python3.11/dist-packages"
+    note = target / "installed.txt"
+    if note.exists() and note.read_text() == str(wanted):
+        return
+    shutil.rmtree(target, ignore_errors=True)
+    options = [f"--platform=manylinux{kind}_{processor}" for kind in ("2014", "_2_28", "_2_34")]
+    options += ["--python-version=3.11", "--only-binary=:all:", "--constraint=requirements-dev.txt"]
+    _run(sys.executable, "-m", "pip", "install", "-qq", "--target", target, *options, *wanted)
+    (target / "checkout.pth").write_text("/checkout/src\n")
+    _run(sys.executable, "-m", "compileall", "-q", system / "usr/lib/python3.11")
+    note.write_text(str(wanted))
+
+
+def _add_modules(root: Path, kernel: Path) -> None:
+    modules = next(kernel.glob("**/lib/modules/*"))
+    target = root / "lib/modules" / modules.name
+    target.mkdir(parents=True)
+    for pattern in ("modules.*", *(f"**/{name}.ko*" for name in _MODULES)):
+        for file in modules.glob(pattern):
+            shutil.copy(file, target)
+
+
+def _add_checkout(target: Path, system: Path, processor: str) -> None:
+    for name in ("src", "tests", "tools", "docs"):
+        shutil.copytree(name, target / name)
+    shutil.copy("pyproject.toml", target)
+    headers = [f"-isystem{system}/usr/include/python3.11", f"-idirafter{system}/usr/include"]
+    flags = ["-shared", "-fPIC", "-O2", *build_core.FLAGS, *headers]
+    core = target / "src/appswitch/trap" / build_core.FILE_NAME
+    _run(f"{processor}-linux-gnu-gcc", *flags, "-o", core, *build_core.SOURCES)

@@ -1,0 +1,28 @@
+#!/bin/bash
+# Process 1 of an emulated machine: complete the system, run /script in the checkout, tell its status, power off.
+[[ $$ -eq 1 ]] || exit 1
+export PATH=/usr/sbin:/usr/bin:/sbin:/bin:/busybox LANG=C.UTF-8 HOME=/tmp
+mkdir -p /busybox /proc /sys /dev /run /tmp /var/tmp
+/bin/busybox --install -s /busybox
+mount -t proc proc /proc
+mount -t sysfs sys /sys
+mount -t devtmpfs dev /dev
+mount -t tmpfs tmp /tmp
+mkdir /dev/pts /dev/shm
+mount -t devpts pts /dev/pts
+ln -s /proc/self/fd /dev/fd
+depmod
+modprobe tun
+chmod 666 /dev/net/tun
+hostname emulated
+ip link set lo up
+echo 'root:x:0:0::/tmp:/bin/sh' >/etc/passwd
+printf '%s\n' '127.0.0.1 localhost emulated' '::1 localhost' >/etc/hosts
+echo 'nameserver 127.0.0.1' >/etc/resolv.conf
+echo 'hosts: files dns' >/etc/nsswitch.conf
+ln -s python3 /usr/bin/python
+printf '%s\n' '#!/usr/bin/python3' 'from appswitch.__main__ import main' 'raise SystemExit(main())' >/usr/bin/appswitch
+chmod 755 /usr/bin/appswitch
+cd /checkout && bash -e /script </dev/null 2>&1 | cat
+echo "exit status ${PIPESTATUS[0]}"
+poweroff -f

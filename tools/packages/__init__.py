@@ -1,0 +1,1 @@
+"""`make packages`: an sdist; from that a wheel; from that a deb and an rpm. Their fixed files are in packaging/."""

@@ -1,0 +1,53 @@
+"""The sdist and the wheel."""
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+from appswitch.cli import completion
+
+from . import manual
+
+_FOLDERS = ("src", "native", "tools")
+_FILES = ("pyproject.toml", "setup.py", "MANIFEST.in", "README.md", "LICENSE")
+_BUILT = shutil.ignore_patterns("__pycache__", "*.so", "*.egg-info", "bin")
+COMPLETIONS = {
+    "bash": "share/bash-completion/completions/appswitch",
+    "zsh": "share/zsh/site-functions/_appswitch",
+    "fish": "share/fish/vendor_completions.d/appswitch.fish",
+}
+
+
+def build(work: Path, out: Path) -> Path:
+    """Both go to `out`; returns the wheel."""
+    source = work / "source"
+    for name in _FOLDERS:
+        shutil.copytree(name, source / name, ignore=_BUILT)
+    for name in _FILES:
+        shutil.copy(name, source)
+    _write_data(source / "data")
+    run(sys.executable, "-m", "build", "--outdir", out, source)
+    [wheel] = out.glob("*.whl")
+    return wheel
+
+
+def _write_data(prefix: Path) -> None:
+    """What setup.py installs below the prefix."""
+    for shell, name in COMPLETIONS.items():
+        write(prefix / name, completion.script(shell))
+    for name, text in manual.pages().items():
+        write(prefix / "share/man/man1" / name, text)
+    shutil.copytree("packaging/systemd", prefix / "lib/systemd")
+    shutil.copytree("packaging/examples", prefix / "share/doc/appswitch/examples")
+
+
+def write(path: Path, text: str, mode: int = 0o644) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text)
+    path.chmod(mode)
+
+
+def run(*words: str | Path) -> str:
+    """What it prints. CalledProcessError has that, too."""
+    return subprocess.run(words, check=True, capture_output=True, text=True).stdout

@@ -1,0 +1,110 @@
+"""The deb and the rpm: the wheel's files in the system's places. The libraries are those of pyproject.toml."""
+
+import gzip
+import hashlib
+import re
+import shutil
+import sys
+import tomllib
+from pathlib import Path
+from string import Template
+
+from appswitch import __version__
+
+from .python import run, write
+
+_PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
+#: Name → oldest version.
+_LIBRARIES = dict(re.findall(r"([\w-]+)>=([\w.]+)", " ".join(_PROJECT["dependencies"]).lower()))
+#: The rpm brings these along, for not every distribution has them.
+_BUNDLED = ("xstatic-dagre",)
+_COMPILED = ("trap/_core.abi3.so", "container/bin/appswitch-runc", "container/bin/appswitch-init")
+_COMMAND = """#!/usr/bin/python3 -sP
+import sys
+{path}
+from appswitch.__main__ import main
+
+sys.exit(main())
+"""
+
+
+def deb(wheel: Path, root: Path, release: str, out: Path) -> None:
+    site = root / "usr/lib/python3/dist-packages"
+    _lay_out(wheel, root, site, _COMMAND.format(path=""))
+    (root / "usr/share/zsh/site-functions").rename(root / "usr/share/zsh/vendor-completions")
+    files = {path.relative_to(root): path.read_bytes() for path in sorted(root.glob("usr/**/*")) if path.is_file()}
+    shutil.copytree("packaging/deb", root / "DEBIAN")
+    control = _filled(
+        "deb/control",
+        site,
+        release=release,
+        architecture=run("dpkg", "--print-architecture").strip(),
+        size=sum(map(len, files.values())) // 1024,
+        libraries=", ".join(f"python3-{name} (>= {oldest})" for name, oldest in _LIBRARIES.items()),
+    )
+    write(root / "DEBIAN/control", control)
+    write(
+        root / "DEBIAN/md5sums", "".join(f"{hashlib.md5(data).hexdigest()}  {name}\n" for name, data in files.items())
+    )
+    _set_modes(root)
+    run("dpkg-deb", "--root-owner-group", "--build", root, out)
+
+
+def rpm(wheel: Path, top: Path, release: str, out: Path) -> None:
+    """Its folder is its own, for the system's has the version of Python in its name."""
+    root = top / "root"
+    site = root / "usr/lib/appswitch"
+    _lay_out(wheel, root, site, _COMMAND.format(path=f'sys.path.insert(0, "/{site.relative_to(root)}")'))
+    _unpack(site, "--constraint=requirements-dev.txt", *_BUNDLED)
+    _set_modes(root)
+    needed = [f"python3dist({name}) >= {oldest}" for name, oldest in _LIBRARIES.items() if name not in _BUNDLED]
+    write(top / "spec", _filled("appswitch.spec", site, release=release, root=root, libraries=", ".join(needed)))
+    macros = (f"_topdir {top}", f"_dbpath {top}/db", "_buildhost localhost")
+    run("rpmbuild", "-bb", *(f"--define={macro}" for macro in macros), top / "spec")
+    [made] = top.glob("RPMS/*/*.rpm")
+    shutil.move(made, out)
+
+
+def _unpack(site: Path, *what: str | Path) -> None:
+    run(sys.executable, "-m", "pip", "install", "--no-deps", "--no-compile", "--target", site, *what)
+
+
+def _lay_out(wheel: Path, root: Path, site: Path, command: str) -> None:
+    shutil.unpack_archive(wheel, site, "zip")
+    for name in _COMPILED:
+        if not (site / "appswitch" / name).exists():
+            sys.exit(f"The wheel lacks {name}: `make core` shows why it is not built.")
+        (site / "appswitch" / name).chmod(0o644 if name.endswith(".so") else 0o755)
+    run("strip", "--strip-unneeded", site / "appswitch" / _COMPILED[0])
+    [data], [record] = site.glob("*.data"), site.glob("*.dist-info/RECORD")
+    shutil.copytree(data / "data", root / "usr", dirs_exist_ok=True)
+    shutil.rmtree(data)
+    record.unlink()  # without it pip leaves the files alone
+    for page in list(root.glob("usr/share/man/man1/*")):
+        page.with_suffix(".1.gz").write_bytes(gzip.compress(page.read_bytes(), mtime=0))
+        page.unlink()
+    documents = root / "usr/share/doc/appswitch"
+    shutil.copytree("docs", documents / "docs")
+    for page in Path().glob("*.md"):
+        shutil.copy(page, documents)
+    shutil.copy("LICENSE", documents / "copyright")
+    write(root / "usr/bin/appswitch", command, 0o755)
+    write(root / "usr/libexec/appswitch/hook", Path("packaging/hook.sh").read_text(), 0o755)
+    write(root / "etc/appswitch/appswitch.toml", Path("packaging/appswitch.toml").read_text())
+
+
+def _set_modes(root: Path) -> None:
+    """Whatever the umask of the checkout was. The settings may come to hold a token."""
+    run("chmod", "-R", "u=rwX,go=rX,g-s", root)
+    (root / "etc/appswitch/appswitch.toml").chmod(0o600)
+
+
+def _filled(template: str, site: Path, **more: object) -> str:
+    libc = max(map(int, re.findall(rb"GLIBC_2\.(\d+)", (site / "appswitch" / _COMPILED[0]).read_bytes())))
+    return Template(Path("packaging", template).read_text()).substitute(
+        more,
+        version=__version__,
+        description=_PROJECT["description"],
+        python=_PROJECT["requires-python"].removeprefix(">="),
+        libc=f"2.{libc}",
+    )
