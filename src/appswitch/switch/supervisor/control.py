@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
-from appswitch.switch import wire
+from appswitch.switch import other_hosts, wire
 from appswitch.switch.loop import Loop
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.registry import Entry
@@ -193,6 +193,7 @@ class Control:
             descriptors.close_all(fds)
             self.drop(client)
             return
+        client.uid = other_hosts.acting_user(client.uid, message)
         try:
             self._handle(client, message, fds)
         except SwitchError as error:
