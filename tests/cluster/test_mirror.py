@@ -2,6 +2,7 @@
 
 import dataclasses
 import logging
+import select
 
 import pytest
 
@@ -12,7 +13,7 @@ from appswitch.cluster.ring import Ring
 from appswitch.model.address import pack
 from appswitch.model.identity import Claim
 from appswitch.model.service import Place, Service
-from appswitch.table import codec
+from appswitch.table import codec, poke
 from appswitch.table.store import Table
 
 VIP, CLIENT = pack("100.64.1.1"), pack("169.254.3.4")
@@ -258,3 +259,23 @@ def test_a_claim_that_does_not_hold_is_logged_where_it_was_made(hosts, caplog):
         a.hear(b.mirror.compare())
     (record,) = caplog.records
     assert "web of user 1001 is held by web of user 1000 on host a" in record.getMessage()
+
+
+def test_records_come_and_go_with_their_host_and_wake_watchers(hosts):
+    a, b = hosts
+    a.sync(b)
+    watcher = b.table.records.watch("note")
+    for value in ([1], None, [2]):
+        assert not select.select([watcher.fd], [], [], 0)[0]
+        a.table.records.put("note", "key/x", value)
+        b.hear(a.mirror.changed([poke.RECORDS]))
+        assert b.table.records.get("note", "key/x", "a") == value
+        assert select.select([watcher.fd], [], [], 0)[0]
+        watcher.clear()
+    watcher.close()
+    b.hear(a.mirror.replica.change({b"rnote/bad": b"\xc1"}).broadcasts)
+    assert (b.refused, b.table.records.of_kind("note")) == (1, [("a", "key/x", [2])])
+    b.start(2)
+    b.mirror.gone("a")
+    b.write()
+    assert b.table.records.of_kind("note") == []

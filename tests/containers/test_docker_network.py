@@ -89,6 +89,16 @@ def test_a_datagram_from_outside_cannot_pass_for_a_programs(docker: Machine) -> 
     assert vip not in docker.sh("docker logs echo")
 
 
+def test_a_policy_holds_at_the_engines_address(docker: Machine) -> None:
+    address = dockerd.address(docker, "echo")
+    rule = '[[rule]]\nfrom = { outside = true, ip = "10.5.5.5" }\nto = { name = "echo" }\naction = "deny"\n'
+    (docker.folder / "policy.toml").write_text(rule)
+    docker.sh("appswitch policy apply policy.toml")
+    for source in ("10.5.5.5", "10.5.5.6"):
+        docker.sh(f"ip address add {source} dev lo; ./probe send_from {source} {address} 7")
+    assert "10.5.5.5" not in docker.until("docker logs echo | grep -B9 10.5.5.6")
+
+
 def test_networks_without_a_way_out_have_none(docker: Machine, hosts: Hosts) -> None:
     outside = f"probe ask tcp {hosts[0].address} 7007"
     docker.sh(f"{RUN} -d --name none --network none -p 8080:80 {HTTPD}")

@@ -47,6 +47,11 @@ class Context:
     def open(self) -> int:
         return self.beginning + self.splices.count
 
+    @property
+    def before_rules(self) -> str:
+        """So a denial names the host that said no."""
+        return f"gateway {self.hosts.node.host}: "
+
     def has_room(self) -> bool:
         """For one more connection. One through which nothing has passed makes room."""
         if self.open < self.most:
@@ -57,7 +62,7 @@ class Context:
 
     def deny(self, client: Party, service: str, destination: bytes, port: int, rule: str) -> str:
         """Record a denial; its rule with the name of this host."""
-        rule = f"gateway {self.hosts.node.host}: {rule}"
+        rule = self.before_rules + rule
         self.counters.add("denied")
         self.table.add_denial(
             client=client.label,

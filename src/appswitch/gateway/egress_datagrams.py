@@ -13,7 +13,6 @@ from appswitch.dns.forward import Forwarder
 from appswitch.gateway.context import Context, outward_socket
 from appswitch.gateway.destinations import Destinations
 from appswitch.header.datagram import ANSWER, DENIED, NOBODY, Datagram
-from appswitch.model.access import Access
 from appswitch.model.address import unpack
 from appswitch.model.gateway import RESOLVER
 from appswitch.model.service import UDP
@@ -28,12 +27,9 @@ _Key = tuple[bytes, bytes, int, bytes, int]
 
 @dataclass(slots=True)
 class _Conversation:
-    """`access`: the policy that allowed it."""
-
     key: _Key
     sock: socket.socket
     back: OtherHost
-    access: Access
     used: float = 0.0
 
 
@@ -55,29 +51,28 @@ class EgressDatagrams:
         if found.destination == RESOLVER:
             self._resolve(found, back)
             return
-        talk, access = self._open.get(key), self._context.table.policy.access()
-        if talk is None or talk.access is not access:
+        talk = self._open.get(key)
+        if talk is None:
             if found.party is None or self._destinations.denial(found.party, found.destination, found.port, UDP):
-                self._close(key)
                 self._relays.send(back, b"", kind=DENIED)
                 return
-            talk = talk or self._begin(key, back, access, found.party.uid)
+            talk = self._begin(key, back, found.party.uid)
         if talk is not None:
-            talk.access, talk.back = access, back
+            talk.back = back
             self._used(talk, found.payload)
             try:
                 talk.sock.send(found.payload)
             except OSError as error:
                 self._failed(talk, error)
 
-    def _begin(self, key: _Key, back: OtherHost, access: Access, uid: int | None) -> _Conversation | None:
+    def _begin(self, key: _Key, back: OtherHost, uid: int | None) -> _Conversation | None:
         if len(self._open) >= min(MOST, self._context.most):
             self._close(next(iter(self._open)))
         host = unpack(back.source)
         try:
             with outward_socket(host, socket.SOCK_DGRAM, uid) as sock:
                 sock.connect((host, back.source_port))
-                talk = self._open[key] = _Conversation(key, sock.dup(), back, access)
+                talk = self._open[key] = _Conversation(key, sock.dup(), back)
         except OSError:
             self._relays.send(back, b"", kind=NOBODY)
             return None

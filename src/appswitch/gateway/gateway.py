@@ -25,7 +25,7 @@ from appswitch.gateway.ingress import Ingress
 from appswitch.gateway.ingress_datagrams import IngressDatagrams
 from appswitch.gateway.kept import Kept
 from appswitch.header.datagram import DATA, Datagram
-from appswitch.linux import addresses, signalfd
+from appswitch.linux import addresses, priority, signalfd
 from appswitch.model import publication
 from appswitch.model.address import pack
 from appswitch.model.gateway import Gateway
@@ -61,6 +61,7 @@ class Process:
         self._loop.watch(self._control.fileno(), select.EPOLLIN, self._on_control)
         for fd in (self._publications.fd, self._addresses.fileno()):
             self._loop.watch(fd, select.EPOLLIN, self._on_change)
+        priority.be_ordinary()  # strangers decide how much it works
         gc.freeze()
         while not self._leaving or self._context.open or self._ingress.headers.waiting or self._egress.headers.waiting:
             self._loop.step()

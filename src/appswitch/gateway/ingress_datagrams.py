@@ -15,8 +15,6 @@ from typing import Any
 from appswitch.gateway.context import Context
 from appswitch.gateway.target import Target
 from appswitch.header.datagram import ANSWER, DATA, NOBODY, Datagram
-from appswitch.model import outsiders
-from appswitch.model.access import Access
 from appswitch.model.address import pack
 from appswitch.model.egress import is_local
 from appswitch.model.exposure import seen_as
@@ -42,13 +40,12 @@ _Ends = tuple[bytes, bytes, int, bytes, int]
 class _Conversation:
     """`rows`: its instance, then the others to try; none when it is refused. `first`: kept until an answer comes.
 
-    `known`, `access`: the instances and the policy as of which it holds.
+    `known`: the instances as of which it holds.
     """
 
     client: _Client
     rows: list[Service]
     known: list[Service]
-    access: Access
     began: float
     first: bytes | None
     away: OtherHost | None = None
@@ -83,12 +80,9 @@ class IngressDatagrams:
     def _holds(self, talk: _Conversation, target: Target) -> bool:
         if talk.away is None:
             return time.monotonic() - talk.began < _REFUSED
-        known, access, row = target.instances(talk.away.source), self._context.table.policy.access(), talk.rows[0]
-        if known is talk.known and access is talk.access:
-            return True
-        talk.known, talk.access = known, access
-        there = any((each.instance, each.epoch) == (row.instance, row.epoch) for each in known)
-        return there and outsiders.verdict(access, talk.away.source, row).allowed
+        known, row = target.instances(talk.away.source), talk.rows[0]
+        before, talk.known = talk.known, known
+        return known is before or any((each.instance, each.epoch) == (row.instance, row.epoch) for each in known)
 
     def _begin(self, client: _Client, target: Target, payload: bytes) -> _Conversation:
         context, address = self._context, pack(client[1][0])
@@ -101,7 +95,7 @@ class IngressDatagrams:
         else:
             rows = [row for row in target.order(address) if context.hosts.reaches(row)]
         first = payload if len(rows) > 1 and len(payload) <= _KEPT else None
-        talk = _Conversation(client, rows, [], context.table.policy.access(), time.monotonic(), first)
+        talk = _Conversation(client, rows, [], time.monotonic(), first)
         self._by_client[client] = talk
         self._lead(talk)
         context.counters.add("gateway_in", bool(rows))
@@ -128,7 +122,7 @@ class IngressDatagrams:
         shown = free_port(port, is_taken, self._random)
         if not is_taken(shown):
             talk.away = OtherHost(row.real, row.epoch, DATA, row.instance, client, shown, server, row.port, row.tags)
-            talk.away.party = None if talk.access.groups_only(row.host) else outsider(client)
+            talk.away.party = None if self._context.table.policy.access().groups_only(row.host) else outsider(client)
             self._by_ends[_ends(talk.away)] = talk
 
     def _send(self, talk: _Conversation, payload: bytes) -> None:

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from functools import partial
 
 from appswitch.gateway.context import Context
-from appswitch.model import outsiders, publication, states
+from appswitch.model import publication, states
 from appswitch.model.address import is_v4
-from appswitch.model.party import outsider
 from appswitch.model.publication import Publication
 from appswitch.model.service import Service
+from appswitch.table import outsiders
 from appswitch.trap.balancer import Balancer
 
 
@@ -45,11 +45,9 @@ class Target:
         if not rows:
             context.counters.add("gateway_refused")
             return []
-        access, first = context.table.policy.access(), rows[0]
-        rows = outsiders.allowed(access, client, rows)
+        rows = outsiders.allowed(context.table, client, rows, context.before_rules)
         if not rows:
-            rule = outsiders.verdict(access, client, first).rule
-            context.deny(outsider(client), access.party(first).label, first.vip, first.port, rule)
+            context.counters.add("denied")
             return []
         ordered = self._balancer.order_for(rows, client)
         self._balancer.count(ordered)

@@ -32,3 +32,10 @@ def favour_own() -> None:
         wanted = _ATTRIBUTES.pack(_ATTRIBUTES.size, os.SCHED_OTHER, 0, nice, 0, _AT_A_TIME, 0, 0)
         with suppress(OSError):
             syscall(_SCHED_SETATTR[MACHINE], 0, wanted, 0)
+
+
+def be_ordinary() -> None:
+    """A share like anybody's, for a process that was forked from a favoured one."""
+    with suppress(OSError):
+        os.setsid()
+        os.setpriority(os.PRIO_PROCESS, 0, max(0, os.getpriority(os.PRIO_PROCESS, 0)))

@@ -78,7 +78,7 @@ class Datagrams:
         self._listening = ListenerQuestions(self._hosts, table, stats)
         self._cuts = Cuts(poller, table, self._flows)
         self._loopback = Loopback(run_dir)
-        self._engine_ports = EnginePorts(poller, self._flows, write, self._is_virtual)
+        self._engine_ports = EnginePorts(poller, table, self._flows, write, self._is_virtual)
         self._bound = BoundPorts(
             poller,
             table,

@@ -15,9 +15,12 @@ from typing import NamedTuple
 from appswitch.dns.forward import Poller
 from appswitch.linux import other_namespace
 from appswitch.model.address import MAPPED, is_loopback
+from appswitch.model.party import outsider
 from appswitch.relay import packets
 from appswitch.relay.flows import Flows
 from appswitch.relay.program import Program, Write
+from appswitch.table import outsiders
+from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.relay")
 
@@ -41,8 +44,11 @@ class Outsider(NamedTuple):
 class EnginePorts:
     """`is_virtual`: whether an address (16 bytes) is or may be a program's."""
 
-    def __init__(self, poller: Poller, flows: Flows, write: Write, is_virtual: Callable[[bytes], bool]) -> None:
+    def __init__(
+        self, poller: Poller, table: Table, flows: Flows, write: Write, is_virtual: Callable[[bytes], bool]
+    ) -> None:
         self._poller, self._flows, self._write, self._is_virtual = poller, flows, write, is_virtual
+        self._table = table
         self._sockets: dict[Program, dict[int, socket.socket]] = {}
 
     def follow(self, program: Program, bound: Iterable[int]) -> None:
@@ -79,10 +85,12 @@ class EnginePorts:
                 continue
             key, now = own + client + struct.pack("!HH", port, address[1]), time.monotonic()
             if self._flows.find(program.id, key, now) is None:
+                if not outsiders.allowed(self._table, MAPPED + client, [program.row(port, MAPPED + own)]):
+                    continue
                 # Under an owner of their own: a flood of them must not push the program's own conversations out.
-                self._flows.lead(
-                    self._flows.begin(("outside", program.id), now), program.id, key, Outsider(sock, address)
-                )
+                flow = self._flows.begin(("outside", program.id), now)
+                flow.allowed = outsider(MAPPED + client), program, port
+                self._flows.lead(flow, program.id, key, Outsider(sock, address))
             packet = packets.udp(client, address[1], own, port, payload, summed=False)
             if packet is not None:
                 self._write(program, packet, packets.unsummed(packet))

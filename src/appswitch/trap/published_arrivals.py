@@ -1,7 +1,7 @@
 """Published ports of this host: whoever connects to one comes to the service's program.
 
 The accepted socket itself is brought to the program's listener, as those of other hosts are: no proxy, and the client's
-address is seen. `--expose` is the permission: a client from outside has no tags that could be compared.
+address is seen. `--expose` is the permission, unless a policy forbids it: a client from outside has no tags.
 
 A port is listened to while a listener of one of its programs takes connections, and shut down otherwise: it stays bound
 then (`switch.published_ports`). When all queues are full no more is taken from it, so that the kernel's own queue fills
@@ -27,6 +27,7 @@ from appswitch.model.address import pack
 from appswitch.model.exposure import ANY4, ANY6, PATIENCE, Place, seen_as, unanswered
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import OPEN, STALLED
+from appswitch.table import outsiders
 from appswitch.trap import handoff, real_port
 from appswitch.trap.backlog_waiters import RETRY
 from appswitch.trap.calls import accept
@@ -220,6 +221,10 @@ class PublishedPorts:
         client = pack(host)
         full: Service | None = None
         takers = self._takers(worker, gate)
+        if takers and not (takers := outsiders.allowed(worker.table, client, takers)):
+            worker.counters.add("denied")
+            real_port.reset(sock)
+            return True
         ordered = worker.balancer.order_for(takers, client)
         worker.balancer.count(ordered)
         for row in ordered:

@@ -1,0 +1,139 @@
+"""A gateway beside HAProxy in TCP mode: a client outside, both on one host, the servers on others.
+
+The hosts are those of the tests: tests/ must be on the path.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import resource
+import socket
+import subprocess
+import sys
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
+from functools import partial
+from pathlib import Path
+
+from gateway.edge import Edge
+from support.modes import MYSELF
+from support.program import wait_until
+
+from . import page
+from .lab import Lab
+from .procs import Unavailable, brief
+from .report import gateway as report
+
+_GATEWAY = "10.78.0.1"
+_NGINX = """
+daemon off; master_process off; pid {folder}/nginx{port}.pid; events {{ worker_connections 30000; }}
+http {{ access_log off; keepalive_requests 1000000; server {{ listen {port} backlog=4096; return 200 ok; }} }}
+"""
+_HAPROXY = """
+global
+  nbthread 1
+  maxconn {connections}
+  maxpipes 100
+defaults
+  mode tcp
+  option splice-auto
+  timeout connect 10s
+  timeout client 10m
+  timeout server 10m
+"""
+_DESCRIPTORS = min(1 << 16, resource.getrlimit(resource.RLIMIT_NOFILE)[1])
+#: Each connection takes two descriptors.
+_COUNTS = [count for count in report.COUNTS if 2 * count + 1000 <= _DESCRIPTORS]
+_MICROSECONDS = {"us": 1, "ms": 1e3, "s": 1e6}
+
+
+class Way:
+    """To nginx at `port`, and to iperf at the next. `pid`: of what stands between."""
+
+    def __init__(self, lab: Lab, edge: Edge, variant: str, port: int) -> None:
+        self._settings, self._port = lab.settings, port
+        host, ports = edge.b if variant == report.NO_CORE else edge.a, (port, port + 1)
+        direct = variant == report.DIRECT
+        self._client, self._address = (edge.g1.namespace, host.address) if direct else (edge.outside, _GATEWAY)
+        config = lab.folder / f"nginx{port}.conf"
+        config.write_text(_NGINX.format(folder=lab.folder, port=port))
+        servers = ["sh", "-c", f"iperf -s -p {port + 1} & exec nginx -e stderr -c {config}"]
+        if variant in (report.DIRECT, report.HAPROXY):
+            host.start(servers, "servers", MYSELF)
+        else:
+            at = [] if variant == report.EXPOSED else ["--at=gateways"]
+            host.run(servers, name=f"servers{port}", options=[*(f"--expose={each}" for each in ports), *at])
+        self._pid = edge.g1.role("gateway")
+        if variant in (report.HAPROXY, report.EXPOSED):
+            config = lab.folder / f"haproxy{port}.conf"
+            sections = (f"listen p{n}\n  bind {_GATEWAY}:{n}\n  server s {host.address}:{n}\n" for n in ports)
+            config.write_text(_HAPROXY.format(connections=_COUNTS[-1] + 100) + "".join(sections))
+            self._pid = edge.g1.start(["haproxy", "-f", str(config)], "haproxy", MYSELF).pid
+        wait_until(lambda: self._client.call(self._answers), host.describe)
+
+    def _answers(self) -> bool:
+        try:
+            self._asked().close()
+        except OSError:
+            return False
+        return True
+
+    def _asked(self) -> socket.socket:
+        sock = socket.create_connection((self._address, self._port), 10)
+        sock.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        if not sock.recv(1000):
+            raise ConnectionResetError
+        return sock
+
+    def _find(self, pattern: str, *command: str) -> tuple[str, ...]:
+        said = self._client.do(*command)
+        if "Socket errors" in said or not (found := re.search(pattern, said, re.MULTILINE)):
+            raise Unavailable(f"errors, or no figure: {brief(said)}")
+        return found.groups()
+
+    def speed(self, cell: str) -> float:
+        seconds = f"{2 * self._settings.requests_s:.0f}"
+        wrk = "wrk", "-t1", "-d", seconds, f"http://{self._address}:{self._port}/"
+        if cell == report.NEW:
+            return float(*self._find(r"^Requests/sec: +(\S+)", *wrk, "-c16", "-H", "Connection: close"))
+        if cell == report.LATENCY:
+            number, unit = self._find(r"^ +50% +([\d.]+)(\w+)", *wrk, "-c1", "--latency")
+            return float(number) * _MICROSECONDS[unit]
+        iperf = f"iperf -c {self._address} -p {self._port + 1} -l {report.SIZES[cell]} -t {seconds} -y C"
+        return float(*self._find(r"^(?:[^,]*,){8}([1-9]\d*)", *iperf.split())) / 1e9
+
+    def memory(self) -> list[float]:
+        """MiB that the process has resident with each of `_COUNTS` idle connections."""
+        found, there = [], 0
+        with ExitStack() as held:
+            for count in _COUNTS:
+                self._client.call(lambda more=count - there: [held.enter_context(self._asked()) for _ in range(more)])
+                there, pages = count, int(Path(f"/proc/{self._pid}/statm").read_text().split()[1])
+                found.append(pages * resource.getpagesize() / 2**20)
+        return found
+
+
+def measure(lab: Lab, cases: Sequence[str]) -> None:
+    if os.geteuid() != 0:
+        raise Unavailable("network namespaces need root: run this with sudo")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (_DESCRIPTORS, _DESCRIPTORS))
+    try:
+        with closing(Edge(lambda _: Path(sys.executable).with_name("appswitch"))) as edge:
+            for host in edge:
+                host.namespace.sysctl("net/ipv4/tcp_max_tw_buckets", 0)  # or one run would use the next one's ports up
+            edge.begin(g1=("--gateway", _GATEWAY), a=())
+            edge.b.up("--join", edge.token, env={"APPSWITCH_WITHOUT": "core"})
+            ways = {name: Way(lab, edge, name, 8000 + 2 * index) for index, name in enumerate(report.VARIANTS)}
+            if report.SPEED in cases:
+                variants = {name: way.speed for name, way in ways.items()}
+                lab.alternate(report.SPEED, report.CELLS, variants, partial(lab.results.put, report.SPEED))
+            for name in (report.HAPROXY, report.GATEWAY) if report.MEMORY in cases else ():
+                for count, size in zip(_COUNTS, ways[name].memory(), strict=True):
+                    lab.results.put(report.MEMORY, str(count), name, [size])
+    except (AssertionError, OSError, subprocess.TimeoutExpired) as error:
+        raise Unavailable(f"the hosts failed: {str(error)[:3000]}") from None
+
+
+if __name__ == "__main__":
+    sys.exit(page.main(page.Page(report.NAME, [report.SPEED, report.MEMORY], measure, report.files)))

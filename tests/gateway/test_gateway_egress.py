@@ -1,0 +1,160 @@
+"""Programs go out by gateways."""
+
+import os
+import re
+import signal
+import socket
+from contextlib import ExitStack
+from socket import SOCK_DGRAM, SOCK_STREAM
+
+import dnslib
+import pytest
+
+from appswitch.header import egress
+from appswitch.header.connection import Sender
+from appswitch.header.keys import KeyRing
+from appswitch.model.address import pack
+from appswitch.model.party import Party
+from appswitch.table import gateways
+from appswitch.table.store import Table
+from gateway.edge import GATEWAY, OUTSIDE4, OUTSIDE6, SERVE
+from support.program import DEADLINE, wait_until
+
+BOTH = {"10.78.0.1", "10.78.0.2"}
+
+
+def resolve(query, _peer):
+    reply = dnslib.DNSRecord.parse(query).reply()
+    if (str(reply.q.qname), reply.q.qtype) == ("far.test.", dnslib.QTYPE.A):
+        reply.add_answer(*dnslib.RR.fromZone(f"far.test. 0 A {OUTSIDE4}"))
+    return reply.pack()
+
+
+@pytest.fixture(scope="module")
+def edge(lab):
+    lab.begin(g1=GATEWAY, g2=GATEWAY[2:], a=("--egress", "gateway"))
+    with ExitStack() as servers:
+        servers.enter_context(lab.server(OUTSIDE4, 53, SOCK_DGRAM, resolve))
+        for address in (OUTSIDE4, OUTSIDE6):
+            for kind in (SOCK_STREAM, SOCK_DGRAM):
+                servers.enter_context(lab.server(address, 7, kind))
+        yield lab
+
+
+@pytest.fixture
+def client(edge, actor_on):
+    started = actor_on(edge.a, "client")
+    started(SERVE + f"FAR = {OUTSIDE4!r}")
+    return started
+
+
+def real_port(host):
+    table = Table(str(host.run_dir / "table"), readonly=True)
+    try:
+        return gateways.gateways(table.records, "")[0].connections
+    finally:
+        table.close()
+
+
+def test_connections_and_datagrams_are_balanced_over_the_gateways(client):
+    for far, seen in ((OUTSIDE4, BOTH), (OUTSIDE6, {"fd78::1", "fd78::2"})):
+        for function in ("hear", "by_udp"):
+            assert set(client(f"[{function}({far!r}, 7) for _ in range(30)]")) == seen
+    own, peer = client("story(call(FAR, 7))")
+    assert (own[0], peer) == (client("gethostbyname('client')"), [OUTSIDE4, 7])
+
+
+def test_a_program_may_choose_otherwise_than_its_host(edge, actor_on):
+    for way, error in (("allow", "ENETUNREACH"), ("deny", "EACCES")):
+        direct = actor_on(edge.a, options=["--egress", way])
+        assert direct(f"outcome({OUTSIDE4!r}, 7)") == error
+        assert direct.errno("gethostbyname('far.test.')")
+
+
+def test_names_are_asked_of_the_gateways_resolvers(client):
+    assert client("hear('far.test.', 7)") in BOTH
+
+
+def test_the_destinations_error_is_the_programs(edge, client):
+    assert client("outcome(FAR, 8)") == client("begin_call(FAR, 8)[1]") == "ECONNREFUSED"
+    assert client.errno("by_udp(FAR, 8)") == "ECONNREFUSED"
+    assert client("outcome('192.0.2.1', 7)") == "ENETUNREACH"  # the lab has no route to there
+    assert client("[(os.get_blocking(s.fileno()), code) for s, code in [begin_call(FAR, 7)]]") == [[False, 0]]
+    edge.outside.drop("tcp dport 9")
+    assert client("begin_call(FAR, 9)[1]") == "ETIMEDOUT"
+
+
+def test_a_connect_that_signals_interrupt_is_made_once(edge, client):
+    edge.outside.drop("tcp dport 7")
+    before = sum(host.counters()["gateway_out"] for host in (edge.g1, edge.g2))
+    client("import signal; signal.signal(14, lambda *_: None); signal.siginterrupt(14, False)")
+    client.begin("signal.setitimer(0, 0.05, 0.05) and hear(FAR, 7)")
+    wait_until(edge.outside.dropped, lambda: "the gateway's first try")
+    edge.outside.pass_all()
+    assert client.end() in BOTH
+    assert sum(host.counters()["gateway_out"] for host in (edge.g1, edge.g2)) == before + 1
+
+
+def test_a_gateway_that_hangs_is_passed_over(edge, client):
+    os.kill(gateway := edge.g2.role("gateway"), signal.SIGSTOP)
+    try:
+        assert client("[hear('far.test.', 7) for _ in range(4)]") == ["10.78.0.1"] * 4
+    finally:
+        os.kill(gateway, signal.SIGCONT)
+
+
+def test_a_header_of_another_key_leads_nowhere(edge):
+    place, far = real_port(edge.g1), pack(OUTSIDE4)
+    row, party = egress.row(place, far, 7), Party("x", far)
+    header = Sender(os.urandom).write(KeyRing([bytes(32)]), row, far, 1, far, 7, (), party)
+    with edge.b.namespace.call(lambda: socket.create_connection(place.address, DEADLINE)) as sock:
+        sock.sendall(header + egress.PATIENT)
+        with pytest.raises(ConnectionResetError):
+            sock.recv(100)
+    assert edge.g1.counters()["header_forged"] == 1
+
+
+def test_with_one_gateway_left_and_with_none(edge, client, publish):
+    """Last, for it takes the gateways down."""
+    client("held = [socket(type=SOCK_DGRAM) for _ in range(20)]")
+    talk = "[s.sendto(b'?', (FAR, 7)) and events(s, 1, 1) and s.recv(99).decode() for s in held]"
+    wait_until(lambda: set(client(talk)) == BOTH, lambda: "conversations by both")
+    edge.g2.cli("down")
+    edge.await_gateways(edge.a, 1)
+    wait_until(lambda: set(client(talk)) == {"10.78.0.1"}, lambda: "conversations to move")
+
+    # Of the gateway's own host only what is published is reached.
+    publish(edge.a, "shop", 443)
+    edge.await_word("shop", 443)
+    assert client("call('10.78.0.1', 443).recv(4).decode()") == "shop"
+    assert client("outcome('10.77.0.1', 7942)") == "EACCES"
+    assert client.errno("by_udp('10.78.0.1', 8)") not in (None, "ECONNREFUSED")
+    assert "gateway g1: a gateway does not lead to its own host" in str(edge.a.ask("denials"))
+
+    # Each host asks its own policy: here the client's has not heard of it.
+    policy = edge.g1.base / "policy.toml"
+    policy.write_text(f'[[rule]]\nfrom = {{}}\nto = {{ outside = true, ip = "{OUTSIDE4}" }}\naction = "deny"\n')
+    os.kill(router := edge.a.role("router"), signal.SIGSTOP)
+    try:
+        edge.g1.cli("policy", "apply", str(policy))
+        assert client("outcome(FAR, 7)") == "EACCES"
+        assert client.errno("by_udp(FAR, 7)")
+        assert client(f"hear({OUTSIDE6!r}, 7)") == "fd78::1"
+    finally:
+        os.kill(router, signal.SIGCONT)
+    assert re.match("gateway g1: the rule at line 1 ", edge.a.ask("denials")[-1]["rule"])
+    for call in ("hear(FAR, 70)", "by_udp(FAR, 71)"):
+        wait_until(
+            lambda call=call: (
+                client.errno(call)
+                and any(
+                    str(row["port"]) in call and row["rule"].startswith("the rule") for row in edge.a.ask("denials")
+                )
+            ),
+            lambda: "the client's host to deny it",
+        )
+
+    edge.g1.cli("down")
+    edge.await_gateways(edge.a, 0)
+    assert client(f"outcome({OUTSIDE6!r}, 7)") == "EACCES"
+    assert "no host with --egress-gateway" in edge.a.ask("denials")[-1]["rule"]
