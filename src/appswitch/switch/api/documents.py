@@ -5,6 +5,9 @@ A later version may add keys. Times are ISO 8601 in UTC; a key that ends in `_s`
 
 from typing import Annotated, Any, NotRequired, TypedDict
 
+#: The header that says what a list lacks, as a JSON list of sentences.
+WARNINGS = "AppSwitch-Warnings"
+
 Tags = Annotated[list[str], "Each is KEY=VALUE."]
 Time = Annotated[str, "ISO 8601, in UTC."]
 Host = Annotated[str | None, "The host's name in its cluster; null outside a cluster."]
@@ -40,6 +43,7 @@ class Status(TypedDict):
     workers: int
     restarts: int
     processes: list[Process]
+    problems: list[str]
     counters: dict[str, int]
     cluster: Annotated[dict[str, Any] | None, "Its label and key, and this host's name and address."]
     unserved: Annotated[list[dict[str, Any]], "Programs that have outlived their switch."]
@@ -123,6 +127,8 @@ class Denial(TypedDict):
     destination: str
     port: int
     rule: str
+    count: Annotated[int, "How often it happened between first and time."]
+    first: Time
     program: ProgramId
     tags: Tags
 
@@ -185,3 +191,91 @@ class Key(TypedDict):
     hosts: Annotated[int, "How many hosts have it."]
     of: Annotated[int, "How many hosts there are."]
     missing: list[dict[str, str]]
+
+
+class Policy(TypedDict):
+    """One version of the policy."""
+
+    version: int
+    id: str
+    current: bool
+    cut: bool
+    time: Time
+    user: str
+    host: Host
+    note: str
+    text: NotRequired[Annotated[str, "The TOML document; not in the list of versions."]]
+
+
+class Flow(TypedDict):
+    """One connect, or the start of one conversation over UDP."""
+
+    time: Time
+    client: str
+    program: int | None
+    client_host: Host
+    service: Annotated[str | None, "Null for an address outside, and for one that nobody has."]
+    destination: str
+    port: int
+    protocol: str
+    instance: int | None
+    host: Annotated[str | None, "Of the instance."]
+    transport: str | None
+    verdict: Annotated[str, "allowed, audit, denied, refused or failed."]
+    rule: Annotated[str | None, "The rule that decided, or why it failed."]
+    setup_us: int | None
+
+
+class Event(TypedDict):
+    """Something came, went or changed."""
+
+    time: Time
+    host: Host
+    kind: Annotated[str, "service, program, host, policy or key."]
+    action: Annotated[str, "came, went or changed."]
+    name: str
+    detail: str
+
+
+class Gap(TypedDict):
+    """A line of a stream that says what the stream lacks."""
+
+    warning: str
+
+
+class Load(TypedDict):
+    """What happened in the seconds that were asked for, and what is open now."""
+
+    connects: int
+    connects_per_s: float
+    refusals: int
+    refusals_per_s: float
+    reason: Annotated[str | None, "Of the last refusal."]
+    open: int
+    setup_median_us: int | None
+    setup_p99_us: int | None
+
+
+class ServiceLoad(Load):
+    """The load of one service on one host."""
+
+    name: str
+    host: Host
+    instances: int
+
+
+class Link(Load):
+    """The load that one client puts on one service."""
+
+    client: str
+    client_host: Host
+    service: Annotated[str, "Its name, else its address."]
+    host: Host
+
+
+class Traffic(TypedDict):
+    """Who talks to whom."""
+
+    services: list[ServiceLoad]
+    links: list[Link]
+    warnings: list[str]
