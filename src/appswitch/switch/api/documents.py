@@ -87,6 +87,8 @@ class Service(TypedDict):
     since_s: float
     host: Host
     weight: int
+    state: Annotated[str, "up, slow, stalled, starting, unhealthy, draining or stopping."]
+    state_reason: Annotated[str | None, "Known on the instance's own host."]
     uid: int
     published: Annotated[list[str], "Ports of this host that lead to it, as ip:port."]
 
