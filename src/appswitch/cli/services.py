@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from appswitch.cli.ask import ask, ask_for_json
 from appswitch.cli.main import show
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Values
@@ -23,26 +21,22 @@ def main(values: Values) -> int:
             row["protocol"],
             row["host"],
             row["program"],
-            _state(row),
+            row.get("state", "up"),  # a switch of version 0.1.0 tells none
             row["bound"],
             row["address"],
             row["published"],
             row["tags"],
             row["balance"],
             age(row["since_s"]),
+            row.get("state_reason"),
         )
         for row in found
     ]
     header = (
         *("NAME", "VIP", "PORT", "PROTOCOL", "HOST", "PROGRAM", "STATE"),
-        *("BOUND", "ADDRESS", "PUBLISHED", "TAGS", "BALANCE", "AGE"),
+        *("BOUND", "ADDRESS", "PUBLISHED", "TAGS", "BALANCE", "AGE", "REASON"),
     )
     return report(values, found, header, rows)
-
-
-def _state(row: dict[str, Any]) -> str:
-    state = row.get("state", "up")  # a switch of version 0.1.0 tells none
-    return f"{state} ({row['state_reason']})" if row.get("state_reason") else str(state)
 
 
 COMMAND = Command(
