@@ -54,9 +54,7 @@ class Loads:
         self._switch, self._python = switch, python
         self._file = Path(shutil.copyfile(SOURCES / "load.py", public / "load.py"))
         self._file.chmod(0o644)
-        # The fewest: asking takes some for a moment.
-        looks = [self._open_files() for _ in range(5)]
-        self._files_before = {role: min(look[role] for look in looks) for role in looks[0]}
+        self.expect_descriptors_of(switch)
         self._servers = [
             self._start("serve", name="web"),
             self._start("serve", name="tcp", options=("--transport", "tcp")),
@@ -69,6 +67,12 @@ class Loads:
         self._served = self._rows()
         assert len(self._served) == 8
         self._passers = Passers(switch, [python, "-S", self._file, "pass"])
+
+    def expect_descriptors_of(self, idle: Switch) -> None:
+        """In the end the switch must hold as many as this one does now."""
+        # The fewest: asking takes some for a moment.
+        looks = [self._open_files(idle) for _ in range(5)]
+        self._files_before = {role: min(look[role] for look in looks) for role in looks[0]}
 
     def close(self) -> None:
         self._passers.stop()
@@ -117,9 +121,9 @@ class Loads:
         """Of the servers; other listeners come and go."""
         return sorted((row["name"], row["port"]) for row in self._switch.services() if row["name"] in ("web", "tcp"))
 
-    def _open_files(self) -> dict[str, int]:
+    def _open_files(self, other: Switch | None = None) -> dict[str, int]:
         """How many descriptors those have who hold the programs'."""
-        now = roles(self._switch)
+        now = roles(other or self._switch)
         return {role: len(os.listdir(f"/proc/{now[role]}/fd")) for role in ("supervisor", "keeper") if role in now}
 
 

@@ -162,7 +162,9 @@ def test_upgraded_under_load(
         assert "cannot be taken over by version" in refused.stderr
         shop.end_waiting()
         shop.close()
-        loads._files_before["supervisor"] += 1  # the host's /etc is watched, too
+        fresh = new_switch()
+        fresh.up("--workers", "2", *cluster_of_one())
+        loads.expect_descriptors_of(fresh)
         loads.finish()
 
 
