@@ -244,7 +244,7 @@ def test_egress_may_be_denied(shared: Switch, actor: Start, host4: HostServer) -
     assert client("outcome('near', 80)") == "near"
     assert host4.peers == []
     rows = [row for row in shared.cli("denials", "-o", "json") if row["client"] == "caged"]
-    assert [(row["destination"], row["port"]) for row in rows] == [(host4.address, host4.port)] * 2
+    assert [(row["destination"], row["port"], row["count"]) for row in rows] == [(host4.address, host4.port, 2)]
     assert all("--egress deny" in row["rule"] for row in rows)
     after = shared.cli("status", "-o", "json")
     assert after["denied"] - before["denied"] == 2

@@ -139,7 +139,7 @@ def test_policy_holds_for_each_conversation(shared: Switch, udp_actor: Start) ->
     stranger(f"s = udp(); [s.sendto(b'?', ('{vip}', 4000)) for _ in range(50)]")
     wait_until(lambda: denied() >= 3, lambda: "three denials")
     # One for a conversation and second, of three conversations.
-    wait_until(lambda: len(rows()) == denied(), lambda: f"as many rows as denials, {denied()}: {rows()}")
+    wait_until(lambda: sum(row["count"] for row in rows()) == denied(), lambda: f"all denials, {denied()}: {rows()}")
     assert denied() <= 3 * (1 + time.monotonic() - began)
     assert {(row["service"], row["port"], row["rule"]) for row in rows()} == {
         ("udp-guarded", 4000, "service has group 1, client has none")

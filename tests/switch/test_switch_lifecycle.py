@@ -299,7 +299,18 @@ def test_denials_tell_who_wanted_what_and_which_rule_refused(switch: Switch, pyt
     refused = switch.check([python, "-c", call], name="caller", tags=["group=2"], status=1)
     assert "PermissionError: [Errno 13]" in refused.stderr
     [row] = switch.cli("denials", "-o", "json")
-    assert list(row) == ["time", "client", "service", "destination", "port", "rule", "program", "tags"]
+    assert list(row) == [
+        "time",
+        "client",
+        "service",
+        "destination",
+        "port",
+        "rule",
+        "program",
+        "tags",
+        "count",
+        "first",
+    ]
     assert (row["client"], row["service"], row["port"], row["tags"]) == ("caller", "web", 80, ["group=2"])
     assert datetime.fromisoformat(row["time"]).tzinfo is not None
     assert switch.cli("status", "-o", "json")["denied"] == 1

@@ -4,7 +4,8 @@ from appswitch.model.address import pack
 from appswitch.model.exposure import PATIENCE, Exposure
 from appswitch.model.identity import Identity
 from appswitch.switch.published_ports import problem
-from appswitch.switch.queries.queries import live_connections, summed
+from appswitch.switch.queries.connections import live_connections
+from appswitch.switch.queries.queries import summed
 from appswitch.switch.registry import Entry
 from appswitch.trap.options import ProgramOptions
 from appswitch.trap.sockets import EGRESS, TCP, UNIX, End

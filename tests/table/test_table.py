@@ -12,7 +12,8 @@ from hypothesis import strategies as st
 from appswitch.model.identity import Claim
 from appswitch.model.service import Place, Service
 from appswitch.table import codec, counters, poke
-from appswitch.table.store import AT_ONCE, DENIALS_KEPT, Table
+from appswitch.table.denials import KEPT as DENIALS_KEPT
+from appswitch.table.store import AT_ONCE, Table
 
 ADDRESS = st.binary(min_size=16, max_size=16)
 TEXT = st.text(max_size=20)

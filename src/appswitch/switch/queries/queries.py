@@ -5,7 +5,6 @@ Times go out as ISO 8601 in UTC, lengths of time in seconds, addresses as text.
 
 from __future__ import annotations
 
-import datetime
 import os
 import time
 from collections.abc import Callable, Iterable
@@ -14,25 +13,22 @@ from dataclasses import replace
 from typing import Any
 
 from appswitch import __version__
-from appswitch.linux import features, namespace, other_namespace, procfs, sock_diag
-from appswitch.model.address import show, unpack
+from appswitch.linux import features, namespace, procfs, sock_diag
+from appswitch.model.address import unpack
 from appswitch.model.identity import Tags
 from appswitch.model.service import TCP, UDP, Service
 from appswitch.model.states import UP
 from appswitch.switch import logfile, member_list, other_hosts, published_ports, unserved_programs
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.policy import exchange
-from appswitch.switch.queries import inspection, port_owners, resolution
+from appswitch.switch.queries import history, inspection, port_owners, resolution, traffic
+from appswitch.switch.queries.connections import connections
 from appswitch.switch.queries.gateways import Gateways
-from appswitch.switch.queries.view import View, ask_programs
+from appswitch.switch.queries.view import PROTOCOLS, Row, View, iso
 from appswitch.switch.registry import Entry
 from appswitch.table import counters
 from appswitch.table.store import Table
 from appswitch.trap import core, sigpipe
-from appswitch.trap.sockets import EGRESS, INGRESS, KINDS, OF_HOST, UNIX, End, read_ends
-
-Row = dict[str, Any]
-_PROTOCOLS = {TCP: "tcp", UDP: "udp"}
 
 
 def answer(view: View, operation: str, message: dict[str, Any]) -> Any:
@@ -42,21 +38,11 @@ def answer(view: View, operation: str, message: dict[str, Any]) -> Any:
         os.setpriority(os.PRIO_PROCESS, 0, max(0, os.getpriority(os.PRIO_PROCESS, 0)))
     table = Table(view.run_dir.table, readonly=True)
     try:
-        if operation == "ps":
-            return ps(view, table, message)
-        if operation == "hosts":
-            return other_hosts.forward(view.run_dir, table, view.asker, message)
-        if operation == "resolve":
-            return resolution.resolution(view, table, live_services(table), message)
-        if operation == "inspect":
-            return inspect(view, table, message)
-        answers = {"status": status, "services": services, "denials": denials, "members": members}
-        return answers[operation](view, table)
+        if operation in _LISTINGS:
+            return _LISTINGS[operation](view, table)
+        return _WITH_ARGUMENTS[operation](view, table, message)
     finally:
         table.close()  # gives its reader's slot back
-
-
-OPERATIONS = frozenset({"status", "ps", "services", "denials", "members", "inspect", "resolve", "hosts"})
 
 
 def status(view: View, table: Table) -> Row:
@@ -78,7 +64,7 @@ def status(view: View, table: Table) -> Row:
         "processes": [{"role": role, "pid": pid} for role, pid in view.processes],
         "counters": total,
         "cluster": view.cluster,
-        "gateway": Gateways(table, _own(view)).status(),
+        "gateway": Gateways(table, view.host).status(),
         "unserved": [
             {"pid": row["pid"], "uid": row["uid"], "name": row["name"], "command": row["argv"]}
             for row in unserved_programs.living(view.run_dir)
@@ -125,11 +111,6 @@ def live_services(table: Table) -> list[Service]:
     return [row for row in rows if row.proto == UDP or listeners.get(row.cookie)]
 
 
-def _own(view: View) -> str | None:
-    """This host's name in its cluster."""
-    return view.cluster["name"] if view.cluster else None
-
-
 def _is_published(row: Service) -> bool:
     """Can a port of this host lead to it?"""
     return not row.remote and row.proto == TCP
@@ -137,7 +118,7 @@ def _is_published(row: Service) -> bool:
 
 def services(view: View, table: Table) -> list[Row]:
     now = time.time()
-    own = _own(view)
+    own = view.host
     rows = live_services(table) + [row for row in table.all_services() if row.remote]
     rows.sort(key=lambda row: (row.vip, row.port, row.proto, row.since, row.host, row.instance))
     gateways = Gateways(table, own)
@@ -147,7 +128,7 @@ def services(view: View, table: Table) -> list[Row]:
             "name": row.name,
             "vip": unpack(row.vip),
             "port": row.port,
-            "protocol": _PROTOCOLS.get(row.proto, str(row.proto)),
+            "protocol": PROTOCOLS.get(row.proto, str(row.proto)),
             "instance": row.instance,
             "program": row.program,
             "bound": unpack(row.bound),
@@ -174,7 +155,7 @@ def inspect(view: View, table: Table, message: dict[str, Any]) -> Row:
     target = message.get("target")
     if not isinstance(target, str):
         raise SwitchError("the request is not as this switch knows it: use `appswitch` of the same version")
-    entries, rows = inspection.select(target, view.entries, services(view, table), table, _own(view))
+    entries, rows = inspection.select(target, view.entries, services(view, table), table, view.host)
     chosen = replace(view, entries=entries)
     # Connections of all, for over TCP both ends are in the network of the client.
     return inspection.compose(
@@ -187,7 +168,7 @@ def members(view: View, table: Table) -> list[Row]:
     if not found:
         return []
     count = table.counts()
-    gateways = Gateways(table, _own(view))
+    gateways = Gateways(table, view.host)
     own = len(live_services(table))
     return [
         {
@@ -195,7 +176,7 @@ def members(view: View, table: Table) -> list[Row]:
             "address": record["address"],
             "port": record["port"],
             "state": record["state"],
-            "since": iso(record["since"]),
+            "since": iso(member_list.since(record)),
             "services": (own if record["own"] else count[name]) if member_list.is_switch(record) else None,
             "programs": record["programs"] if member_list.is_switch(record) else None,
             "own": record["own"],
@@ -270,48 +251,6 @@ def _process(entry: Entry) -> int:
     return next((pid for pid in procfs.processes() if procfs.network_namespace(pid) == place), entry.pid)
 
 
-def connections(view: View) -> list[Row]:
-    """Every open end of a connection in a program's hands."""
-    ends = []
-    for name in sorted(os.listdir(view.run_dir.state)):
-        if name.startswith("ends-"):
-            ends += list(read_ends(f"{view.run_dir.state}/{name}"))
-    if not ends:
-        return []
-    names = {entry.number: entry.identity.label for entry in view.entries}
-    return live_connections(ends, names, lambda kind: _live(view, kind))
-
-
-def live_connections(ends: list[End], names: dict[int, str], live: Callable[[int], set[int]]) -> list[Row]:
-    """Rows of the ends whose sockets still exist; `live` gives the cookies of those of a kind."""
-    cookies = {kind: live(kind) for kind in {end.kind for end in ends}}
-    return [
-        {
-            "program": end.program,
-            "name": names[end.program],
-            "local": show(*end.local),
-            "peer": show(*end.peer),
-            "side": "server" if end.server else "client",
-            "transport": KINDS[end.kind],
-        }
-        for end in sorted(ends, key=lambda end: (end.program, end.local, end.peer))
-        if not end.closed and end.program in names and end.cookie in cookies[end.kind]
-    ]
-
-
-def _live(view: View, kind: int) -> set[int]:
-    found: set[int] = set()
-    for entry in view.entries:
-        if entry.container and kind in (INGRESS, EGRESS):
-            with other_namespace.of_socket(entry.fds["engine"][0]), sock_diag.open_socket() as netlink:
-                found |= sock_diag.tcp_cookies(netlink)
-    if kind == UNIX or kind in OF_HOST:
-        with sock_diag.open_socket() as netlink:
-            return sock_diag.unix_cookies(netlink) if kind == UNIX else found | sock_diag.tcp_cookies(netlink)
-    ask_programs(view, view.entries, lambda netlink: found.update(sock_diag.tcp_cookies(netlink)))
-    return found
-
-
 def denials(_: View, table: Table) -> list[Row]:
     return [
         {
@@ -323,13 +262,11 @@ def denials(_: View, table: Table) -> list[Row]:
             "rule": row["rule"],
             "program": row["program"],
             "tags": row["tags"],
+            "count": row.get("count", 1),
+            "first": iso(row.get("first", row["time"])),
         }
         for row in table.denials()
     ]
-
-
-def iso(moment: float) -> str:
-    return datetime.datetime.fromtimestamp(moment, datetime.UTC).isoformat(timespec="milliseconds")
 
 
 def _tags(tags: Tags) -> list[str]:
@@ -341,3 +278,22 @@ def _endpoint(real: tuple[str, int]) -> str | None:
     if not host:
         return None
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+_LISTINGS: dict[str, Callable[[View, Table], object]] = {
+    "status": status,
+    "services": services,
+    "denials": denials,
+    "members": members,
+    "flow_totals": traffic.flow_totals,
+}
+_WITH_ARGUMENTS: dict[str, Callable[[View, Table, Row], object]] = {
+    "ps": ps,
+    "inspect": inspect,
+    "resolve": lambda view, table, message: resolution.resolution(view, table, live_services(table), message),
+    "hosts": lambda view, table, message: other_hosts.forward(view.run_dir, table, view.asker, message),
+    "flows": history.flows,
+    "events": history.events,
+    "traffic": traffic.traffic,
+}
+OPERATIONS = frozenset({*_LISTINGS, *_WITH_ARGUMENTS})

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime
 import fcntl
 import ipaddress
 import os
@@ -12,9 +13,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from appswitch.model.identity import DEFAULT_RANGE
+from appswitch.model.service import TCP, UDP
 from appswitch.switch.paths import RunDir
 from appswitch.switch.registry import Entry
 
+Row = dict[str, Any]
+PROTOCOLS = {TCP: "tcp", UDP: "udp"}
 _RANGE = ipaddress.IPv4Network(DEFAULT_RANGE)
 
 
@@ -33,6 +37,15 @@ class View:
     missing: tuple[tuple[str, str], ...] = ()
     #: The user who asks.
     asker: int = -1
+
+    @property
+    def host(self) -> str | None:
+        """This host's name in its cluster."""
+        return self.cluster["name"] if self.cluster else None
+
+
+def iso(moment: float) -> str:
+    return datetime.datetime.fromtimestamp(moment, datetime.UTC).isoformat(timespec="milliseconds")
 
 
 def ask_programs(view: View, entries: Iterable[Entry], ask: Callable[[socket.socket], None]) -> None:

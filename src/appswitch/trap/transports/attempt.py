@@ -8,14 +8,19 @@ import errno
 import fcntl
 import os
 import socket
+from collections.abc import Callable
+from functools import partial
 from socket import IPPROTO_TCP, SOL_SOCKET, TCP_INFO
 
 from appswitch.launch.namespace_setup import MAPPED_LOOPBACK
-from appswitch.linux import epoll, libc, procfs, sockaddr
+from appswitch.linux import clock, epoll, libc, procfs, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_PROTOCOL
 from appswitch.linux.view import release, view
-from appswitch.model.address import LOOPBACK4, LOOPBACK6, is_any, is_loopback, pack
+from appswitch.model.address import LOOPBACK4, LOOPBACK6, is_any, is_loopback, pack, unpack
+from appswitch.model.flow import Flow
+from appswitch.model.resolve import Reach, where
+from appswitch.model.service import Service
 from appswitch.trap.epolls import release_items
 from appswitch.trap.handoff import Note
 from appswitch.trap.program import Borrowed, Program, as_int, cookie_of
@@ -48,9 +53,14 @@ class Attempt:
     earlier connect() put it in and it is disconnected or failed. `dual`: the server listens on IPv6, and may be reached
     by IPv4. `to`: its program. `window`: the SO_RCVBUF that was set on its listener, as getsockopt() tells it, if that
     is known here. `flags` are known after `describe`, `registered` after `find_registrations`.
+    `reach`: the decision, when it goes to a service. `row`: the instance on this host that it goes to.
     """
 
+    reach: Reach
+    row: Service | None = None
+
     def __init__(self, worker: Worker, program: Program, call: Call, sock: Borrowed) -> None:
+        self.began = clock.now()
         self.worker = worker
         self.program = program
         self.call = call
@@ -171,6 +181,25 @@ class Attempt:
         )
         self.worker.ends.add(end, connected)
         return end
+
+    def flow(self, destination: bytes, port: int) -> Flow:
+        """As far as it is known without an instance."""
+        who = self.program.identity
+        vip, _ = where(who, destination)
+        name = next(iter(self.worker.table.names_of(vip) or ()), None)
+        return Flow(who.label, self.program.number, name, unpack(destination), port, IPPROTO_TCP)
+
+    def record(self, flow: Flow) -> None:
+        self.worker.flows.add(flow, self.began)
+
+    def record_connected(self, transport: str) -> None:
+        """Call it before the answer: the program may take our processor."""
+        if self.row is not None:
+            self.worker.flows.reached(self.program.number, self.reach, self.row, transport, self.began)
+
+    def recorder(self, transport: str) -> Callable[[Service, int], None]:
+        """What records an instance's errno, or 0, later."""
+        return partial(self.worker.flows.ended, self.program.number, self.reach, transport, self.began)
 
     def find_registrations(self) -> bool:
         """Where the caller's epolls have its socket, for `swap`; False when it cannot be moved there."""

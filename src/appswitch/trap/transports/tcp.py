@@ -56,6 +56,7 @@ def join(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) -> 
         end = attempt.remember(attempt.cookie, TCP, note, {}, in_progress=False)
         deliver(theirs.fileno(), note._replace(kind=TCP))
     attempt.worker.counters.add("tcp")
+    attempt.record_connected("tcp")
     if code:
         program.fail(call, code)
     elif not program.reply(call):

@@ -73,6 +73,7 @@ def join(attempt: Attempt, deliver: Deliver, note: Note, *, queued: bool = False
     finally:
         ours.close()
         theirs.close()
+    attempt.record_connected("unix")
     _answer(attempt, end, nonblocking)
 
 

@@ -1,0 +1,67 @@
+"""Events: what came, went or changed. Each function compares a thing before and after; None is its absence."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+from appswitch.model.address import unpack
+from appswitch.model.service import TCP, Service
+from appswitch.model.states import UP
+
+SERVICE, PROGRAM, HOST, POLICY, KEY = KINDS = "service", "program", "host", "policy", "key"
+CAME, WENT, CHANGED = "came", "went", "changed"
+_Record = Mapping[str, Any] | None
+_GONE = "failed", "left"
+_COMMAND = 120
+
+
+class Event(NamedTuple):
+    kind: str
+    action: str
+    name: str
+    detail: str
+
+
+def of_service(before: Service | None, after: Service | None, reason: str = "") -> list[Event]:
+    row = after or before
+    if row is None or (before and after and before.state == after.state):
+        return []
+    detail = f"port {row.port}/{'tcp' if row.proto == TCP else 'udp'} of program {row.program}"
+    if after and (before or row.state != UP):
+        detail += f" is {row.state}" + (reason and f": {reason}")
+    return [Event(SERVICE, _action(before, after), row.name or unpack(row.vip), detail)]
+
+
+def of_program(number: int, before: _Record, after: _Record) -> list[Event]:
+    record = after or before
+    if not record or (before and after and list(before.get("tags", ())) == list(after.get("tags", ()))):
+        return []
+    if before and after:
+        detail = f"program {number} has the tags: {', '.join(record['tags']) or 'none'}"
+    else:
+        detail = f"program {number}, pid {record.get('pid')}: {shlex.join(record.get('argv', ()))[:_COMMAND]}"
+    return [Event(PROGRAM, _action(before, after), record.get("name") or record.get("vip", ""), detail)]
+
+
+def of_host(name: str, before: _Record, after: _Record) -> list[Event]:
+    was_there, is_there = (record is not None and record["state"] not in _GONE for record in (before, after))
+    old, new = (
+        record and f"{record['state']}, at {record['address']}, version {record['version']}"
+        for record in (before, after)
+    )
+    if old == new or not (was_there or is_there):
+        return []
+    return [Event(HOST, _action(was_there, is_there), name, str(new or "forgotten"))]
+
+
+def of_keys(before: Sequence[str], after: Sequence[str]) -> list[Event]:
+    """By their names; the first seals."""
+    found = [Event(KEY, CAME, name, "installed") for name in after if name not in before]
+    found += [Event(KEY, CHANGED, name, "it seals from now on") for name in after[:1] if name not in before[:1]]
+    return found + [Event(KEY, WENT, name, "removed") for name in before if name not in after]
+
+
+def _action(before: object, after: object) -> str:
+    return CHANGED if before and after else CAME if after else WENT

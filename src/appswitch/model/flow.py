@@ -1,0 +1,72 @@
+"""A flow: what became of one connect() or of one conversation over UDP."""
+
+from __future__ import annotations
+
+import errno
+import os
+from fnmatch import fnmatchcase
+from typing import NamedTuple
+
+from appswitch.model.address import unpack
+from appswitch.model.policy import Verdict
+from appswitch.model.resolve import Reach
+from appswitch.model.service import Service
+
+ALLOWED, AUDIT, DENIED, REFUSED, FAILED = VERDICTS = "allowed", "audit", "denied", "refused", "failed"
+PASSED = ALLOWED, AUDIT
+NO_LISTENER, NO_OWNER = "no instance is ready at this port", "no program has this address"
+
+
+class Flow(NamedTuple):
+    """`program`: the client's on this host. `host`: the instance's; "" is this one. `rule`: or the reason."""
+
+    client: str
+    program: int | None
+    service: str | None
+    destination: str
+    port: int
+    protocol: int
+    verdict: str = ALLOWED
+    rule: str | None = None
+    transport: str | None = None
+    instance: int | None = None
+    host: str | None = None
+
+    def judged(self, verdict: Verdict, transport: str) -> Flow:
+        """Policy has let it pass."""
+        return self._replace(verdict=AUDIT if verdict.audit else ALLOWED, rule=verdict.rule, transport=transport)
+
+    def denied(self, rule: str) -> Flow:
+        return self._replace(verdict=DENIED, rule=rule, transport=None)
+
+    def refused(self, reason: str = NO_LISTENER) -> Flow:
+        return self._replace(verdict=REFUSED, rule=reason, transport=None)
+
+    def ended(self, code: int) -> Flow:
+        """With this errno, or 0."""
+        if code in (0, errno.EINPROGRESS):
+            return self
+        return self._replace(verdict=REFUSED if code == errno.ECONNREFUSED else FAILED, rule=os.strerror(code))
+
+
+def to_instance(client: str, row: Service, transport: str | None = None) -> Flow:
+    """Of a client that is no program of this host."""
+    found = Flow(client, None, row.name, unpack(row.vip), row.port, row.proto)
+    return found._replace(transport=transport, instance=row.instance, host=row.host)
+
+
+def reached(program: int, reach: Reach, row: Service, transport: str) -> Flow:
+    """`row`: the one of its instances that was picked."""
+    pairs = zip(reach.instances, reach.verdicts, strict=True)
+    verdict = next((one for each, one in pairs if each.instance == row.instance and each.host == row.host), None)
+    return (
+        to_instance(reach.client.label, row)._replace(program=program).judged(verdict or reach.verdicts[0], transport)
+    )
+
+
+def matches(pattern: str | None, *texts: object) -> bool:
+    """Does one of them fit a pattern with `*` and `?`, in any case? All fit None."""
+    if pattern is None:
+        return True
+    plain = pattern.lower().replace("[", "[[]")  # brackets belong to addresses
+    return any(text is not None and fnmatchcase(str(text).lower(), plain) for text in texts)

@@ -1,0 +1,49 @@
+"""Records how programs' conversations begin (table.flows)."""
+
+from __future__ import annotations
+
+from appswitch.linux import clock
+from appswitch.model.address import unpack
+from appswitch.model.flow import NO_LISTENER, NO_OWNER, Flow, reached
+from appswitch.model.policy import Verdict
+from appswitch.model.resolve import Reach, where
+from appswitch.model.service import UDP, Service
+from appswitch.relay.packets import Packet, Reason, stored
+from appswitch.relay.program import Program
+from appswitch.table.flows import Recorder
+from appswitch.table.store import Table
+
+
+class Recording:
+    def __init__(self, table: Table) -> None:
+        self._table, self._recorder, self._began = table, Recorder(table.directory), 0
+
+    def begin(self) -> None:
+        """The relay begins to decide."""
+        self._began = clock.now()
+
+    def reached(self, program: Program, reach: Reach, row: Service) -> None:
+        self._recorder.add(reached(program.id, reach, row, "remote" if row.remote else "relay"), self._began)
+
+    def left(self, program: Program, packet: Packet, verdict: Verdict) -> None:
+        transport = "gateway" if program.by_gateway else "egress"
+        self._recorder.add(self._flow(program, packet).judged(verdict, transport), self._began)
+
+    def found(self, program: Program, packet: Packet, host: str, instance: int) -> None:
+        """Another host was asked who takes it."""
+        self._recorder.add(self._flow(program, packet)._replace(transport="remote", host=host, instance=instance))
+
+    def denied(self, program: Program, packet: Packet, rule: str) -> None:
+        self._recorder.add(self._flow(program, packet).denied(rule))
+
+    def refused(self, program: Program, packet: Packet, reason: Reason) -> None:
+        if reason is Reason.POLICY:
+            self.denied(program, packet, "the policy of the server's host")
+        else:
+            self._recorder.add(self._flow(program, packet).refused(NO_LISTENER if reason is Reason.PORT else NO_OWNER))
+
+    def _flow(self, program: Program, packet: Packet) -> Flow:
+        who, destination = program.identity, stored(packet.destination)
+        assert who is not None
+        name = next(iter(self._table.names_of(where(who, destination)[0]) or ()), None)
+        return Flow(who.label, program.id, name, unpack(destination), packet.port, UDP)

@@ -1,0 +1,53 @@
+"""The connections that programs have open."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+
+from appswitch.linux import other_namespace, sock_diag
+from appswitch.model.address import show
+from appswitch.switch.queries.view import Row, View, ask_programs
+from appswitch.trap.sockets import EGRESS, INGRESS, KINDS, OF_HOST, UNIX, End, read_ends
+
+
+def connections(view: View) -> list[Row]:
+    """Every open end of a connection in a program's hands."""
+    ends = []
+    for name in sorted(os.listdir(view.run_dir.state)):
+        if name.startswith("ends-"):
+            ends += list(read_ends(f"{view.run_dir.state}/{name}"))
+    if not ends:
+        return []
+    names = {entry.number: entry.identity.label for entry in view.entries}
+    return live_connections(ends, names, lambda kind: _live(view, kind))
+
+
+def live_connections(ends: list[End], names: dict[int, str], live: Callable[[int], set[int]]) -> list[Row]:
+    """Rows of the ends whose sockets still exist; `live` gives the cookies of those of a kind."""
+    cookies = {kind: live(kind) for kind in {end.kind for end in ends}}
+    return [
+        {
+            "program": end.program,
+            "name": names[end.program],
+            "local": show(*end.local),
+            "peer": show(*end.peer),
+            "side": "server" if end.server else "client",
+            "transport": KINDS[end.kind],
+        }
+        for end in sorted(ends, key=lambda end: (end.program, end.local, end.peer))
+        if not end.closed and end.program in names and end.cookie in cookies[end.kind]
+    ]
+
+
+def _live(view: View, kind: int) -> set[int]:
+    found: set[int] = set()
+    for entry in view.entries:
+        if entry.container and kind in (INGRESS, EGRESS):
+            with other_namespace.of_socket(entry.fds["engine"][0]), sock_diag.open_socket() as netlink:
+                found |= sock_diag.tcp_cookies(netlink)
+    if kind == UNIX or kind in OF_HOST:
+        with sock_diag.open_socket() as netlink:
+            return sock_diag.unix_cookies(netlink) if kind == UNIX else found | sock_diag.tcp_cookies(netlink)
+    ask_programs(view, view.entries, lambda netlink: found.update(sock_diag.tcp_cookies(netlink)))
+    return found

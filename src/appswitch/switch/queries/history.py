@@ -1,0 +1,152 @@
+"""Answers to `flows` and `events`. Each host reads its part; the asked one merges the parts.
+
+A cursor tells, for each host and ring, how many records the caller has had.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import time
+from collections.abc import Callable, Sequence
+from operator import itemgetter
+from typing import Any
+
+from appswitch.linux import clock
+from appswitch.model.event import KINDS, Event
+from appswitch.model.flow import ALLOWED, VERDICTS, Flow, matches
+from appswitch.switch.paths import SwitchError
+from appswitch.switch.queries.parts import field, gather
+from appswitch.switch.queries.view import PROTOCOLS, Row, View, iso
+from appswitch.table import events as event_file
+from appswitch.table import flows as flow_files
+from appswitch.table.history import Reading
+from appswitch.table.store import Table
+
+LIMIT, LIMIT_MOST = 100, 10_000
+_TEXT, _NUMBER = str | None, int | None
+#: What another host's rows must have, beside their time.
+_SHAPES: dict[str, dict[str, Any]] = {
+    "flows": {"client": str, "program": _NUMBER, "client_host": _TEXT, "service": _TEXT, "destination": str}
+    | {"port": int, "protocol": str, "instance": _NUMBER, "host": _TEXT, "transport": _TEXT, "verdict": str}
+    | {"rule": _TEXT, "setup_us": _NUMBER},
+    "events": {"host": _TEXT, "kind": str, "action": str, "name": str, "detail": str},
+}
+
+
+def flows(view: View, table: Table, message: Row) -> Row:
+    client, service = field(message, "client", str), field(message, "service", str)
+    verdicts = _some_of(message, "verdicts", VERDICTS)
+    layouts = tuple({flow_files.OF_ALLOWED if one == ALLOWED else flow_files.OF_OTHERS for one in verdicts})
+
+    def select(fields: Sequence[Any]) -> Row | None:
+        flow = Flow(*fields)
+        address = f"[{flow.destination}]" if ":" in flow.destination else flow.destination
+        names = flow.service, flow.destination, f"{flow.service or address}:{flow.port}", f"{address}:{flow.port}"
+        if flow.verdict not in verdicts or not matches(client, flow.client) or not matches(service, *names):
+            return None
+        host = view.host if flow.host == "" else flow.host
+        return flow._asdict() | {"client_host": view.host, "host": host, "protocol": PROTOCOLS[flow.protocol]}
+
+    def part(request: Row) -> Row:
+        found = _part("flows", flow_files.read(view.run_dir.table, _seen(request), layouts), select, request)
+        if not flow_files.is_complete(view.run_dir.table):
+            found["warnings"].append(f"some flows are not recorded, for {view.run_dir} had no room")
+        return found
+
+    return _merged("flows", view, table, message, part)
+
+
+def events(view: View, table: Table, message: Row) -> Row:
+    name, kinds = field(message, "name", str), _some_of(message, "kinds", KINDS)
+
+    def select(fields: Sequence[Any]) -> Row | None:
+        event = Event(*fields)
+        return {"host": view.host, **event._asdict()} if event.kind in kinds and matches(name, event.name) else None
+
+    def part(request: Row) -> Row:
+        return _part("events", event_file.read(view.run_dir.table, _seen(request), kinds), select, request)
+
+    return _merged("events", view, table, message, part)
+
+
+def _part(what: str, readings: list[Reading], select: Callable[[Any], Row | None], request: Row) -> Row:
+    now, boot, limit = clock.now(), clock.boot(), _limit(request)
+    seconds = field(request, "seconds", int | float)
+    earliest = 0 if seconds is None else now - seconds * 1e9
+    found = []
+    for reading in readings:
+        rows = {key: select(fields) for key, fields in reading.descriptions.items()}
+        found += [(at, row, value) for at, key, value in reading.records if at >= earliest and (row := rows[key])]
+    found.sort(key=itemgetter(0))
+    shown = found[max(0, len(found) - limit) :]
+    if len(shown) == limit:
+        earliest = shown[0][0] if shown else now
+    lost, warnings = sum(reading.lost for reading in readings), []
+    whole_from = max((one.records[0][0] if one.records else now for one in readings if one.lost), default=0)
+    following = request.get("seen") is not None
+    if not following and whole_from > max(0, earliest):
+        warnings.append(
+            f"{lost:,} older {what} were overwritten: the last {(now - whole_from) / 1e9:,.1f} s are complete"
+        )
+    return {
+        "now": time.time(),
+        "rows": [row | {"time": boot + at / 1e9, "setup_us": value or None} for at, row, value in shown],
+        "seen": {reading.id: reading.written for reading in readings if reading.written},
+        "lost": lost + len(found) - len(shown) if following else 0,
+        "warnings": warnings,
+    }
+
+
+def _merged(what: str, view: View, table: Table, message: Row, part: Callable[[Row], Row]) -> Row:
+    if message.get("part"):
+        return part(message)
+    cursor, shape, asked = _cursor(message), _SHAPES[what], time.time()
+    rows: list[Row] = []
+    warnings: list[str] = []
+    lost = 0
+
+    def take(host: str, found: Row) -> None:
+        nonlocal lost
+        # A host whose clock is plainly not ours has its times moved to ours.
+        shift = 0 if asked <= found["now"] <= time.time() else asked - found["now"]
+        if not all(isinstance(row[key], kind) for row in found["rows"] for key, kind in shape.items()):
+            raise TypeError(what)
+        rows.extend([{"time": iso(row["time"] + shift)} | {key: row[key] for key in shape} for row in found["rows"]])
+        cursor[host] = _seen(found)
+        lost += int(found["lost"])
+        warnings.extend(f"{host}: {text}" if host else text for text in found["warnings"])
+
+    problems = gather(view, table, lambda host: message | {"cursor": None, "seen": cursor.get(host)}, part, take)
+    rows.sort(key=itemgetter("time"))
+    surplus = max(0, len(rows) - _limit(message))
+    return {
+        what: rows[surplus:],
+        "cursor": base64.urlsafe_b64encode(json.dumps(cursor, separators=(",", ":")).encode()).decode().rstrip("="),
+        "lost": lost + surplus if message.get("cursor") else 0,
+        "warnings": warnings + problems,
+    }
+
+
+def _cursor(message: Row) -> Row:
+    text = field(message, "cursor", str)
+    try:
+        return dict(json.loads(base64.urlsafe_b64decode(text + "=="))) if text else {}
+    except (ValueError, TypeError, RecursionError):
+        raise SwitchError("this is no cursor: give the one of the last answer, or none") from None
+
+
+def _seen(message: Row) -> dict[str, int]:
+    return {ring: count for ring, count in (field(message, "seen", dict) or {}).items() if isinstance(count, int)}
+
+
+def _limit(message: Row) -> int:
+    limit: int | None = field(message, "limit", int)
+    return LIMIT if limit is None else min(limit, LIMIT_MOST)
+
+
+def _some_of(message: Row, key: str, known: Sequence[str]) -> Sequence[str]:
+    found: Sequence[str] = field(message, key, list) or known
+    if any(one not in known for one in found):
+        raise SwitchError(f"the {key} are: {', '.join(known)}")
+    return found

@@ -1,0 +1,113 @@
+"""Sums of flows: rates and set-up times of the last seconds, and totals since the switch came up."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from functools import cache
+from itertools import accumulate
+from typing import Any
+
+from appswitch.linux import clock
+from appswitch.model.address import pack, unpack
+from appswitch.model.flow import PASSED, Flow
+from appswitch.model.resolve import where
+from appswitch.model.traffic import Load
+from appswitch.switch.queries.connections import connections
+from appswitch.switch.queries.parts import field, gather
+from appswitch.switch.queries.view import Row, View
+from appswitch.table import flows
+from appswitch.table.history import Reading
+from appswitch.table.store import Table
+
+_SECONDS = 10
+_KEYS = {"links": ("client", "client_host", "service"), "services": ("name", "host")}
+#: Of the powers of two, those that bound a bucket: 16 µs, 64 µs, … 4 s.
+_BOUNDS = range(4, 23, 2)
+_Sums = dict[str, defaultdict[tuple[str | None, ...], Load]]
+
+
+def traffic(view: View, table: Table, message: Row) -> Row:
+    if message.get("part"):
+        return _part(view, table, message)
+    sums: _Sums = {what: defaultdict(Load) for what in _KEYS}
+
+    def take(_: str, part: Any) -> None:
+        for what, keys in _KEYS.items():
+            for names, packed in part[what]:
+                if len(names) != len(keys) or not all(isinstance(name, str | None) for name in names):
+                    raise TypeError(what)
+                sums[what][tuple(names)].add(Load.of(packed))
+
+    found: Row = {"warnings": gather(view, table, lambda _: message, lambda _: _part(view, table, message), take)}
+    instances = Counter((row.name or unpack(row.vip), row.host or view.host) for row in table.all_services())
+    for service in instances:
+        sums["services"].setdefault(service, Load())
+    for what, keys in _KEYS.items():
+        loads = sums[what]
+        found[what] = [dict(zip(keys, key, strict=True)) | loads[key].document() for key in sorted(loads, key=str)]
+    for row in found["services"]:
+        row["instances"] = instances[row["name"], row["host"]]
+    return found
+
+
+def _part(view: View, table: Table, message: Row) -> Row:
+    seconds = field(message, "seconds", int | float) or _SECONDS
+    sums: _Sums = {what: defaultdict(Load) for what in _KEYS}
+    now = clock.now()
+    for reading in flows.read(view.run_dir.table, {}):
+        for flow, load in loads(reading, now, seconds):
+            service = flow.service or flow.destination
+            sums["links"][flow.client, view.host, service].add(load)
+            sums["services"][service, view.host if flow.host == "" else flow.host].add(load)
+    identities, names_of = {entry.number: entry.identity for entry in view.entries}, cache(table.names_of)
+
+    @cache
+    def service_at(program: int, peer: str) -> str:
+        address, _, port = peer.rpartition(":")
+        vip, _ = where(identities[program], pack(address.strip("[]")))
+        names = [row.name for row in table.lookup(vip, int(port))[0]] or names_of(vip)
+        return (names and names[0]) or unpack(vip)
+
+    for end in connections(view):
+        if end["side"] == "server":
+            sums["services"][end["name"], view.host].open += 1
+        else:
+            sums["links"][end["name"], view.host, service_at(end["program"], end["peer"])].open += 1
+    return {what: [(key, load.packed()) for key, load in found.items()] for what, found in sums.items()}
+
+
+def loads(reading: Reading, now: int, seconds: float) -> Iterator[tuple[Flow, Load]]:
+    """A ring that holds less than so many seconds gives its rates for the time that it holds."""
+    earliest = now - seconds * 1e9
+    if reading.lost and reading.records and reading.records[0][0] > earliest:
+        seconds = max(1, max(now, reading.records[-1][0]) - reading.records[0][0]) / 1e9
+    times = defaultdict(list)
+    for moment, key, microseconds in reversed(reading.records):
+        if moment < earliest:
+            break
+        times[key].append(microseconds)
+    for key, values in reversed(times.items()):  # the one that happened last comes last
+        flow, count = Flow(*reading.descriptions[key]), len(values)
+        if flow.verdict in PASSED:
+            yield flow, Load(count, count / seconds, setups=Counter(filter(None, values)))
+        else:
+            yield flow, Load(refusals=count, refusals_per_s=count / seconds, reason=flow.rule)
+
+
+def flow_totals(view: View, _: Table) -> list[Row]:
+    """`timed`: the flows whose set-up was measured; the sum and the buckets are of those."""
+    rows = []
+    for (service, verdict), (microseconds, untimed, *counts) in sorted(flows.totals(view.run_dir.table).items()):
+        below = list(accumulate(counts, initial=0))
+        rows.append(
+            {
+                "service": service,
+                "verdict": verdict,
+                "count": untimed + below[-1],
+                "timed": below[-1],
+                "setup_sum_s": microseconds / 1e6,
+                "buckets": [[2**power / 1e6, below[power]] for power in _BOUNDS],
+            }
+        )
+    return rows

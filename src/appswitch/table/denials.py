@@ -1,0 +1,57 @@
+"""What policy has refused. A denial that repeats is counted in one record, which moves to the end."""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from contextlib import suppress
+from typing import Any
+
+from appswitch.model.identity import Tags
+from appswitch.table.codec import pack, unpack
+from appswitch.table.writing import Writer
+
+KEPT = 1000
+_SAME = "client", "program", "tags", "service", "destination", "port", "rule"
+
+
+class Denials:
+    """On the environment of a `Table`."""
+
+    def __init__(self, env: Any, writer: Writer, *, make: bool) -> None:
+        self._env, self._writer = env, writer
+        self.database = env.open_db(b"denials", create=make)
+        self._keys = env.open_db(b"denial-keys", create=make)
+
+    def add(
+        self, *, client: str, program: int, tags: Tags, service: str, destination: str, port: int, rule: str
+    ) -> None:
+        """Left out if there is no room."""
+        values = client, program, [f"{key}={value}" for key, value in tags], service, destination, port, rule
+        record: dict[str, Any] = dict(zip(_SAME, values, strict=True), time=time.time())
+        digest = _digest(record)
+        with suppress(OSError), self._writer.transaction() as txn:
+            cursor = txn.cursor(self.database)
+            key = (int.from_bytes(cursor.key()) + 1 if cursor.last() else 1).to_bytes(8)
+            former = txn.replace(digest, key, db=self._keys)
+            if stored := former and txn.pop(former, db=self.database):
+                before = _read(stored)
+                record |= {"count": before["count"] + 1, "first": before["first"]}
+            txn.put(key, pack(record), db=self.database)
+            if txn.stat(self.database)["entries"] > KEPT and cursor.first():
+                txn.delete(_digest(unpack(cursor.value())), db=self._keys)
+                cursor.delete()
+
+    def all(self) -> list[dict[str, Any]]:
+        """Oldest first."""
+        with self._env.begin() as txn:
+            return [_read(value) for _, value in txn.cursor(self.database)]
+
+
+def _read(stored: bytes) -> dict[str, Any]:
+    record = unpack(stored)
+    return {"count": 1, "first": record["time"], **record}
+
+
+def _digest(record: dict[str, Any]) -> bytes:
+    return hashlib.blake2b(pack([record[key] for key in _SAME]), digest_size=16).digest()

@@ -1,0 +1,48 @@
+"""The last events of this host: one file beside the table, which all processes write in turn.
+
+It has one ring (`history`) for programs and services, and one for the rare rest, which those cannot push out.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import mmap
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+
+from appswitch.linux import clock
+from appswitch.linux.storage import reserve
+from appswitch.model.event import PROGRAM, SERVICE, Event
+from appswitch.table import history
+from appswitch.table.history import Layout, Reading
+
+_FREQUENT = Layout(0, 4096, 256 << 10)
+_RARE = Layout(_FREQUENT.end, 1024, 64 << 10)
+_NAME = "events-1"  # the number is the format's
+
+
+def add(directory: str, events: Sequence[Event]) -> None:
+    """`directory`: the table's. They are left out when there is no room for the file."""
+    if not events:
+        return
+    with suppress(OSError), open(os.open(f"{directory}/{_NAME}", os.O_RDWR | os.O_CREAT, 0o600), "rb", 0) as file:
+        if os.fstat(file.fileno()).st_size < _RARE.end:
+            reserve(file.fileno(), _RARE.end)
+        memory = memoryview(mmap.mmap(file.fileno(), _RARE.end))
+        fcntl.lockf(file, fcntl.LOCK_EX)  # until it is closed
+        for event in events:
+            ring = history.Writer(memory, _layout(event.kind))
+            ring.add(clock.now(), ring.describe(event))
+
+
+def read(directory: str, seen: dict[str, int], kinds: Sequence[str]) -> list[Reading]:
+    """The rings that have these kinds. Descriptions are the fields of an `Event`."""
+    with suppress(FileNotFoundError), open(f"{directory}/{_NAME}", "rb") as file:
+        if os.fstat(file.fileno()).st_size == _RARE.end:
+            return [history.read(file.fileno(), layout, seen) for layout in set(map(_layout, kinds))]
+    return []
+
+
+def _layout(kind: str) -> Layout:
+    return _FREQUENT if kind in (SERVICE, PROGRAM) else _RARE

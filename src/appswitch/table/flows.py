@@ -1,0 +1,169 @@
+"""The last flows: a file beside the table for each process that decides.
+
+It has one ring (`history`) for allowed flows and one for all others, so that a busy host keeps its few refusals. After
+them come totals for each service and verdict: a name, the sum of set-up times, and a count for each power of two.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import itertools
+import logging
+import mmap
+import os
+import struct
+from collections.abc import Hashable, Iterator
+from typing import NamedTuple
+
+from appswitch.linux.clock import now
+from appswitch.linux.storage import reserve
+from appswitch.model import flow as model
+from appswitch.model.flow import ALLOWED, VERDICTS, Flow
+from appswitch.model.resolve import Reach
+from appswitch.model.service import Service
+from appswitch.table import history
+from appswitch.table.history import VALUE_BITS, VALUE_MOST, Layout, Reading
+
+log = logging.getLogger("appswitch.flows")
+
+OF_ALLOWED = Layout(0, 16384, 384 << 10)
+OF_OTHERS = Layout(OF_ALLOWED.end, 2048, 128 << 10)
+_NAME_SIZE, _TOTALS = 80, 512
+_TOTAL = struct.Struct(f"={_NAME_SIZE}s{VALUE_BITS + 2}Q")
+SIZE = OF_OTHERS.end + _TOTALS * _TOTAL.size
+#: The totals' service for destinations without a name, and for names that find no room.
+OTHER = "(other)"
+_PREFIX = "flows-1."  # the number is the format's
+
+
+class Entry(NamedTuple):
+    """All that equal flows share. `total`: the word of their sum. `kept`: objects whose ids are its key."""
+
+    ring: history.Writer
+    reference: int
+    total: int
+    kept: object
+
+
+class Recorder:
+    """One process's; `directory` is the table's. `began` is a time of linux.clock, 0 where none was taken."""
+
+    def __init__(self, directory: str) -> None:
+        try:
+            memory = memoryview(_claim(directory))
+        except OSError as error:
+            log.warning("flows of this process cannot be listed (%s): make room in %s", error.strerror, directory)
+            memory = memoryview(mmap.mmap(-1, SIZE))
+        self.allowed, self._others = history.Writer(memory, OF_ALLOWED), history.Writer(memory, OF_OTHERS)
+        self._names = memory[OF_OTHERS.end :]
+        self.totals = self._names.cast("Q")
+        self._places = {name: place for place, (name, _) in enumerate(_totals(self._names))}
+        self._entries: dict[Hashable, Entry] = {}
+        #: One word that changes when all entries become void.
+        self.generation = memoryview(bytearray(8)).cast("Q")
+
+    def add(self, flow: Flow, began: int = 0) -> None:
+        self._write(self._entry(flow), began)
+
+    def reached(self, program: int, reach: Reach, row: Service, transport: str, began: int) -> None:
+        """As `add`, but quicker for a decision that is remembered."""
+        key = id(reach), id(row), transport
+        entry = self._entries.get(key)
+        if entry is None:
+            if len(self._entries) >= OF_OTHERS.records * 2:
+                self._entries.clear()
+            entry = self._entries[key] = self.entry_of(program, reach, row, transport)._replace(kept=(reach, row))
+        self._write(entry, began)
+
+    def ended(self, program: int, reach: Reach, transport: str, began: int, row: Service, code: int) -> None:
+        """A connect to this instance has come to this errno, or 0."""
+        if code:
+            self.add(model.reached(program, reach, row, transport).ended(code), began)
+        else:
+            self.reached(program, reach, row, transport, began)
+
+    def entry_of(self, program: int, reach: Reach, row: Service, transport: str) -> Entry:
+        return self._entry(model.reached(program, reach, row, transport))
+
+    def _write(self, entry: Entry, began: int) -> None:
+        ring, reference, total, _ = entry
+        moment, totals = now(), self.totals
+        microseconds = began and (moment - began) // 1000 + 1
+        if microseconds > VALUE_MOST:
+            microseconds = VALUE_MOST
+        ring.add(moment, reference | microseconds)
+        totals[total] += microseconds
+        totals[total + 1 + microseconds.bit_length()] += 1
+
+    def _entry(self, flow: Flow) -> Entry:
+        entry = self._entries.get(flow)
+        if entry is None:
+            ring = self.allowed if flow.verdict == ALLOWED else self._others
+            generation, reference = ring.generation, ring.describe(flow)
+            if ring.generation != generation:
+                self._entries.clear()
+                self.generation[0] += 1
+            entry = self._entries[flow] = Entry(ring, reference, self._total(flow), None)
+        return entry
+
+    def _total(self, flow: Flow) -> int:
+        name = f"{flow.verdict} {flow.service or OTHER}".encode()
+        if name not in self._places and (len(name) > _NAME_SIZE or len(self._places) >= _TOTALS - len(VERDICTS)):
+            name = f"{flow.verdict} {OTHER}".encode()
+        at = self._places.setdefault(name, len(self._places)) * _TOTAL.size
+        self._names[at : at + len(name)] = name
+        return (at + _NAME_SIZE) // 8
+
+
+def _claim(directory: str) -> mmap.mmap:
+    """The first file that no living process writes. The mapping keeps the lock."""
+    numbers = itertools.count()
+    while True:
+        fd = os.open(f"{directory}/{_PREFIX}{next(numbers)}", os.O_RDWR | os.O_CREAT, 0o600)
+        try:
+            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            reserve(fd, SIZE)
+            return mmap.mmap(fd, SIZE)
+        except BlockingIOError:
+            continue
+        finally:
+            os.close(fd)
+
+
+def _totals(data: memoryview | bytes) -> Iterator[tuple[bytes, list[int]]]:
+    for name, *numbers in _TOTAL.iter_unpack(data):
+        if not name[0]:
+            return
+        yield name.rstrip(b"\0"), numbers
+
+
+def _paths(directory: str) -> list[str]:
+    return [f"{directory}/{name}" for name in sorted(os.listdir(directory)) if name.startswith(_PREFIX)]
+
+
+def _files(directory: str) -> Iterator[int]:
+    for path in _paths(directory):
+        if os.path.getsize(path) == SIZE:
+            with open(path, "rb") as file:
+                yield file.fileno()
+
+
+def is_complete(directory: str) -> bool:
+    """Has every process found room for its file?"""
+    return all(os.path.getsize(path) == SIZE for path in _paths(directory))
+
+
+def read(directory: str, seen: dict[str, int], layouts: tuple[Layout, ...] = (OF_ALLOWED, OF_OTHERS)) -> list[Reading]:
+    """Descriptions are the fields of a `Flow`; values are microseconds, 0 where none were measured."""
+    return [history.read(fd, layout, seen) for fd in _files(directory) for layout in layouts]
+
+
+def totals(directory: str) -> dict[tuple[str, str], list[int]]:
+    """By service and verdict: the sum of microseconds, the flows without a time, and those below 2, 4, 8, … µs."""
+    found: dict[tuple[str, str], list[int]] = {}
+    for fd in _files(directory):
+        for name, numbers in _totals(os.pread(fd, SIZE, OF_OTHERS.end)):
+            verdict, _, service = name.decode().partition(" ")
+            before = found.get((service, verdict), ())
+            found[service, verdict] = list(map(sum, itertools.zip_longest(before, numbers, fillvalue=0)))
+    return found
