@@ -37,6 +37,7 @@ from appswitch.gossip.member import Event, Member, State
 from appswitch.gossip.node import Node
 from appswitch.gossip.refused import GossipRefused
 from appswitch.gossip.settings import LAN, LOCAL, WAN, NodeSettings
+from appswitch.model.event import of_keys
 from appswitch.model.number import whole
 from appswitch.switch import membership
 from appswitch.switch.member_list import SERF, VERSION, MemberList
@@ -49,7 +50,7 @@ from appswitch.switch.router.key_renewal import KeyRenewal
 from appswitch.switch.router.own_address import OwnAddress
 from appswitch.switch.router.replication import Replication
 from appswitch.switch.router.serf import PORT_TAG, SerfMember
-from appswitch.table import poke
+from appswitch.table import events, poke
 from appswitch.table.counters import Counters
 from appswitch.table.store import Table
 
@@ -79,7 +80,8 @@ class Router:
         self._settings = Membership.of(message["membership"])
         self._seeds = [(str(address), int(port)) for address, port in message["seeds"]]
         self._must_join = bool(message["join"])
-        self._table = Table(f"{run_dir}/table")
+        self._run_dir = RunDir(run_dir)
+        self._table = Table(self._run_dir.table)
         self._path = f"{run_dir}/{poke.NAME}"
         self._refuse = partial(counters.add, "rows_refused")
         name = self._settings.name
@@ -91,6 +93,7 @@ class Router:
             self._heard_ring,
             lambda key, count: self._key_renewal.heard(key, count),
         )
+        self._key_names = self._settings.ring.names
         wear = Wear(self._settings.wear)
         self._key_changes = KeyChanges(
             self._settings.ring, self._use, self._mirror.rings, lambda: self._node.members(), wear
@@ -105,8 +108,8 @@ class Router:
             tell=lambda key, count: self._replication.spread(self._mirror.set_wear(key, count)),
         )
         self._own_address = OwnAddress(self._settings)
-        self._member_list = MemberList(self._table, self._settings.name)
-        self._host_queries = HostQueries(RunDir(run_dir), name)
+        self._member_list = MemberList(self._table, name, self._run_dir.table)
+        self._host_queries = HostQueries(self._run_dir, name)
         self._serf = self._in_serf()
         self._ending = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -218,6 +221,7 @@ class Router:
         if self._serf is not None:
             self._start(self._serf.keep_joined(self._hosts_in_serf))
         loop.call_later(_INHERITANCE, self._replication.disinherit)
+        loop.call_later(_INHERITANCE, self._member_list.disinherit)
 
     async def _keep_trying(self) -> None:
         """Reach the cluster that we were in; from then on the gossip sees to it."""
@@ -312,6 +316,8 @@ class Router:
     def _use(self, ring: Ring) -> None:
         """Go by these keys: the gossip at once, the workers by way of the supervisor, which keeps them, too."""
         log.info("the cluster's keys: %s; the first seals", ", ".join(ring.names))
+        events.add(self._run_dir.table, of_keys(self._key_names, ring.names))
+        self._key_names = ring.names
         self._node.set_keys(_gossip_keys(ring))
         self._tell({"op": "ring", "ring": ring.document()})
 
