@@ -16,6 +16,7 @@ from appswitch.model.address import unpack
 from appswitch.model.gateway import GatewaySettings
 from appswitch.model.party import Party
 from appswitch.table.counters import Counters
+from appswitch.table.flows import Recorder
 from appswitch.table.store import Table
 from appswitch.trap.hosts import Hosts
 from appswitch.trap.open_connections import OpenConnections
@@ -30,6 +31,7 @@ class Context:
 
     def __init__(self, settings: GatewaySettings, table: Table, counters: Counters) -> None:
         self.settings, self.table, self.counters = settings, table, counters
+        self.flows = Recorder(table.directory)
         self.loop = Loop(counters)
         self.splices = Splices(self.loop, counters)
         self.hosts = Hosts()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import _socket
+import errno
 import os
 import select
 import socket
@@ -16,8 +17,10 @@ from appswitch.gateway.accepting import Headers
 from appswitch.gateway.context import Context
 from appswitch.gateway.target import Target
 from appswitch.header import balancer
-from appswitch.model.address import pack
+from appswitch.linux import clock
+from appswitch.model.address import pack, unpack
 from appswitch.model.exposure import seen_as
+from appswitch.model.flow import to_instance
 from appswitch.model.party import outsider
 from appswitch.model.service import Service
 from appswitch.trap import handoff
@@ -57,11 +60,15 @@ class Ingress:
 class _Connection:
     """One client on its way; `rows` are the instances that it has not tried."""
 
-    __slots__ = ("_client", "_context", "_rows", "_sock", "_timer")
+    __slots__ = ("_began", "_client", "_context", "_rows", "_sock", "_timer")
 
     def __init__(self, context: Context, sock: _socket.socket, client: tuple[bytes, int], rows: list[Service]) -> None:
         self._context, self._sock, self._client, self._rows = context, sock, client, rows
-        self._timer = 0
+        self._timer, self._began = 0, clock.now()
+
+    def _record(self, row: Service, code: int | None = 0) -> None:
+        flow = to_instance(unpack(self._client[0]), row, "ingress")
+        self._context.flows.add(flow.ended(errno.ECONNREFUSED if code is None else code), self._began)
 
     def next(self) -> None:
         while self._rows:
@@ -70,7 +77,8 @@ class _Connection:
                 if row.remote or not self._hand_over(row):
                     self._connect(row)
                 return
-            except OSError:
+            except OSError as error:
+                self._record(row, error.errno)
                 self._context.counters.add("passed_over")
         self._context.counters.add("gateway_refused")
         reset(self._sock)
@@ -91,6 +99,7 @@ class _Connection:
             handoff.send(carrier, self._sock.fileno(), note)
         self._sock.close()
         self._context.counters.add("gateway_in")
+        self._record(row)
         return True
 
     def _connect(self, row: Service) -> None:
@@ -119,13 +128,15 @@ class _Connection:
             server.send(header)
         except BlockingIOError:
             return
-        except OSError:
+        except OSError as error:
+            self._record(row, error.errno)
             self._pass_over(server)
         else:
             self._stop_waiting(server)
             self._join(row, server)
 
     def _late(self, row: Service, server: _socket.socket) -> None:
+        self._record(row, errno.ETIMEDOUT)
         self._context.hosts.was_silent(row.real[0], time.monotonic())
         self._pass_over(server)
 
@@ -143,6 +154,7 @@ class _Connection:
     def _join(self, row: Service, server: _socket.socket) -> None:
         self._context.hosts.has_answered(row.real[0])
         self._context.counters.add("gateway_in")
+        self._record(row)
         # The socket now has the options of a splice, so no program may get it any more.
         self._rows = [each for each in self._rows if each.remote]
         self._context.splices.join(self._sock, server, self.next if self._rows else None)

@@ -15,9 +15,10 @@ from typing import Any
 from appswitch.gateway.context import Context
 from appswitch.gateway.target import Target
 from appswitch.header.datagram import ANSWER, DATA, NOBODY, Datagram
-from appswitch.model.address import pack
+from appswitch.model.address import pack, unpack
 from appswitch.model.egress import is_local
 from appswitch.model.exposure import seen_as
+from appswitch.model.flow import to_instance
 from appswitch.model.identity import behind
 from appswitch.model.party import outsider
 from appswitch.model.service import Service
@@ -111,6 +112,7 @@ class IngressDatagrams:
         row, (host, port, *_) = talk.rows[0], talk.client[1]
         client = pack(host)
         server = seen_as(row, client)
+        self._context.flows.add(to_instance(unpack(client), row, "ingress"))
 
         def is_taken(shown: int) -> bool:
             other = self._by_ends.get((row.epoch, server, row.port, client, shown))

@@ -7,7 +7,8 @@ from functools import partial
 
 from appswitch.gateway.context import Context
 from appswitch.model import publication, states
-from appswitch.model.address import is_v4
+from appswitch.model.address import is_v4, unpack
+from appswitch.model.flow import Flow
 from appswitch.model.publication import Publication
 from appswitch.model.service import Service
 from appswitch.table import outsiders
@@ -38,14 +39,20 @@ class Target:
             self._as_of = version
         return self._rows[is_v4(client)]
 
+    def _flow(self, client: bytes) -> Flow:
+        first = self._held[0]
+        name = next(iter(self._context.table.names_of(first.vip) or ()), None)
+        return Flow(unpack(client), None, name, unpack(first.vip), first.port.inner, first.port.proto)
+
     def order(self, client: bytes) -> list[Service]:
         """Those that policy allows it. When there is none, that is recorded."""
         context = self._context
         rows = [row for row in self.instances(client) if row.state in states.OPEN]
         if not rows:
             context.counters.add("gateway_refused")
+            context.flows.add(self._flow(client).refused())
             return []
-        rows = outsiders.allowed(context.table, client, rows, context.before_rules)
+        rows = outsiders.allowed(context.table, client, rows, context.before_rules, context.flows)
         if not rows:
             context.counters.add("denied")
             return []

@@ -40,6 +40,7 @@ from appswitch.relay.offload.offload import Offload
 from appswitch.relay.packets import Packet, Reason
 from appswitch.relay.program import Program, Write
 from appswitch.relay.readdress import complaint, readdressed
+from appswitch.relay.recording import Recording
 from appswitch.relay.remote_conversations import ASKED, DENIED, OTHERS, RemoteConversations
 from appswitch.relay.who_listens import ABOUT_TCP, ListenerQuestions
 from appswitch.relay.who_takes import Question, TakerQuestions
@@ -65,6 +66,7 @@ class Datagrams:
         self, poller: Poller, table: Table, stats: Stats, virtual_range: str, run_dir: str, write: Write
     ) -> None:
         self._table, self._stats, self._write = table, stats, write
+        self._recording = Recording(table)
         self._offload = Offload(poller, stats)
         self._flows = Flows(
             lambda to: self._egress.ended(to),
@@ -270,6 +272,7 @@ class Datagrams:
         assert who is not None
         if self._asking.holds(program, key, packet):
             return None
+        self._recording.begin()
         source_port, port = struct.unpack_from("!HH", packet.raw, packet.at)
         destination = packets.stored(packet.destination)
         vip, shown = where(who, destination)
@@ -298,9 +301,11 @@ class Datagrams:
                 instances = balance.order(instances, turn, self._random, client=who.vip) or instances
             for row in instances:
                 if row.remote:
+                    self._recording.reached(program, decision, row)
                     return self._remote.begin(program, packet, key, row, decision, now)
                 server = self._program(row)
                 if server is not None:
+                    self._recording.reached(program, decision, row)
                     return self._local.begin(program, packet, key, server, decision, now, real if own else None)
         outcome: Decision | Outside | Nobody = decision
         if isinstance(decision, Egress):
@@ -319,9 +324,13 @@ class Datagrams:
             hop = (self._by_gateway if program.by_gateway else self._egress.begin)(program, packet, key, now)
             if hop is not None:
                 hop.flow.allowed = program, outsider(destination), port
+                if not isinstance(hop.to, _Refused):
+                    self._recording.left(program, packet, verdict)
             return hop
         self._stats.add("refused")
-        self._refuse(program, packet, Reason.NOBODY if isinstance(outcome, Nobody | Outside) else Reason.PORT)
+        reason = Reason.NOBODY if isinstance(outcome, Nobody | Outside) else Reason.PORT
+        self._recording.refused(program, packet, reason)
+        self._refuse(program, packet, reason)
         return None
 
     def _by_gateway(self, program: Program, packet: Packet, key: bytes, now: float) -> Hop:
@@ -362,6 +371,7 @@ class Datagrams:
         who = program.identity
         assert who is not None
         self._stats.add("denied")
+        self._recording.denied(program, packet, denial.rule)
         try:
             self._table.add_denial(
                 client=who.label,
@@ -387,12 +397,14 @@ class Datagrams:
         assert program.identity is not None
         ends = question.source, 0, question.destination, first.port
         away = OtherHost(*place, DATA, instance, *ends, program.identity.tags, host=host, version=self._table.version())
+        self._recording.found(program, first, host, instance)
         hop = self._remote.lead(program, first, key, away, now)
         for packet in question.packets:
             self._pass(program, packet, hop, packets.Whole(), now)
 
     def _nobody(self, question: Question, reason: Reason, now: float) -> None:
         """Nobody takes it, or may."""
+        self._recording.refused(question.program, question.packets[0], reason)
         if reason is Reason.POLICY:
             self._stats.add("denied")
             self._denied(question.program, question.key, now)

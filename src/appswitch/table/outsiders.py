@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from appswitch.model.address import unpack
+from appswitch.model.flow import to_instance
 from appswitch.model.party import outsider
 from appswitch.model.service import Service
 from appswitch.table import audit
+from appswitch.table.flows import Recorder
 from appswitch.table.store import Table
 
 
-def allowed(table: Table, client: bytes, rows: list[Service], who_asks: str = "") -> list[Service]:
+def allowed(
+    table: Table, client: bytes, rows: list[Service], who_asks: str = "", flows: Recorder | None = None
+) -> list[Service]:
     """The instances that a client of this address may reach. A denial by all is recorded, after `who_asks`."""
     access = table.policy.access()
     if access.policy is None or not rows:
@@ -20,6 +24,8 @@ def allowed(table: Table, client: bytes, rows: list[Service], who_asks: str = ""
         audit.record(table, verdict, party, 0, row.name, (row.vip, row.port))
     found = [row for row, verdict in verdicts if verdict.allowed]
     if not found:
+        if flows is not None:
+            flows.add(to_instance(party.label, first).denied(who_asks + verdicts[0][1].rule))
         table.add_denial(
             client=party.label,
             program=0,

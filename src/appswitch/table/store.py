@@ -10,19 +10,18 @@ from __future__ import annotations
 import errno
 import os
 import struct
-import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 import lmdb
 
 from appswitch.linux.storage import reserve
-from appswitch.model.identity import Claim, Identity, Tags
+from appswitch.model import event
+from appswitch.model.identity import Claim, Identity
 from appswitch.model.service import TCP, Place, Service
-from appswitch.table import gateways
+from appswitch.table import events, gateways
 from appswitch.table.claims import Claims, allowed, one_of_each_host
 from appswitch.table.codec import (
     OWN,
@@ -37,6 +36,7 @@ from appswitch.table.codec import (
     unpack,
     vip_of_key,
 )
+from appswitch.table.denials import Denials
 from appswitch.table.generations import Generations
 from appswitch.table.marks import Marks
 from appswitch.table.poke import NAME, RECORDS, Poke
@@ -45,7 +45,6 @@ from appswitch.table.records import Records
 from appswitch.table.writing import Writer, no_room
 
 MAP_SIZE = 1 << 30  # address space, not memory: LMDB touches only what is used
-DENIALS_KEPT = 1000
 #: Rows of other hosts written in one transaction: so long others wait for the write lock, a millisecond of work.
 AT_ONCE = 64
 
@@ -71,6 +70,7 @@ class Table:
     """One process's handle on the table. Not to be carried over fork(): open another in the child."""
 
     def __init__(self, path: str, *, readonly: bool = False) -> None:
+        self.directory = os.path.abspath(path)
         self._env: Final = lmdb.open(
             path,
             map_size=MAP_SIZE,
@@ -95,7 +95,8 @@ class Table:
         self._generations = Generations(self._env, make=make)
         self._writer = Writer(self._env, path, readonly=readonly)
         self._claims = Claims(self._env, self._writer, self._generations, make=make)
-        self._denials = self._env.open_db(b"denials", create=make)
+        denials = Denials(self._env, self._writer, make=make)
+        self._denials, self.add_denial, self.denials = denials.database, denials.add, denials.all
         self._members = self._env.open_db(b"members", create=make)
         self._relays = self._env.open_db(b"relays", create=make)
         self._poke = Poke(os.path.join(os.path.dirname(os.path.abspath(path)), NAME))
@@ -168,29 +169,36 @@ class Table:
         self._check_room()
         key = service_key(row)
         with self._writer.transaction() as txn:
-            txn.put(key, encode_service(self.marks.applied(row, txn)), db=self._services)
+            row = self.marks.applied(row, txn)
+            before = txn.replace(key, encode_service(row), db=self._services)
             txn.put(_ID.pack(row.program) + key, b"", db=self._own)
             self._generations.changed(row.vip, txn)
         self._poke([key])
+        events.add(self.directory, event.of_service(before and read_service(before), row))
 
     def delete_services(self, rows: list[Service]) -> int:
         """How many of these rows were still there; this host's are gone afterwards, others' stay."""
         keys = [service_key(row) for row in rows if not row.remote]
         if not keys:
             return 0
-        deleted = 0
+        gone: list[event.Event] = []
         for start in range(0, len(keys), AT_ONCE):
             with self._writer.transaction() as txn:
-                deleted += sum(self._delete(key, txn) for key in keys[start : start + AT_ONCE])
+                for key in keys[start : start + AT_ONCE]:
+                    gone += self._delete(key, txn)
         self._poke(keys)
-        return deleted
+        events.add(self.directory, gone)
+        return len(gone)
 
-    def _delete(self, key: bytes, txn: Any) -> bool:
+    def _delete(self, key: bytes, txn: Any) -> list[event.Event]:
+        """The event, if it was a row of this host."""
         self._generations.changed(vip_of_key(key), txn)
         value = txn.pop(key, db=self._services)
-        if value is not None and host_of_key(key) == OWN:
-            txn.delete(_ID.pack(read_service(value).program) + key, db=self._own)
-        return value is not None
+        if value is None or host_of_key(key) != OWN:
+            return []
+        row = read_service(value)
+        txn.delete(_ID.pack(row.program) + key, db=self._own)
+        return event.of_service(row, None)
 
     def services(self, program: int | None = None, proto: int | None = None) -> list[Service]:
         """This host's rows, all or those of one program, of all protocols or one."""
@@ -335,7 +343,8 @@ class Table:
 
     def put_program(self, number: int, record: dict[str, Any]) -> None:
         with self._writer.transaction() as txn:
-            txn.put(_ID.pack(number), pack(record), db=self._programs)
+            before = txn.replace(_ID.pack(number), pack(record), db=self._programs)
+        events.add(self.directory, event.of_program(number, before and unpack(before), record))
         gateways.put_publications(self.records, number, record)
 
     def delete_program(self, number: int) -> None:
@@ -343,18 +352,20 @@ class Table:
         gateways.put_publications(self.records, number, None)
         with self._env.begin() as txn:
             many = self._own_keys(number, txn)[AT_ONCE:]
+        gone: list[event.Event] = []
         for batch in self._writer.batches(many, AT_ONCE):
             with self._writer.transaction() as txn:
                 for key in batch:
-                    self._delete(key, txn)
+                    gone += self._delete(key, txn)
         with self._writer.transaction() as txn:
-            txn.delete(_ID.pack(number), db=self._programs)
+            before = txn.pop(_ID.pack(number), db=self._programs)
             self.marks.forget(number, txn)
             left = self._own_keys(number, txn)
             for key in left:
-                self._delete(key, txn)
+                gone += self._delete(key, txn)
         if left:
             self._poke([*left, *many])
+        events.add(self.directory, gone + event.of_program(number, before and unpack(before), None))
 
     def programs(self) -> dict[int, dict[str, Any]]:
         with self._env.begin() as txn:
@@ -427,31 +438,3 @@ class Table:
         """The names under a virtual IP; None when nobody has it."""
         with self._env.begin() as txn:
             return self._claims.names(vip, txn)
-
-    # denials --------------------------------------------------------------------------------------
-
-    def add_denial(
-        self, *, client: str, program: int, tags: Tags, service: str, destination: str, port: int, rule: str
-    ) -> None:
-        """One refused connection, for `appswitch denials`; the last thousand are kept. Left out if there is no room."""
-        record = {
-            "time": time.time(),
-            "client": client,
-            "program": program,
-            "tags": [f"{key}={value}" for key, value in tags],
-            "service": service,
-            "destination": destination,
-            "port": port,
-            "rule": rule,
-        }
-        with suppress(OSError), self._writer.transaction() as txn:
-            cursor = txn.cursor(self._denials)
-            last = _ID.unpack(cursor.key())[0] if cursor.last() else 0
-            txn.put(_ID.pack(last + 1), pack(record), db=self._denials)
-            if last >= DENIALS_KEPT:
-                txn.delete(_ID.pack(last + 1 - DENIALS_KEPT), db=self._denials)
-
-    def denials(self) -> list[dict[str, Any]]:
-        """Oldest first."""
-        with self._env.begin() as txn:
-            return [unpack(value) for _, value in txn.cursor(self._denials)]

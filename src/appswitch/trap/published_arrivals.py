@@ -23,8 +23,9 @@ from socket import SO_REUSEADDR, SOL_SOCKET
 
 from appswitch.linux.sockopt import SO_ACCEPTCONN
 from appswitch.linux.view import View, release, view
-from appswitch.model.address import pack
+from appswitch.model.address import pack, unpack
 from appswitch.model.exposure import ANY4, ANY6, PATIENCE, Place, seen_as, unanswered
+from appswitch.model.flow import to_instance
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import OPEN, STALLED
 from appswitch.table import outsiders
@@ -221,7 +222,7 @@ class PublishedPorts:
         client = pack(host)
         full: Service | None = None
         takers = self._takers(worker, gate)
-        if takers and not (takers := outsiders.allowed(worker.table, client, takers)):
+        if takers and not (takers := outsiders.allowed(worker.table, client, takers, flows=worker.flows)):
             worker.counters.add("denied")
             real_port.reset(sock)
             return True
@@ -240,6 +241,7 @@ class PublishedPorts:
                 worker.counters.add("passed_over")
             else:
                 worker.counters.add("exposed")
+                worker.flows.add(to_instance(unpack(client), row, "ingress"))
                 sock.close()
                 return True
         if full is not None:

@@ -24,6 +24,7 @@ from appswitch.linux.seccomp import Call
 from appswitch.model.egress import Virtual
 from appswitch.model.service import Service, instance_number
 from appswitch.table.counters import Counters
+from appswitch.table.flows import Recorder
 from appswitch.table.store import Table
 from appswitch.trap import engine_network, handoff
 from appswitch.trap.backlog_waiters import BacklogWaiters
@@ -88,6 +89,7 @@ class Worker:
         self.settings = settings
         self.table: Final = _open_table(settings.table)
         self.counters: Final = Counters(settings.counters)
+        self.flows: Final = Recorder(settings.table)
         self.events: Final = Events(self.counters)
         self.pending: Final = Pending(settings.pending, self.events)
         self.binding = Binding(settings.pending + ".bind")

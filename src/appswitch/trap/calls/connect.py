@@ -21,6 +21,7 @@ from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_ERROR, SO_RCVBUF
 from appswitch.model.address import is_loopback, is_v4, unpack
 from appswitch.model.egress import OUTSIDE, Nobody, Outside, leave
+from appswitch.model.flow import NO_OWNER
 from appswitch.model.party import outsider
 from appswitch.model.resolve import Audited, Deny, Reach, Refuse
 from appswitch.model.service import Service
@@ -49,13 +50,17 @@ _SIDE_DOORS = (b"/var/run/nscd/socket", b"/run/systemd/resolve/io.systemd.Resolv
 _ITS_OWN_STATE = (errno.EINPROGRESS, errno.EISCONN, errno.EINVAL)
 
 
-def connect(worker: Worker, program: Program, call: Call) -> None:
-    connect_to(worker, program, call, _read_address(program, call, as_int(call.a2)), connect)
+def connect(worker: Worker, program: Program, call: Call, began: int = 0) -> None:
+    connect_to(worker, program, call, _read_address(program, call, as_int(call.a2)), connect, began)
 
 
-def connect_to(worker: Worker, program: Program, call: Call, raw: bytes | None, again: Handler) -> None:
-    """Connect the socket of a call's first argument to these bytes of an address; `again` does so anew."""
+def connect_to(worker: Worker, program: Program, call: Call, raw: bytes | None, again: Handler, began: int = 0) -> None:
+    """Connect the socket of a call's first argument to these bytes of an address; `again` does so anew.
+
+    `began`: when the call came, if it has waited since.
+    """
     with Attempt(worker, program, call, program.borrow(call, call.a0)) as attempt:
+        attempt.began = began or attempt.began
         if not attempt.examine():
             _not_tcp(attempt, raw)
             return
@@ -209,7 +214,7 @@ def _go(attempt: Attempt, destination: bytes, port: int) -> None:
     if isinstance(decision, Reach):
         _reach(attempt, decision, port)
     elif isinstance(decision, Refuse):
-        _refuse(attempt, destination)
+        _refuse(attempt, destination, port)
     elif isinstance(decision, Deny):
         _deny(attempt, decision.service, destination, port, decision.rule)
     else:
@@ -221,20 +226,26 @@ def _leave(attempt: Attempt, destination: bytes, port: int) -> None:
     client = access.party(attempt.program.identity)
     verdict = access.verdict(client, outsider(destination), port, IPPROTO_TCP)
     decision = leave(destination, attempt.worker.virtual, denied=way == options.DENY, verdict=verdict)
+    flow = attempt.flow(destination, port)
     if isinstance(decision, Outside):
         audit.record(attempt.worker.table, verdict, client, attempt.program.number, OUTSIDE, (destination, port))
     if isinstance(decision, Deny):
         _deny(attempt, decision.service, destination, port, decision.rule)
     elif isinstance(decision, Nobody):
+        attempt.record(flow.refused(NO_OWNER))
         raise Failure(errno.EHOSTUNREACH)
     elif way == options.GATEWAY:
-        gateway.join(attempt, destination, port, lambda later, rule: _deny(later, OUTSIDE, destination, port, rule))
+        flow = flow.judged(verdict, "gateway")
+        gateway.join(
+            attempt, destination, port, flow, lambda later, rule: _deny(later, OUTSIDE, destination, port, rule)
+        )
     else:
-        egress.join(attempt, destination, port)
+        egress.join(attempt, destination, port, flow.judged(verdict, "egress"))
 
 
-def _refuse(attempt: Attempt, destination: bytes) -> None:
+def _refuse(attempt: Attempt, destination: bytes, port: int) -> None:
     attempt.worker.counters.add("refused")
+    attempt.record(attempt.flow(destination, port).refused())
     nobody = inside(attempt.family, _NOBODY_PORT, v4=is_v4(destination))
     code = attempt.connect_native(nobody) if attempt.is_native else errno.ECONNREFUSED
     if code == errno.EINPROGRESS:
@@ -245,6 +256,7 @@ def _refuse(attempt: Attempt, destination: bytes) -> None:
 def _deny(attempt: Attempt, service: str, destination: bytes, port: int, rule: str) -> None:
     worker, identity = attempt.worker, attempt.program.identity
     worker.counters.add("denied")
+    attempt.record(attempt.flow(destination, port).denied(rule))
     try:
         worker.table.add_denial(
             client=identity.label,
@@ -274,6 +286,7 @@ def _reach(attempt: Attempt, reach: Reach, port: int) -> None:
 def try_instances(attempt: Attempt, reach: Reach, ordered: Sequence[Service], note: Note) -> None:
     """The picked instance, or the next one when it refuses; the error only when all have failed."""
     worker, port = attempt.worker, note.server_port
+    attempt.reach = reach
     full: Service | None = None
     code = errno.ECONNREFUSED
     for index, row in enumerate(ordered):
@@ -304,14 +317,16 @@ def try_instances(attempt: Attempt, reach: Reach, ordered: Sequence[Service], no
     if full is not None:
         program, call = attempt.program, attempt.call
         _note_server(attempt, full)
-        full_queue.wait(attempt, full, note, lambda: worker.handle(connect, program, call))
+        full_queue.wait(
+            attempt, full, note, lambda: worker.handle(partial(connect, began=attempt.began), program, call)
+        )
     elif code == errno.ECONNREFUSED:
         rest = worker.decide(attempt.program, reach.destination, port)
         # A listener that was closed a moment ago may have been nearer than another one of its program.
         if isinstance(rest, Reach) and not set(rest.instances) <= set(reach.instances):
             _reach(attempt, rest, port)
         else:
-            _refuse(attempt, reach.destination)
+            _refuse(attempt, reach.destination, port)
     else:
         raise Failure(code)
 
@@ -319,7 +334,7 @@ def try_instances(attempt: Attempt, reach: Reach, ordered: Sequence[Service], no
 def _note_server(attempt: Attempt, row: Service) -> Listener | None:
     """Have the attempt know of whom it goes to what a TCP connection takes; the listener, if it is this worker's."""
     listener = attempt.worker.listeners.get(row.cookie)
-    attempt.dual, attempt.to = row.dual, row.program
+    attempt.row, attempt.dual, attempt.to = row, row.dual, row.program
     attempt.window = listener.options.get((SOL_SOCKET, SO_RCVBUF)) if listener is not None else None
     return listener
 

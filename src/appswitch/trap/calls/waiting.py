@@ -88,6 +88,7 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, again: Han
     def give_up() -> None:
         worker.table_waiters.forget(cookie, key)
         worker.counters.add("refused")
+        attempt.record(attempt.flow(destination, port).refused())
         program.fail(call, code)
 
     def heard(there: bool) -> None:

@@ -9,11 +9,13 @@ import os
 import select
 import socket
 import sys
+from collections.abc import Callable
 from contextlib import nullcontext
 from socket import SOCK_STREAM, SOL_SOCKET
 
 from appswitch.linux import links, sockaddr
 from appswitch.linux.seccomp import Call
+from appswitch.model.flow import Flow
 from appswitch.trap.handoff import Note
 from appswitch.trap.program import Failure, Program, cookie_of
 from appswitch.trap.sockets import EGRESS, set_again
@@ -27,7 +29,7 @@ _NOBODY_PORT = 0
 _SCOPE_AT = 24  # in a struct sockaddr_in6
 
 
-def join(attempt: Attempt, destination: bytes, port: int) -> None:
+def join(attempt: Attempt, destination: bytes, port: int, flow: Flow) -> None:
     """Begin the connection on a host's socket, put that into the caller, answer when it stands or fails."""
     worker, program, call = attempt.worker, attempt.program, attempt.call
     with nullcontext() if program.engine is None else program.engine.entered():
@@ -40,6 +42,8 @@ def join(attempt: Attempt, destination: bytes, port: int) -> None:
         set_again(new, attempt.options())
         fcntl.fcntl(new.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
         code = raw_connect(new.fileno(), address)
+        if nonblocking or code != errno.EINPROGRESS:
+            attempt.record(flow.ended(code))
         if code not in (0, errno.EINPROGRESS):
             raise Failure(code)
         if not nonblocking:
@@ -54,7 +58,7 @@ def join(attempt: Attempt, destination: bytes, port: int) -> None:
         elif code == 0:
             program.reply(call)
         else:
-            wait_established(worker, program, call, os.dup(new.fileno()))
+            wait_established(worker, program, call, os.dup(new.fileno()), lambda end: attempt.record(flow.ended(end)))
     finally:
         new.close()
 
@@ -69,14 +73,24 @@ def _address(family: int, destination: bytes, port: int) -> bytes:
     return address[:_SCOPE_AT] + scope.to_bytes(4, sys.byteorder) if scope else address
 
 
-def wait_established(worker: Worker, program: Program, call: Call, fd: int) -> None:
+def wait_established(
+    worker: Worker, program: Program, call: Call, fd: int, record: Callable[[int], None] = lambda code: None
+) -> None:
     """Park a blocking connect() until the host's socket `fd` (ours to close) is connected or has failed."""
     sock = socket.socket(fileno=fd)
     waiting = worker.park(program, call)
     waiting.at_end(sock.close)
+    outcome = errno.ETIMEDOUT  # if the program stops waiting
+
+    def answer() -> None:
+        nonlocal outcome
+        outcome = sock.getsockopt(SOL_SOCKET, socket.SO_ERROR) or confirm(sock)
+        waiting.answer(outcome)
+
+    waiting.at_end(lambda: record(outcome))
     waiting.until(deadline_of(sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)
     # When the call is interrupted, the error, if any, is for whoever asks next.
-    waiting.watch(fd, lambda: waiting.answer(sock.getsockopt(SOL_SOCKET, socket.SO_ERROR) or confirm(sock)), CONNECTED)
+    waiting.watch(fd, answer, CONNECTED)
 
 
 def confirm(sock: _socket.socket) -> int:

@@ -17,6 +17,7 @@ from contextlib import closing
 
 from appswitch.header import egress
 from appswitch.linux.view import release
+from appswitch.model.flow import Flow
 from appswitch.model.gateway import NO_WAY_OUT
 from appswitch.model.service import Place
 from appswitch.trap.handoff import Note
@@ -39,7 +40,7 @@ Denied = Callable[[Attempt, str], None]
 """Records a gateway's denial with its rule, and raises Failure."""
 
 
-def join(attempt: Attempt, destination: bytes, port: int, denied: Denied) -> None:
+def join(attempt: Attempt, destination: bytes, port: int, flow: Flow, denied: Denied) -> None:
     held = attempt.worker.held.get(attempt.cookie)
     if isinstance(held, _ByGateway) and held.again(attempt, (destination, port)):
         return
@@ -49,14 +50,14 @@ def join(attempt: Attempt, destination: bytes, port: int, denied: Denied) -> Non
     if not gateways:
         denied(attempt, NO_WAY_OUT)
     source = attempt.source_name(attempt.program.identity.source_for(destination))
-    _ByGateway(attempt, gateways, Note(REMOTE, *source, destination, port), denied)
+    _ByGateway(attempt, gateways, Note(REMOTE, *source, destination, port), flow, denied)
 
 
 class _ByGateway:
     """One connect(), which tries one gateway after the other."""
 
-    def __init__(self, attempt: Attempt, gateways: list[Place], note: Note, denied: Denied) -> None:
-        self._gateways, self._note, self._denied = gateways, note, denied
+    def __init__(self, attempt: Attempt, gateways: list[Place], note: Note, flow: Flow, denied: Denied) -> None:
+        self._gateways, self._note, self._flow, self._denied = gateways, note, flow, denied
         self._hurried = bool(attempt.describe() & os.O_NONBLOCK)
         self._deadline = math.inf if self._hurried else deadline_of(attempt.sock, socket.SO_SNDTIMEO)
         self._options = attempt.options()
@@ -168,6 +169,7 @@ class _ByGateway:
         attempt = self._attempt
         if rule:
             self._denied(attempt, rule)
+        attempt.record(self._flow.ended(code))
         if code or self._sock is None:
             raise Failure(code)
         with closing(self._sock) as sock:
