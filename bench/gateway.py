@@ -51,7 +51,7 @@ _MICROSECONDS = {"us": 1, "ms": 1e3, "s": 1e6}
 class Way:
     """To nginx at `port`, and to iperf at the next. `pid`: of what stands between."""
 
-    def __init__(self, lab: Lab, edge: Edge, variant: str, port: int) -> None:
+    def __init__(self, lab: Lab, edge: Edge, stack: ExitStack, variant: str, port: int) -> None:
         self._settings, self._port = lab.settings, port
         host, ports = edge.b if variant == report.NO_CORE else edge.a, (port, port + 1)
         direct = variant == report.DIRECT
@@ -60,7 +60,7 @@ class Way:
         config.write_text(_NGINX.format(folder=lab.folder, port=port))
         servers = ["sh", "-c", f"iperf -s -p {port + 1} & exec nginx -e stderr -c {config}"]
         if variant in (report.DIRECT, report.HAPROXY):
-            host.start(servers, "servers", MYSELF)
+            stack.callback(host.start(servers, "servers", MYSELF).stop)
         else:
             at = [] if variant == report.EXPOSED else ["--at=gateways"]
             host.run(servers, name=f"servers{port}", options=[*(f"--expose={each}" for each in ports), *at])
@@ -69,7 +69,9 @@ class Way:
             config = lab.folder / f"haproxy{port}.conf"
             sections = (f"listen p{n}\n  bind {_GATEWAY}:{n}\n  server s {host.address}:{n}\n" for n in ports)
             config.write_text(_HAPROXY.format(connections=_COUNTS[-1] + 100) + "".join(sections))
-            self._pid = edge.g1.start(["haproxy", "-f", str(config)], "haproxy", MYSELF).pid
+            haproxy = edge.g1.start(["haproxy", "-f", str(config)], "haproxy", MYSELF)
+            stack.callback(haproxy.stop)
+            self._pid = haproxy.pid
         wait_until(lambda: self._client.call(self._answers), host.describe)
 
     def _answers(self) -> bool:
@@ -119,12 +121,12 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
         raise Unavailable("network namespaces need root: run this with sudo")
     resource.setrlimit(resource.RLIMIT_NOFILE, (_DESCRIPTORS, _DESCRIPTORS))
     try:
-        with closing(Edge(lambda _: Path(sys.executable).with_name("appswitch"))) as edge:
+        with closing(Edge(lambda _: Path(sys.executable).with_name("appswitch"))) as edge, ExitStack() as stack:
             for host in edge:
                 host.namespace.sysctl("net/ipv4/tcp_max_tw_buckets", 0)  # or one run would use the next one's ports up
             edge.begin(g1=("--gateway", _GATEWAY), a=())
             edge.b.up("--join", edge.token, env={"APPSWITCH_WITHOUT": "core"})
-            ways = {name: Way(lab, edge, name, 8000 + 2 * index) for index, name in enumerate(report.VARIANTS)}
+            ways = {name: Way(lab, edge, stack, name, 8000 + 2 * index) for index, name in enumerate(report.VARIANTS)}
             if report.SPEED in cases:
                 variants = {name: way.speed for name, way in ways.items()}
                 lab.alternate(report.SPEED, report.CELLS, variants, partial(lab.results.put, report.SPEED))

@@ -136,7 +136,7 @@ def test_with_one_gateway_left_and_with_none(edge, client, publish):
     policy.write_text(f'[[rule]]\nfrom = {{}}\nto = {{ outside = true, ip = "{OUTSIDE4}" }}\naction = "deny"\n')
     os.kill(router := edge.a.role("router"), signal.SIGSTOP)
     try:
-        edge.g1.cli("policy", "apply", str(policy))
+        edge.g1.control("policy", "apply", str(policy))
         assert client("outcome(FAR, 7)") == "EACCES"
         assert client.errno("by_udp(FAR, 7)")
         assert client(f"hear({OUTSIDE6!r}, 7)") == "fd78::1"

@@ -26,14 +26,14 @@ T = TypeVar("T")
 
 def wait_until(look: Callable[[], T | None], what: Callable[[], str], timeout: float = DEADLINE) -> T:
     """The first true value that `look` returns; AssertionError that says `what` after `timeout` seconds."""
-    deadline = time.monotonic() + timeout
+    began = time.monotonic()
     while True:
         found = look()
         if found:
             return found
-        if time.monotonic() > deadline:
+        if (waited := time.monotonic() - began) > timeout:
             raise AssertionError(f"after {timeout:g} s still waiting for {what()}")
-        time.sleep(POLL)
+        time.sleep(min(POLL + waited / 8, 10 * POLL))  # a look may cost a process, which other tests must wait for
 
 
 class Program:

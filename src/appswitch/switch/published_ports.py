@@ -44,7 +44,11 @@ def problem(entry: Entry, rows: Iterable[Service], now: float) -> str | None:
     """What is wrong when a program, some time after its start, does not listen on a port that it publishes."""
     if now - entry.since < PATIENCE:
         return None
-    return unanswered(entry.options.expose, [row for row in rows if row.program == entry.number])
+    its = [row for row in rows if row.program == entry.number]
+    for port in entry.options.publish:
+        if not any((row.port, row.proto) == (port.inner, port.proto) for row in its):
+            return f"nothing answers at port {port.name} of the gateways: it does not listen on its port {port.inner}"
+    return unanswered(entry.options.expose, its)
 
 
 def take(entry: Entry, entries: Iterable[Entry], uid: int) -> None:
