@@ -1,78 +1,50 @@
-"""The programs that run now, on all hosts. The table knows other hosts' servers only, so those hosts are asked.
-
-policy-ask, NONCE       True, while a host waits for the answers
-policy-answer, ""       {"to": [NONCE, ...], "programs": compressed}, while any host waits
-"""
+"""The programs and services that are there now. The table knows other hosts' servers only, so those hosts are asked."""
 
 from __future__ import annotations
 
-import os
-import select
-import time
-from collections.abc import Iterable
-from contextlib import closing, suppress
+from contextlib import suppress
+from typing import Any
 
+from appswitch.model.access import Access
+from appswitch.model.address import is_link_local, pack
+from appswitch.model.identity import Refusal, check_tags
 from appswitch.model.party import Party
-from appswitch.model.policy_versions import compress, decompress
-from appswitch.switch.member_list import SWITCH
-from appswitch.switch.registry import Entry
+from appswitch.switch import other_hosts
+from appswitch.switch.policy import users
+from appswitch.switch.queries.view import View
 from appswitch.table.store import Table
 
-ASK, _ANSWER = "policy-ask", "policy-answer"
-#: Seconds that other hosts have to answer.
-_PATIENCE = 5.0
 
-
-def of_this_host(table: Table, entries: Iterable[Entry]) -> list[Party]:
-    """Programs without a name that differ in nothing but their addresses count as one."""
+def inventory(view: View, table: Table, uid: int) -> dict[str, Any]:
+    """`uid`: who asks."""
+    users.look_up(table, {entry.identity.uid for entry in view.entries})
     access = table.policy.access()
-    identities = (entry.identity for entry in entries)
-    return list({who if who.named else (who.tags, who.uid): access.party(who) for who in identities}.values())
-
-
-def other_hosts(table: Table) -> set[str]:
+    hosts = other_hosts.names(table)
+    requests = {host: {"op": "ps"} for host in hosts if not access.groups_only(host)}
+    answers = other_hosts.ask(view.run_dir, uid, requests)["answers"]
+    here = {entry.number: access.party(entry.identity) for entry in view.entries}
+    services = {(access.party(row), row.port, row.proto, row.own_only): None for row in table.all_services()}
+    programs = [*here.values(), *(party for party, *_ in services)]
+    programs += [party for host, rows in answers.items() for party in _parties(access, host, rows)]
     return {
-        name
-        for name, member in table.members().items()
-        if not member["own"] and member.get("kind", SWITCH) == SWITCH and member["state"] in ("alive", "suspect")
+        "programs": [party.document() for party in {_likeness(party): party for party in programs}.values()],
+        "numbers": {number: party.document() for number, party in here.items()},
+        "services": [[party.document(), *rest] for party, *rest in services],
+        "unanswered": sorted(set(hosts) - answers.keys()),
     }
 
 
-def ask(table: Table) -> dict[str, list[Party]]:
-    """By host, of those that answer in time."""
-    hosts = {host for host in other_hosts(table) if not table.policy.access().groups_only(host)}
-    found: dict[str, list[Party]] = {}
-    if not hosts:
-        return found
-    nonce, deadline = os.urandom(8).hex(), time.monotonic() + _PATIENCE
-    with closing(table.records.watch(_ANSWER)) as watcher:
-        table.records.put(ASK, nonce, True)
-        try:
-            while hosts - found.keys() and select.select([watcher.fd], [], [], max(0, deadline - time.monotonic()))[0]:
-                watcher.clear()
-                for host in hosts - found.keys():
-                    match table.records.get(_ANSWER, "", host):
-                        case {"to": list(nonces), "programs": bytes(packed)} if nonce in nonces:
-                            with suppress(ValueError, TypeError):
-                                found[host] = list(map(Party.of, decompress(packed)))
-        finally:
-            table.records.put(ASK, nonce, None)
+def _parties(access: Access, host: str, rows: object) -> list[Party]:
+    """Of another host's answer to `ps`, which may be of any form."""
+    found = []
+    for row in rows if isinstance(rows, list) else ():
+        match row:
+            case {"id": int(), "name": str() | None as name, "vip": str(vip), "tags": list(tags), "uid": int(uid)}:
+                with suppress(ValueError, TypeError, Refusal):
+                    found.append(Party(name or "", pack(vip), check_tags(tags), uid, access.user_name(host, uid), host))
     return found
 
 
-def answer(table: Table, entries: Iterable[Entry]) -> None:
-    """To whoever asks now."""
-    nonces = [key for host, key, _ in table.records.of_kind(ASK) if host]
-    if not nonces:
-        table.records.put(_ANSWER, "", None)
-        return
-    programs = compress([party.document() for party in of_this_host(table, entries)])
-    with suppress(ValueError):  # too many for a record: the asker says that this host did not answer
-        table.records.put(_ANSWER, "", {"to": nonces, "programs": programs})
-
-
-def withdraw_questions(table: Table) -> None:
-    """Of processes that died while they waited."""
-    for host, key, _ in table.records.of_kind(ASK):
-        if not host:
-            table.records.put(ASK, key, None)
+def _likeness(party: Party) -> Party:
+    """Programs that differ in nothing but their link-local addresses count as one."""
+    return party._replace(address=None) if party.address and is_link_local(party.address) else party

@@ -19,7 +19,6 @@ _NOTE_MOST = 200
 
 def answer(store: Store, uid: int, message: wire.Message) -> Any:
     """`uid`: who asks. SwitchError."""
-    privileged = uid in (0, os.geteuid())
     match message:
         case {"action": "history"}:
             kept = store.versions()
@@ -27,8 +26,8 @@ def answer(store: Store, uid: int, message: wire.Message) -> Any:
         case {"action": "show", "version": str() | None as wanted}:
             return _shown(store.versions(), wanted)
         case {"action": "inventory"}:
-            return _inventory(store, ask=privileged)
-        case {"action": "apply"} if not privileged:
+            return inventory.inventory(store.view, store.table, uid)
+        case {"action": "apply"} if uid not in (0, os.geteuid()):
             raise SwitchError(f"only root and the switch's user ({os.geteuid()}) may change the policy")
         case {"action": "apply", "text": str(packed), "after": str() | None as after, "cut": bool(cut), "note": str()}:
             return _apply(store, uid, packed, after, cut, message["note"][:_NOTE_MOST])
@@ -60,19 +59,3 @@ def _shown(kept: History, wanted: str | None) -> Row | None:
     if not found and wanted is not None:
         raise SwitchError(f"there is no version {wanted[:80]!r}: `appswitch policy history` shows those that are kept")
     return _listed(kept, found[-1]) | {"text": kept.version(found[-1]).text} if found else None
-
-
-def _inventory(store: Store, *, ask: bool) -> Row:
-    table, entries = store.table, store.view.entries
-    users.look_up(table, {entry.identity.uid for entry in entries})
-    answers = inventory.ask(table) if ask else {}
-    access = table.policy.access()
-    services = {(access.party(row), row.port, row.proto, row.own_only): None for row in table.all_services()}
-    programs = inventory.of_this_host(table, entries) + [party for told in answers.values() for party in told]
-    programs += [party for party, *_ in services]
-    return {
-        "programs": [party.document() for party in dict.fromkeys(programs)],
-        "numbers": {entry.number: access.party(entry.identity).document() for entry in entries},
-        "services": [[party.document(), *rest] for party, *rest in services],
-        "unanswered": sorted(inventory.other_hosts(table) - answers.keys()),
-    }

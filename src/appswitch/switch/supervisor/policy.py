@@ -14,7 +14,7 @@ from typing import Any
 
 from appswitch.switch import wire
 from appswitch.switch.paths import SwitchError
-from appswitch.switch.policy import exchange, history, inventory, requests, users
+from appswitch.switch.policy import exchange, history, requests, users
 from appswitch.switch.policy.store import Store
 from appswitch.switch.queries.view import View
 from appswitch.switch.supervisor.cluster import Cluster
@@ -41,13 +41,12 @@ class PolicyUpdates:
 
     def open(self) -> None:
         """Before the router starts."""
-        for kind in (exchange.HEAD, exchange.PIECE, inventory.ASK):
+        for kind in (exchange.HEAD, exchange.PIECE):
             watcher = Watcher(self._run_dir.table, kind)
             self._loop.watch(watcher.fd, select.EPOLLIN, partial(self._on_change, watcher))
         with closing(Table(self._run_dir.table)) as table:
             with suppress(OSError):  # a full disk must not keep a supervisor from taking over
                 users.enter(table, ())
-                inventory.withdraw_questions(table)
             self._wanted = bool(table.records.of_kind(exchange.HEAD)) or os.path.lexists(self._path)
 
     def restore(self) -> None:
@@ -77,7 +76,6 @@ class PolicyUpdates:
         with closing(Table(self._run_dir.table)) as table:
             try:
                 self._store(view, table).catch_up()
-                inventory.answer(table, view.entries)
             except (SwitchError, OSError) as error:
                 log.error("the policy of this host stays as it is: %s", error)
                 raise SystemExit(isinstance(error, OSError)) from None  # only that may pass by itself
