@@ -70,13 +70,15 @@ FIELDS: dict[tuple[str, ...], dict[str, type | tuple[type, ...]]] = {
         "rule": str,
         "program": int,
         "tags": list,
+        "count": int,
+        "first": str,
     },
 }
 HEADERS = {
     ("services",): "NAME VIP PORT PROTOCOL HOST PROGRAM STATE BOUND ADDRESS PUBLISHED TAGS BALANCE AGE REASON",
     ("ps",): "ID PID USER NAME VIP TAGS PORTS AGE COMMAND",
     ("ps", "--connections"): "PROGRAM NAME LOCAL PEER SIDE TRANSPORT",
-    ("denials",): "TIME CLIENT PROGRAM SERVICE DESTINATION PORT RULE",
+    ("denials",): "TIME CLIENT PROGRAM SERVICE DESTINATION PORT COUNT RULE",
     ("status",): "WHAT VALUE",
 }
 COUNTERS = {

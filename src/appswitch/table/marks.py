@@ -9,9 +9,10 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Any
 
+from appswitch.model.event import Event, of_service
 from appswitch.model.service import Service
 from appswitch.model.states import DRAIN, HOST, Mark, gravest
-from appswitch.table import changes
+from appswitch.table import changes, events
 from appswitch.table.codec import encode_service, pack, read_service, unpack
 from appswitch.table.generations import Generations
 from appswitch.table.writing import Writer
@@ -46,7 +47,7 @@ class Marks:
 
     def put(self, programs: Iterable[int], cause: str, mark: Mark | None) -> None:
         """None takes the mark away. OSError when there is no room; nothing is changed then."""
-        changed = []
+        changed: dict[bytes, list[Event]] = {}
         with self._writer.transaction() as txn:
             for program in programs:
                 marks = {key: value for key, value in {**self._of(program, txn), cause: mark}.items() if value}
@@ -55,9 +56,10 @@ class Marks:
                 else:
                     self.forget(program, txn)
                 keys = self._keys_of(None if program == HOST else program, txn)
-                changed += [key for key in keys if self._rewrite(key, txn)]
+                changed |= {key: found for key in keys if (found := self._rewrite(key, txn))}
         if changed:
-            self._tell_router(changed)
+            self._tell_router(list(changed))
+            events.add(self._env.path(), [event for found in changed.values() for event in found])
             if cause == DRAIN:
                 changes.wake(self._env.path(), DRAIN)
 
@@ -69,13 +71,13 @@ class Marks:
     def forget(self, program: int, txn: Any) -> None:
         txn.delete(_key(program), db=self._marks)
 
-    def _rewrite(self, key: bytes, txn: Any) -> bool:
+    def _rewrite(self, key: bytes, txn: Any) -> list[Event]:
         before = read_service(txn.get(key, db=self._services))
         row = self.applied(before, txn)
         if row is not before:
             txn.put(key, encode_service(row), db=self._services)
             self._generations.changed(row.vip, txn)
-        return row is not before
+        return of_service(before, row, gravest(self._of(HOST, txn), self._of(row.program, txn), row.instance).reason)
 
     def _of(self, program: int, txn: Any) -> dict[str, Mark]:
         value = txn.get(_key(program), db=self._marks)

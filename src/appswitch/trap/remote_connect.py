@@ -84,6 +84,10 @@ class RemoteConnect:
         #: All have failed, and the socket itself does not tell the error any more.
         self.spent = False
         self.waiting: WaitingCall | None = None
+        #: Records what became of each instance that was tried: an errno, or 0.
+        self.recorder: Callable[[Service, int], None] = lambda row, code: None
+        self._row: Service | None = None
+        self._recorded: int | None = None
         self._rest = b""
         self._early = False
         self._peer: Peer | None = None
@@ -134,8 +138,15 @@ class RemoteConnect:
             return True
         return False
 
+    def record(self, code: int) -> None:
+        """What became of the present instance, unless that is recorded."""
+        if self._row is not None and code != self._recorded:
+            self._recorded = code
+            self.recorder(self._row, code)
+
     def _failed(self, error: OSError) -> None:
         self.code = error.errno or errno.ECONNREFUSED
+        self.record(self.code)
         if self.code in _OF_THE_INSTANCE:
             self._hosts.pass_over(self._endpoint, time.monotonic())
 
@@ -145,6 +156,7 @@ class RemoteConnect:
         self._early, self._rest = True, unsent
 
     def _turn_to(self, row: Service) -> Peer:
+        self._row, self._recorded = row, None
         self.began = time.monotonic()
         self._address, self._endpoint = row.real[0], balance.endpoint(row)
         self._peer = self._hosts.peer(self._address)
@@ -180,6 +192,7 @@ class RemoteConnect:
         rest, self._rest = self._rest, b""
         if rest and sock.send(rest, _AT_ONCE) < len(rest):
             raise OSError(errno.ENOBUFS, "no room for the header")
+        self.record(0)
         now = time.monotonic()
         self._hosts.has_answered(self._address)
         self._hosts.has_answered(self._endpoint)

@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 
 from appswitch.linux import namespace, program_processes, sock_diag
 from appswitch.model.states import DRAIN, STOPPING, Mark
-from appswitch.switch.queries import queries
+from appswitch.switch.queries.connections import connections
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Entry
 from appswitch.table.store import Table
@@ -50,7 +50,7 @@ def _busy(view: View, table: Table) -> set[int]:
     with sock_diag.open_socket() as netlink:
         queued = sock_diag.unix_queues(netlink)
     waited_for = {row.program for row in table.services() if row.cookie in queued}
-    return waited_for | {end["program"] for end in queries.connections(view) if end["side"] == "server"}
+    return waited_for | {end["program"] for end in connections(view) if end["side"] == "server"}
 
 
 def _signal(entry: Entry) -> str:
