@@ -13,18 +13,19 @@ from __future__ import annotations
 import json
 import os
 import socket
+import warnings
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPResponse
-from typing import Any, TypeVar, cast
+from typing import Any, TypedDict, TypeVar, Unpack, cast
 from urllib.parse import quote, urlencode
 
 from appswitch.switch import client as control
 from appswitch.switch.api import documents
 from appswitch.switch.paths import RunDir, SwitchError
 
-__all__ = ["ApiError", "Client", "documents"]
+__all__ = ["ApiError", "Client", "GapWarning", "documents"]
 
 T = TypeVar("T")
 _TRIES = 3
@@ -36,6 +37,27 @@ class ApiError(SwitchError):
     def __init__(self, sentence: str, status: int | None = None) -> None:
         super().__init__(sentence)
         self.status = status
+
+
+class GapWarning(UserWarning):
+    """An answer lacks something: records were lost, or a host did not answer."""
+
+
+class _Filter(TypedDict, total=False):
+    seconds: int
+    limit: int
+    all_hosts: bool
+
+
+class _FlowFilter(_Filter, total=False):
+    client: str
+    service: str
+    verdict: str | Sequence[str]
+
+
+class _EventFilter(_Filter, total=False):
+    name: str
+    kind: str | Sequence[str]
 
 
 class Client:
@@ -79,11 +101,39 @@ class Client:
 
     def resolve(self, target: str, *, client: str | None = None, tags: Sequence[str] = ()) -> documents.Resolution:
         """What a connect to NAME[:PORT] would come to, for this program or for one with these tags."""
-        return self._one(documents.Resolution, f"resolve/{quote(target, safe='')}", client=client, tags=tags)
+        return self._one(documents.Resolution, f"resolve/{quote(target, safe='')}", client=client, tag=tags)
 
     def keys(self) -> list[documents.Key]:
         """The names of the cluster's keys; for the switch's owner and root."""
         return self._one(list[documents.Key], "keys")
+
+    def policy(self, version: int | str | None = None) -> documents.Policy | None:
+        """The policy in force, or this version of it."""
+        return self._one(documents.Policy, "policy", version=version)
+
+    def policies(self) -> list[documents.Policy]:
+        """The last versions of the policy."""
+        return self._one(list[documents.Policy], "policies")
+
+    def traffic(self, *, seconds: int | None = None, all_hosts: bool = False) -> documents.Traffic:
+        """Rates, open connections and set-up times of the last seconds."""
+        return self._one(documents.Traffic, "traffic", seconds=seconds, all_hosts=all_hosts)
+
+    def flows(self, **wanted: Unpack[_FlowFilter]) -> list[documents.Flow]:
+        """The last connects and conversations, the oldest first."""
+        return self._one(list[documents.Flow], "flows", **wanted)
+
+    def follow_flows(self, **wanted: Unpack[_FlowFilter]) -> Generator[documents.Flow, None, None]:
+        """Those from now on; with `seconds` or `limit`, past ones first."""
+        return self._stream(documents.Flow, "flows", **wanted)
+
+    def events(self, **wanted: Unpack[_EventFilter]) -> list[documents.Event]:
+        """What came, went or changed, the oldest first."""
+        return self._one(list[documents.Event], "events", **wanted)
+
+    def follow_events(self, **wanted: Unpack[_EventFilter]) -> Generator[documents.Event, None, None]:
+        """Those from now on; with `seconds` or `limit`, past ones first."""
+        return self._stream(documents.Event, "events", **wanted)
 
     def metrics(self) -> str:
         """The metrics, in Prometheus' text format."""
@@ -99,7 +149,10 @@ class Client:
             return response.read()
 
     def _one(self, _: type[T], path: str, **query: object) -> T:
-        return cast(T, json.loads(self.get(f"/v1/{path}", query)))
+        with _errors_as_ours(), self._open(f"/v1/{path}", query) as response:
+            for sentence in json.loads(response.getheader(documents.WARNINGS, "[]")):
+                warnings.warn(sentence, GapWarning, stacklevel=3)
+            return cast(T, json.load(response))
 
     def _stream(self, _: type[T], path: str, **query: object) -> Generator[T, None, None]:
         """It begins at the call, not at the first `next`."""
@@ -154,7 +207,11 @@ class Client:
 def _lines(response: HTTPResponse) -> Generator[Any, None, None]:
     with _errors_as_ours(), response:
         while (line := response.readline()).endswith(b"\n"):
-            yield json.loads(line)
+            row = json.loads(line)
+            if "warning" in row:
+                warnings.warn(row["warning"], GapWarning, stacklevel=2)
+            else:
+                yield row
     raise ApiError("the stream has ended, for the switch went down or was upgraded: ask again")
 
 

@@ -63,5 +63,5 @@ COMMAND = Command(
     main,
     """
 The page shows what your user may see, and changes nothing. It is served on loopback alone, until Ctrl-C. To see it on
-another machine, forward the port: ssh -L 8400:127.0.0.1:8400 HOST appswitch ui --port 8400""",
+another machine, forward the port: ssh -t -L 8400:127.0.0.1:8400 HOST appswitch ui --port 8400""",
 )

@@ -272,7 +272,6 @@ class Link(Load):
     client: str
     client_host: Host
     service: Annotated[str, "Its name, else its address."]
-    host: Host
 
 
 class Traffic(TypedDict):

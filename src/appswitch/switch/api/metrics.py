@@ -8,16 +8,23 @@ from typing import Any, NamedTuple
 
 from appswitch.switch.api.routes import Ask
 from appswitch.table.counters import MEANING
+from appswitch.table.flows import OTHER
 
 PATH = "/metrics"
 OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 #: So many services have series of their own. The others, and those without a name, count as `OTHER`.
 SERVICES = 500
-OTHER = "(other)"
 
 Row = Mapping[str, Any]
-Sample = tuple[dict[str, str], float]
+
+
+class Sample(NamedTuple):
+    """`suffix` follows the name of a histogram."""
+
+    labels: dict[str, str]
+    value: float
+    suffix: str = ""
 
 
 class Family(NamedTuple):
@@ -64,58 +71,77 @@ _MEMBER_STATES = ("alive", "suspect", "failed", "left")
 def collect(ask: Ask) -> list[Family]:
     status = ask({"op": "status"})
     members = ask({"op": "members"}) if status["cluster"] else []
-    return families(status, members, ask({"op": "services"}))
+    return families(status, members, ask({"op": "services"}), ask({"op": "flow_totals"}))
 
 
-def families(status: Row, members: list[Row], services: list[Row]) -> list[Family]:
+def families(status: Row, members: list[Row], services: list[Row], totals: list[Row]) -> list[Family]:
     cluster = status["cluster"]
     own = [row for row in services if not cluster or row["host"] == cluster["name"]]
     return [
         *_of_switch(status),
         *(_of_cluster(cluster, members) if cluster else ()),
-        *_of_services(own),
+        _instances(own),
+        *_of_flows(totals),
         *_of_counters(status["counters"]),
     ]
 
 
 def _gauge(name: str, meaning: str, value: float) -> Family:
-    return Family(name, "gauge", meaning, [({}, value)])
+    return Family(name, "gauge", meaning, [Sample({}, value)])
 
 
 def _of_switch(status: Row) -> Iterator[Family]:
     build = {"version": status["version"], "core": "compiled" if status["core"]["compiled"] else "python"}
-    yield Family("build_info", "gauge", "The version of the switch, and which core it uses.", [(build, 1)])
+    yield Family("build_info", "gauge", "The version of the switch, and which core it uses.", [Sample(build, 1)])
     yield _gauge("uptime_seconds", "Time since the switch came up.", status["uptime_s"])
     yield _gauge("workers", "Processes that answer trapped calls.", status["workers"])
     yield _gauge("programs", "Programs under the switch.", status["programs"])
     yield _gauge("fenced_programs", "Programs that made a worker wait, and have their own.", len(status["fenced"]))
     yield _gauge("unserved_programs", "Programs that have outlived their switch.", len(status["unserved"]))
-    yield Family("restarts", "counter", "Processes of the switch that were started again.", [({}, status["restarts"])])
+    yield Family(
+        "restarts", "counter", "Processes of the switch that were started again.", [Sample({}, status["restarts"])]
+    )
 
 
 def _of_cluster(cluster: Row, members: list[Row]) -> Iterator[Family]:
     counts = Counter(row["state"] for row in members)
-    samples: list[Sample] = [({"state": state}, counts[state]) for state in _MEMBER_STATES]
+    samples = [Sample({"state": state}, counts[state]) for state in _MEMBER_STATES]
     yield Family("cluster_members", "gauge", "Hosts of the cluster, as this one sees them.", samples)
     if cluster.get("key"):
         yield _gauge("key_wear_ratio", "How much the cluster's key has sealed of what it may.", cluster["key"]["worn"])
 
 
-def _of_services(instances: list[Row]) -> Iterator[Family]:
+def _instances(instances: list[Row]) -> Family:
     named = set(sorted({row["name"] for row in instances if row["name"]})[:SERVICES])
-    counts = Counter(row["name"] if row["name"] in named else OTHER for row in instances)
-    samples: list[Sample] = [({"service": name}, count) for name, count in sorted(counts.items())]
-    yield Family("service_instances", "gauge", "Instances on this host.", samples)
+    counts = Counter((row["name"] if row["name"] in named else OTHER, row["state"]) for row in instances)
+    samples = [Sample({"service": name, "state": state}, count) for (name, state), count in sorted(counts.items())]
+    return Family("service_instances", "gauge", "Instances on this host.", samples)
+
+
+def _of_flows(totals: list[Row]) -> Iterator[Family]:
+    counts = [Sample({"service": row["service"], "verdict": row["verdict"]}, row["count"]) for row in totals]
+    yield Family("flows", "counter", "Connects and conversations of this host's clients.", counts)
+    times = [sample for row in totals if row["verdict"] == "allowed" for sample in _histogram(row)]
+    yield Family("flow_setup_seconds", "histogram", "Time that the switch took to set up an allowed flow.", times)
+
+
+def _histogram(row: Row) -> Iterator[Sample]:
+    labels = {"service": row["service"]}
+    for bound, count in row["buckets"]:
+        yield Sample(labels | {"le": repr(float(bound))}, count, "_bucket")
+    yield Sample(labels | {"le": "+Inf"}, row["timed"], "_bucket")
+    yield Sample(labels, row["timed"], "_count")
+    yield Sample(labels, row["setup_sum_s"], "_sum")
 
 
 def _of_counters(counts: Mapping[str, int]) -> Iterator[Family]:
     rest = dict(MEANING)
     for name, meaning, label, sources in _GROUPS:
-        yield Family(name, "counter", meaning, [({label: value}, counts[key]) for value, key in sources.items()])
+        yield Family(name, "counter", meaning, [Sample({label: value}, counts[key]) for value, key in sources.items()])
         for key in sources.values():
             del rest[key]
     for name, meaning in rest.items():
-        yield Family(name, "counter", f"{meaning[0].upper()}{meaning[1:]}.", [({}, counts[name])])
+        yield Family(name, "counter", f"{meaning[0].upper()}{meaning[1:]}.", [Sample({}, counts[name])])
 
 
 def media_type(accept: str) -> str:
@@ -133,9 +159,9 @@ def text(found: list[Family], kind: str) -> str:
         lines += [f"# HELP {name} {family.meaning}", f"# TYPE {name} {family.kind}"]
         if kind == OPENMETRICS and (unit := base.rpartition("_")[2]) in ("seconds", "ratio"):
             lines.append(f"# UNIT {name} {unit}")
-        for labels, value in family.samples:
+        for labels, value, suffix in family.samples:
             pairs = ",".join(f'{key}="{_escaped(word)}"' for key, word in labels.items())
-            lines.append(f"{series}{{{pairs}}} {value}" if pairs else f"{series} {value}")
+            lines.append(f"{series}{suffix}{{{pairs}}} {value}" if pairs else f"{series} {value}")
     return "\n".join([*lines, "# EOF\n" if kind == OPENMETRICS else ""])
 
 

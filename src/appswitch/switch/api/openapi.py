@@ -58,7 +58,7 @@ def _parameter(route: Route, parameter: Parameter) -> Schema:
     if parameter.kind is int:
         schema |= {"minimum": 1, "maximum": parameter.most}
     if parameter.choices:
-        schema["enum"] = list(parameter.choices)
+        schema.get("items", schema)["enum"] = list(parameter.choices)
     return {
         "name": parameter.name,
         "in": "path" if in_path else "query",

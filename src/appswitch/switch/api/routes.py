@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from http import HTTPStatus
+from operator import itemgetter
 from typing import Any
 from urllib.parse import parse_qs, unquote
 
+from appswitch.model.event import KINDS
+from appswitch.model.flow import VERDICTS
 from appswitch.model.number import whole
 from appswitch.switch import listings, wire
-from appswitch.switch.api import documents
+from appswitch.switch.api import documents, streams
 from appswitch.switch.api.web import Refused
+from appswitch.switch.queries.history import LIMIT_MOST
 
 #: Gives the result of a request to the control socket.
 Ask = Callable[[wire.Message], Any]
@@ -35,7 +40,7 @@ class Parameter:
     def read(self, texts: list[str]) -> Any:
         """Refused."""
         if self.kind == list[str]:
-            return texts
+            return [replace(self, kind=str).read([text]) for text in texts]
         if len(texts) > 1:
             raise Refused(HTTPStatus.BAD_REQUEST, f"{self.name} was given twice")
         word = texts[0].strip().lower()
@@ -78,6 +83,24 @@ def _asking(operation: str, finish: Callable[[Any], Any] = lambda found: found, 
     return lambda ask, arguments: finish(ask({"op": operation} | fixed | arguments))
 
 
+def _recorded(name: str, what: str, document: Any, *filters: Parameter) -> tuple[Route, Route]:
+    """The list and the stream of flows, or of events."""
+    parameters = (
+        *filters,
+        _SECONDS,
+        Parameter("limit", "The newest so many.", int, LIMIT_MOST),
+        _ALL_HOSTS,
+    )
+    listing, follow = _asking(name, itemgetter(name)), partial(streams.follow, name)
+    summary = f"{what}, one on each line as they happen. Past ones come first if seconds or limit is given."
+    return (
+        Route(f"/v1/{name}", name, f"{what}, the oldest first.", list[document], listing, parameters),
+        Route(f"/v1/{name}/stream", f"{name} -f", summary, document | documents.Gap, follow, parameters, stream=True),
+    )
+
+
+_SECONDS = Parameter("seconds", "Of the last so many seconds.", int, 10**9)
+_ALL_HOSTS = Parameter("all_hosts", "Ask all hosts of the cluster.", bool)
 ROUTES = (
     Route("/v1/status", "status", "How the switch fares.", documents.Status, _asking("status", listings.status)),
     Route("/v1/programs", "ps", "This host's programs.", list[documents.Program], _asking("ps", listings.programs)),
@@ -116,7 +139,7 @@ ROUTES = (
         (
             Parameter("target", "NAME, NAME:PORT or a virtual IP."),
             Parameter("client", "Ask as this program of this host.", key="as"),
-            Parameter("tags", "Without a client: ask as a program with these tags.", list[str]),
+            Parameter("tag", "Without a client: ask as a program with these tags.", list[str], key="tags"),
         ),
     ),
     Route(
@@ -125,6 +148,44 @@ ROUTES = (
         "The names of the cluster's keys; for the switch's owner and root.",
         list[documents.Key],
         _asking("key", action="list", key=None, force=False),
+    ),
+    Route(
+        "/v1/policy",
+        "policy show",
+        "The policy in force; null when there is none.",
+        documents.Policy | None,
+        _asking("policy", action="show"),
+        (Parameter("version", "Another version, by its number or id."),),
+    ),
+    Route(
+        "/v1/policies",
+        "policy history",
+        "The last versions of the policy.",
+        list[documents.Policy],
+        _asking("policy", action="history"),
+    ),
+    Route(
+        "/v1/traffic",
+        "top",
+        "Rates, open connections and set-up times, by service and by client.",
+        documents.Traffic,
+        _asking("traffic"),
+        (_SECONDS, _ALL_HOSTS),
+    ),
+    *_recorded(
+        "flows",
+        "Connects and conversations",
+        documents.Flow,
+        Parameter("client", "A name, a pattern such as web-*, or an address."),
+        Parameter("service", "A name, a pattern or an address."),
+        Parameter("verdict", "With one of these verdicts.", list[str], choices=VERDICTS, key="verdicts"),
+    ),
+    *_recorded(
+        "events",
+        "What came, went or changed",
+        documents.Event,
+        Parameter("name", "A name, or a pattern such as web-*."),
+        Parameter("kind", "Of one of these kinds.", list[str], choices=KINDS, key="kinds"),
     ),
 )
 _PATTERNS = [(re.compile(re.sub(r"\{(\w+)\}", r"(?P<\1>[^/]+)", route.path) + "/?"), route) for route in ROUTES]

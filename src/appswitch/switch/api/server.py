@@ -9,13 +9,14 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from typing import Any
 
 from appswitch.model.documents import indented
 from appswitch.switch import client, wire
-from appswitch.switch.api import metrics, openapi, routes, web
+from appswitch.switch.api import documents, metrics, openapi, routes, web
 from appswitch.switch.api.web import Refused, Request, Response
 from appswitch.switch.paths import RunDir, SwitchError
 
@@ -23,6 +24,8 @@ from appswitch.switch.paths import RunDir, SwitchError
 _IDLE = 150.0
 #: Seconds for which the port answers with the same metrics: strangers may reach it, and each reading costs processes.
 _FRESH = 1.0
+#: Sentences in the header of warnings at most.
+_WARNINGS = 10
 
 
 def run(run_dir: RunDir, api: int | None, port: int | None) -> None:
@@ -47,8 +50,17 @@ def _answer(run_dir: RunDir, request: Request) -> Response:
     if request.path == openapi.PATH:
         return _document(openapi.description())
     route, arguments = routes.find(request.path, request.query)
-    found = route.answer(ask, arguments)
-    return Response(_lines(found), web.JSON_LINES) if route.stream else _document(found)
+    if route.stream:
+        return Response(_lines(route.answer(ask, arguments)), web.JSON_LINES)
+    headers = {}
+
+    def ask_and_note(message: wire.Message) -> Any:
+        found = ask(message)
+        if isinstance(found, dict) and found.get("warnings"):
+            headers[documents.WARNINGS] = json.dumps(found["warnings"][:_WARNINGS])
+        return found
+
+    return replace(_document(route.answer(ask_and_note, arguments)), headers=headers)
 
 
 def _document(document: Any) -> Response:

@@ -6,7 +6,7 @@ import { byWeight, collect, merge, unique } from "./model.js";
 import { clock, commandLine, count, duration, joined, number, rate } from "./words.js";
 
 /** Rows of a section at most. */
-export const ROWS = 12;
+export const ROWS = 10;
 
 function section(title, items, show) {
   const more = items.length > ROWS && html("p", { class: "muted" }, `and ${items.length - ROWS} more`);
@@ -90,11 +90,11 @@ export function about(node, flows, { traffic, options }, allHosts) {
 }
 
 function instanceRow({ port, protocol, host, program, state, state_reason }) {
-  return row(joined(`${port}/${protocol}`, host, `program ${program}`), state, state_reason, { red: state === "unhealthy" });
+  return row(joined(`${port}/${protocol}`, host, `program ${program}`), state, state_reason, { red: ["unhealthy", "stalled"].includes(state) });
 }
 
 function flowRow(flow) {
-  const red = flow.verdict !== "allowed";
+  const red = !["allowed", "audit"].includes(flow.verdict);
   const below = joined(clock(flow.time), flow.host, flow.transport, red ? flow.rule : duration(flow.setup_us));
   return row(`${flow.client} → ${flow.service ?? flow.destination}:${flow.port}`, flow.verdict, below, { red });
 }

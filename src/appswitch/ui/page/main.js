@@ -4,7 +4,7 @@ import { ROWS, about, overview } from "./details.js";
 import { byId, html, update } from "./dom.js";
 import { draw, moveFocus } from "./map.js";
 import { groupings, nodesOf, picture } from "./model.js";
-import { fit, zoom } from "./viewport.js";
+import { fit, fitAll, zoom } from "./viewport.js";
 import { commandLine, count, joined } from "./words.js";
 
 /** Milliseconds between two readings of the traffic at least, and of the listings, which change less often. */
@@ -154,7 +154,7 @@ const KEYS = {
   "+": () => zoom(1.25),
   "=": () => zoom(1.25),
   "-": () => zoom(0.8),
-  0: fit,
+  0: fitAll,
   p: pause,
   t: changeTheme,
   Escape: back,

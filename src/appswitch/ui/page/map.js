@@ -1,11 +1,13 @@
 // Draws boxes and arrows. They keep their places until one comes or goes.
 
 import { byId, svg, update } from "./dom.js";
-import { HEIGHT, layOut } from "./layout.js";
+import { layOut } from "./layout.js";
 import { unique } from "./model.js";
 import { aspect, setContent } from "./viewport.js";
 import { count, joined, number, rate, shorten } from "./words.js";
 
+/** More boxes than this show only their names. */
+const CAPTIONS = 20;
 const ruler = document.createElement("canvas").getContext("2d");
 let layout = null;
 let shape = "";
@@ -14,8 +16,10 @@ export function draw({ boxes, arrows }, selected) {
   for (const box of boxes) {
     box.label = shorten(box.name, 30);
     box.caption = caption(box);
-    const widest = Math.max(measure(box.label, "600 14px"), measure(box.caption, "11px"));
-    box.width = Math.max(100, 20 * Math.ceil(widest / 20) + 20);
+    box.compact = boxes.length > CAPTIONS;
+    const widest = Math.max(measure(box.label, "600 14px"), box.compact ? 0 : measure(box.caption, "11px"));
+    box.width = Math.max(box.compact ? 60 : 100, 10 * Math.ceil(widest / 10) + 20);
+    box.height = box.compact ? 26 : 48;
   }
   const next = JSON.stringify([boxes.map((box) => [box.key, box.width]), arrows.map((arrow) => arrow.key)]);
   if (next !== shape) {
@@ -32,8 +36,8 @@ function measure(text, font) {
   return ruler.measureText(text).width;
 }
 
-function caption({ kind, members, within }) {
-  if (kind === "group") return joined(count(members.length, "member"), within && `${load(within) || "refusals"} within`);
+function caption({ kind, members }) {
+  if (kind === "group") return count(members.length, "member");
   if (kind !== "service") return kind === "client" ? "client" : "no instance";
   const { instances } = members[0];
   const ports = unique(instances.map((row) => `:${row.port}`));
@@ -46,9 +50,9 @@ export const load = (link) => (link.connects ? `${rate(link.connects_per_s)}/s` 
 
 function drawBox(box, chosen) {
   const { x, y } = layout.places.get(box.key);
-  const { key, width, kind, refused, neighbour } = box;
+  const { key, width, height, compact, kind, refused, neighbour } = box;
   const outline = (shift) =>
-    svg("rect", { x: shift - width / 2, y: -shift - HEIGHT / 2, width, height: HEIGHT, rx: kind === "client" ? 24 : 8 });
+    svg("rect", { x: shift - width / 2, y: -shift - height / 2, width, height, rx: height / (kind === "client" ? 2 : 6) });
   return svg(
     "g",
     {
@@ -63,8 +67,8 @@ function drawBox(box, chosen) {
     svg("title", {}, box.name),
     kind === "group" && outline(4),
     outline(0),
-    svg("text", { class: "name", y: -2 }, box.label),
-    svg("text", { class: "caption", y: 14 }, box.caption),
+    svg("text", { class: "name", y: compact ? 5 : -2 }, box.label),
+    !compact && svg("text", { class: "caption", y: 14 }, box.caption),
   );
 }
 
@@ -82,12 +86,21 @@ function drawArrow(arrow, chosen) {
   );
 }
 
-/** A path along the points, with round corners. */
+/** A smooth path through the points. It begins and ends level. */
 function curve(points) {
-  const at = ({ x, y }) => `${x} ${y}`;
-  const between = (a, b) => at({ x: (a.x + b.x) / 2, y: (a.y + b.y) / 2 });
-  const bends = points.slice(1, -1).map((point, place) => `Q${at(point)} ${between(point, points[place + 2])}`);
-  return `M${at(points[0])}L${between(points[0], points[1])}${bends.join("")}L${at(points.at(-1))}`;
+  const tip = points.at(-1);
+  const way = [...points.slice(0, -1), { x: tip.x - 8 * Math.sign(tip.x - points.at(-2).x), y: tip.y }];
+  const rise = (a, b) => (a && b ? (b.y - a.y) / (b.x - a.x) : 0);
+  const slopes = way.map((point, place) => {
+    const [before, after] = [rise(way[place - 1], point), rise(point, way[place + 1])];
+    return before * after > 0 ? (2 * before * after) / (before + after) : 0;
+  });
+  const parts = way.slice(1).map((to, place) => {
+    const from = way[place];
+    const step = (to.x - from.x) / 2;
+    return `C${from.x + step} ${from.y + step * slopes[place]} ${to.x - step} ${to.y - step * slopes[place + 1]} ${to.x} ${to.y}`;
+  });
+  return `M${way[0].x} ${way[0].y}${parts.join("")}H${tip.x}`;
 }
 
 /** Moves the focus to the nearest box in this direction. */

@@ -4,7 +4,9 @@
 const BOXES = 36;
 /** More neighbours of what is shown than this are grouped. */
 const NEIGHBOURS = 12;
-/** The map draws this many arrows at most: those with refusals, then the busiest. */
+/** More clients, or destinations, than this that have only an address become one group. */
+const ADDRESSES = 5;
+/** The map draws this many arrows at most, and three for each box: those with refusals, then the busiest. */
 const ARROWS = 60;
 
 const inOrder = new Intl.Collator("en", { numeric: true }).compare;
@@ -28,7 +30,7 @@ export function merge(links) {
   return { ...Object.fromEntries(keys.map((key) => [key, sum(links, key)])), reason };
 }
 
-export const byWeight = (a, b) => b.refusals - a.refusals || b.connects - a.connects || b.open - a.open;
+export const byWeight = (a, b) => b.refusals - a.refusals || b.connects_per_s - a.connects_per_s || b.open - a.open;
 
 /** Services, clients and other addresses, by name. */
 export function nodesOf({ status, services, programs, traffic }) {
@@ -91,6 +93,17 @@ function matches(node, words) {
 const nodeBox = (node) => ({ key: `node ${node.name}`, name: node.name, kind: node.kind, members: [node] });
 const groupBox = (group) => ({ ...group, key: `group ${group.name}`, kind: "group" });
 
+/** Visitors from outside and short-lived clients must not crowd out the services. */
+function withAddressesGrouped(nodes) {
+  const groups = Object.entries({ client: "unnamed clients", address: "other addresses" })
+    .map(([kind, name]) => {
+      const has = (node) => node.kind === kind && /^[\d.]+$|:/.test(node.name);
+      return { name, has, members: nodes.filter(has) };
+    })
+    .filter(({ members }) => members.length > ADDRESSES && members.length < nodes.length);
+  return [...nodes.filter((node) => !groups.some((group) => group.has(node))).map(nodeBox), ...groups.map(groupBox)];
+}
+
 /**
  * Boxes and arrows. `grouping` is "auto", "none" or one of `groupings`; `trail` holds the groups that were opened.
  * What the search or the trail leaves out appears only as a neighbour of what is shown.
@@ -100,21 +113,21 @@ export function picture(nodes, links, { grouping, search, trail }) {
   const shown = nodes.filter((node) => trail.every((group) => group.has(node)) && matches(node, words));
   const chosen = grouping !== "auto" && grouping !== "none";
   const topGroups = () => (chosen ? groupsBy(nodes, grouping) : bestGroups(nodes)).map(groupBox);
-  let boxes = shown.map(nodeBox);
+  let boxes = grouping === "none" ? shown.map(nodeBox) : withAddressesGrouped(shown);
   if (chosen && !words.length && !trail.length) boxes = topGroups();
-  else if (grouping !== "none" && shown.length > BOXES) boxes = bestGroups(shown).map(groupBox);
+  else if (grouping !== "none" && boxes.length > BOXES) boxes = bestGroups(shown).map(groupBox);
 
   const names = new Set(shown.map((node) => node.name));
   const touching = links.filter((link) => names.has(link.client) || names.has(link.service));
   const ends = new Set(touching.flatMap((link) => [link.client, link.service]));
   const isNeighbour = (node) => ends.has(node.name) && !names.has(node.name);
-  let neighbours = nodes.filter(isNeighbour).map(nodeBox);
+  let neighbours = withAddressesGrouped(nodes.filter(isNeighbour));
   if (neighbours.length > NEIGHBOURS) {
     neighbours = topGroups()
-      .map((box) => ({ ...box, key: `other ${box.key}`, members: box.members.filter(isNeighbour) }))
+      .map((box) => ({ ...box, members: box.members.filter(isNeighbour) }))
       .filter((box) => box.members.length);
   }
-  return connect([...boxes, ...neighbours.map((box) => ({ ...box, neighbour: true }))], touching);
+  return connect([...boxes, ...neighbours.map((box) => ({ ...box, key: `other ${box.key}`, neighbour: true }))], touching);
 }
 
 function connect(boxes, links) {
@@ -123,11 +136,8 @@ function connect(boxes, links) {
   const all = [...pairs].map(([key, same]) => (
     { key, from: boxOf.get(same[0].client), to: boxOf.get(same[0].service), ...merge(same) }
   ));
-  for (const arrow of all) {
-    arrow.to.refused ||= arrow.refusals > 0;
-    if (arrow.from === arrow.to) arrow.to.within = arrow;
-  }
+  for (const arrow of all) arrow.to.refused ||= arrow.refusals > 0;
   const between = all.filter((arrow) => arrow.from !== arrow.to).sort(byWeight);
-  const arrows = between.slice(0, ARROWS).sort((a, b) => inOrder(a.key, b.key));
+  const arrows = between.slice(0, Math.min(ARROWS, 3 * boxes.length)).sort((a, b) => inOrder(a.key, b.key));
   return { boxes, arrows, leftOut: between.length - arrows.length };
 }

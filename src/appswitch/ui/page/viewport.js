@@ -3,6 +3,8 @@
 import { byId } from "./dom.js";
 
 const MARGIN = { x: 24, y: 52 };
+/** The map gets smaller than this only when the user asks for it. */
+const READABLE = 0.65;
 const map = byId("map");
 let content = { width: 0, height: 0 };
 let view = { x: 0, y: 0, scale: 1 };
@@ -15,12 +17,15 @@ function show(next, byUser) {
   byId("view").setAttribute("transform", `translate(${view.x} ${view.y}) scale(${view.scale})`);
 }
 
-export function fit() {
+export function fit(least = READABLE) {
   const [width, height] = [map.clientWidth, map.clientHeight];
   const fitting = Math.min((width - 2 * MARGIN.x) / content.width, (height - 2 * MARGIN.y) / content.height);
-  const scale = Math.max(0.05, Math.min(1.25, fitting || 1));
-  show({ x: (width - scale * content.width) / 2, y: (height - scale * content.height) / 2, scale }, false);
+  const scale = Math.max(least, Math.min(1.25, fitting || 1));
+  const x = Math.max(MARGIN.x, (width - scale * content.width) / 2);
+  show({ x, y: (height - scale * content.height) / 2, scale }, scale < READABLE);
 }
+
+export const fitAll = () => fit(0.05);
 
 export function setContent(size) {
   content = size;

@@ -1,0 +1,61 @@
+"""`appswitch top`: the services, the busiest first."""
+
+from __future__ import annotations
+
+import os
+from functools import partial
+
+from appswitch.cli import top_table
+from appswitch.cli.ask import ask
+from appswitch.cli.main import warn
+from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, either
+from appswitch.cli.output import report
+from appswitch.model.number import whole
+
+#: Seconds that rates and times are of.
+USUAL, LONGEST = 10, 3600
+
+
+def main(values: Values) -> int:
+    text = values.one("--seconds")
+    seconds = USUAL if text is None else whole(text.strip().removesuffix("s"), 1, LONGEST)
+    if seconds is None:
+        raise UsageError(f"--seconds takes a number from 1 to {LONGEST}, not {text!r}")
+    read = partial(ask, values, {"op": "traffic", "seconds": seconds, "all_hosts": values.flag("--all-hosts")})
+    found, order = read(), values.one("--sort") or top_table.USUAL_ORDER
+    on_terminal = os.isatty(0) and os.isatty(1) and os.environ.get("TERM") not in ("dumb", "unknown")
+    if on_terminal and not values.flag("--output"):
+        from appswitch.cli import top_screen  # here, for one look needs no Rich
+
+        top_screen.run(found, read, top_screen.Screen(order, seconds))
+        return 0
+    for sentence in found["warnings"]:
+        warn(sentence)
+    loads = top_table.in_order(found["services"], order)
+    document = found | {"services": loads} if values.flag("--sort") else found
+    columns = top_table.COLUMNS.values()
+    rows = [[column.cell(load) for column in columns] for load in loads]
+    return report(values, document, [column.title for column in columns], rows)
+
+
+_ORDERS = tuple(top_table.COLUMNS)
+COMMAND = Command(
+    "top",
+    "[OPTIONS]",
+    "The services by host: connects and refusals a second, open connections, and the time that a connect takes.",
+    (
+        Option("--sort", "COLUMN", f"{either(_ORDERS)} (default: {top_table.USUAL_ORDER})", _ORDERS),
+        Option("--seconds", "N", f"rates and times are of the last N seconds (default: {USUAL})"),
+        Option("--all-hosts", "", "count the clients of all hosts, not only this one's"),
+        OUTPUT,
+        RUN_DIR,
+    ),
+    main,
+    """
+On a terminal it redraws each second. Left and right choose the column to sort by, r reverses the order, up and down
+scroll, q ends it. With -o, or into a pipe, it prints one look.
+
+JSON: {warnings: [text], services: [{name, host, instances, LOAD}], links: [{client, client_host,
+service, LOAD}]}. LOAD: connects, refusals, connects_per_s, refusals_per_s, open,
+reason (of the last refusal), setup_median_us, setup_p99_us. See docs/map.md.""",
+)
