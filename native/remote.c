@@ -81,13 +81,14 @@ bool connect_remote(struct attempt *attempt)
     if (state == TCP_SYN_SENT) {
         Object object = call_object(call);
         PYTHON(follow_remote, core.worker, call->program, object, attempt->rows, end, integer(disown(ours)),
-               boolean(attempt->nonblocking));
+               boolean(attempt->nonblocking), attempt->reach, unsigned_integer(attempt->began));
         return true;
     }
     /* A second connect() tells the kernel that the first has been waited for. Nobody can listen at its address. */
     union address nobody = {.v6.sin6_family = to.any.sa_family};
     int error = attempt->nonblocking ? EINPROGRESS : connect(ours, &nobody.any, to_size) ? errno : 0;
     close_now(ours);
+    flow_record(attempt, error);
     if (!call_answer(call, error) && !error)
         SET(end, in_progress, Py_True); /* cancelled: when it is made again it gets its 0 */
     return true;

@@ -62,9 +62,8 @@ def test_both_sides_judge_by_all_attributes(hosts, udp_on):
     table.close()
     tcp, udp = outcome(web, "db")
     assert (tcp.startswith("E"), udp) == (True, DENIED[1])
-    assert [(row["client"], row["rule"]) for row in one.ask("denials")[-2:]] == [
-        ("web", "the rule at line 1 of a newer one")
-    ] * 2
+    last = one.ask("denials")[-1]
+    assert (last["client"], last["rule"], last["count"] >= 2) == ("web", "the rule at line 1 of a newer one", True)
 
 
 def test_hosts_that_were_away_or_apart_catch_up(hosts):

@@ -6,7 +6,8 @@ import shlex
 
 from appswitch.cli.ask import ask
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, UsageError, Values
-from appswitch.cli.output import age, age_since, local_time, report_all, user_name
+from appswitch.cli.output import age, age_since, local_time, report_all
+from appswitch.switch.listings import user_name
 
 
 def main(values: Values) -> int:

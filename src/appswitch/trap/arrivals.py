@@ -21,6 +21,7 @@ from appswitch.header.keys import KeyRing
 from appswitch.header.refused import Refused, Truncated
 from appswitch.model.access import caller
 from appswitch.model.address import show, unpack
+from appswitch.model.flow import to_instance
 from appswitch.model.identity import behind
 from appswitch.model.party import Party
 from appswitch.model.service import TCP
@@ -259,8 +260,10 @@ def _deny(worker: Worker, listener: Listener, header: Header, client: Party, rul
     row = listener.row
     worker.counters.add("denied")
     names = worker.table.names_of(behind(header.client)) if client.groups_only else None
+    label = names[0] if names else client.name or unpack(header.client)
+    worker.flows.add(to_instance(label, row).denied(rule))
     worker.table.add_denial(
-        client=names[0] if names else client.name or unpack(header.client),
+        client=label,
         program=0,  # none of this host
         tags=client.tags,
         service=row.name or show(row.vip, row.port),

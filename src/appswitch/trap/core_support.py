@@ -10,7 +10,7 @@ import _socket
 import fcntl
 from collections.abc import Iterable, Sequence
 from contextlib import closing
-from functools import lru_cache
+from functools import lru_cache, partial
 from socket import AF_INET6, SO_RCVBUF, SOL_SOCKET
 
 from appswitch.header import connection
@@ -110,7 +110,15 @@ def go_on_remote(
 
 
 def follow_remote(
-    worker: Worker, program: Program, call: Call, rows: Sequence[Service], end: End, new: int, nonblocking: bool
+    worker: Worker,
+    program: Program,
+    call: Call,
+    rows: Sequence[Service],
+    end: End,
+    new: int,
+    nonblocking: bool,
+    reach: Reach,
+    began: int,
 ) -> None:
     """The program has the socket, and the first instance has not answered yet. Closes the descriptor."""
     with closing(_socket.socket(fileno=new)) as sock:
@@ -118,6 +126,7 @@ def follow_remote(
         trial = remote_connect.RemoteConnect(
             worker.hosts, worker.counters, end.family, rows, end.local, end.peer, party.tags, party
         )
+        trial.recorder = partial(worker.flows.ended, program.number, reach, "remote", began)
         trial.take_over(b"")
         trial.given = True
         remote.follow(worker, program, call, trial, sock, end, nonblocking=nonblocking)

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+from appswitch.model import event
 from appswitch.model.policy_document.reader import Document, Invalid, read
 from appswitch.model.policy_document.review import failed_tests
 from appswitch.model.policy_versions import PACKED_MOST, Version, id_of, number_of
@@ -17,7 +18,7 @@ from appswitch.switch.paths import SwitchError
 from appswitch.switch.policy import cut, exchange, history, users
 from appswitch.switch.policy.history import History
 from appswitch.switch.queries.view import View
-from appswitch.table import changes
+from appswitch.table import changes, events
 from appswitch.table.policy import CUT
 from appswitch.table.store import Table
 
@@ -117,6 +118,8 @@ class Store:
 
     def _enforce(self, version: Version, document: Document) -> None:
         self.table.policy.put(version.title, document.compiled, document.default, document.default_line)
+        detail = f"in force, applied by {version.user} on {version.host}"
+        events.add(self.table.directory, [event.Event(event.POLICY, event.CHANGED, version.title, detail)])
         log.info("%s is in force, applied by %.80r on %.80r", version.title, version.user, version.host)
 
     def _cut(self) -> int:

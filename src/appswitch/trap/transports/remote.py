@@ -45,6 +45,7 @@ def join(attempt: Attempt, rows: Sequence[Service], note: Note) -> None:
     client, server = (note.client, note.client_port), (note.server, note.server_port)
     party = worker.table.policy.access().party(program.identity)
     trial = RemoteConnect(worker.hosts, worker.counters, attempt.family, rows, client, server, party.tags, party)
+    trial.recorder = attempt.recorder("remote")
     begun, attempt.begun = attempt.begun, None
     with closing(begun[0] if begun else _socket.socket(trial.family, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)) as new:
         nonblocking = attempt.dress(new)
@@ -88,6 +89,7 @@ def follow(
     if (trial.more or (nonblocking and trial.to_be_looked_at())) and is_under_way(sock):
         worker.remote_connects.add(end.cookie, trial, Holder(program, call, sock).copy)
     if nonblocking:
+        trial.record(0)  # nobody looks at it again, as a rule
         program.fail(call, errno.EINPROGRESS)
     else:
         _wait_or_answer(worker, program, call, trial, sock, end)
@@ -118,18 +120,19 @@ def _wait_or_answer(
             if code:
                 program.fail(call, code)
             else:
-                _answer(program, call, ours, end)
+                _answer(program, call, trial, ours, end)
 
         waiting = _wait(worker, program, call, trial, sock, done, bounded=False)
         waiting.until(deadline_of(sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)  # the connection goes on without it
     else:
         worker.remote_connects.forget(end.cookie)
-        _answer(program, call, sock, end)
+        _answer(program, call, trial, sock, end)
 
 
-def _answer(program: Program, call: Call, sock: _socket.socket, end: End) -> None:
+def _answer(program: Program, call: Call, trial: RemoteConnect, sock: _socket.socket, end: End) -> None:
     """The connect() has succeeded, unless its other end has reset it again; `sock` is not needed any more."""
     code = confirm(sock)
+    trial.record(code)
     sock.close()  # while the program still waits
     if code:
         program.fail(call, code)
@@ -246,9 +249,10 @@ class _Held:
         finally:
             release(there)
         end = _give(attempt, self._trial, self._sock, self._note, self._nonblocking)
-        _answer(attempt.program, attempt.call, self._sock, end)
+        _answer(attempt.program, attempt.call, self._trial, self._sock, end)
 
     def _expire(self) -> None:
+        self._trial.record(errno.ETIMEDOUT)
         self._end()
         self._waiting.answer(errno.ETIMEDOUT if self._nonblocking else errno.EINPROGRESS)
 
