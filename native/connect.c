@@ -72,6 +72,7 @@ bool handle_connect(struct call *call)
         .family = address.any.sa_family,
         .note.server = name_decode(&address),
         .epoll = -1,
+        .began = since_boot(),
     };
     attempt.sock = caller_copy(call, attempt.number);
     attempt.cookie = cookie_of(attempt.sock);

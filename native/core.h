@@ -34,6 +34,7 @@ extern struct core {
     pid_t pid;
     uid_t uid;
 } core;
+uint64_t *words_of(Object view);
 
 #define SUPPORT(name) FINAL(GET(core.support, name))
 #define PYTHON(name, ...) CALL(SUPPORT(name), __VA_ARGS__)
@@ -128,6 +129,7 @@ struct attempt {
     const struct call *call;
     int sock, number, family;
     Object cookie, touched, reach, rows, row;
+    uint64_t began;
     struct note note;
     /* On this host the server's end goes to a call that waits, or else by a carrier. */
     Object listener, waiter;
@@ -151,6 +153,11 @@ void attempt_name_ends(struct attempt *, enum kind);
 void attempt_count_turn(const struct attempt *);
 void attempt_dress(const struct attempt *, int ours);
 bool attempt_close_last(struct attempt *);
+
+/* flows.c */
+void flows_attach(void);
+uint64_t since_boot(void);
+void flow_record(const struct attempt *, int error);
 
 /* epolls.c */
 enum registered { MOVABLE, IMMOVABLE, UNKNOWN };

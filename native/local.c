@@ -21,6 +21,12 @@ static void deliver(const struct attempt *attempt, int theirs, const struct note
     close_now(theirs);
 }
 
+static void fail(const struct attempt *attempt, int error)
+{
+    flow_record(attempt, error);
+    call_answer(attempt->call, error);
+}
+
 /* TCP */
 
 /* The other end of a socket that has just been connected to the acceptor; -1 when it does not come. */
@@ -43,11 +49,12 @@ static int accept_from(int acceptor, int client)
 static void over_tcp(struct attempt *attempt)
 {
     const struct call *call = attempt->call;
+    attempt->note.kind = TCP;
     Object v4 = boolean(is_v4(attempt->note.server));
     Object way = PYTHON(acceptor_for, integer(attempt->family), v4, GET(attempt->row, dual));
     Object found = lookup(GET(call->program, acceptors), item(way, 0));
     if (!found) {
-        call_answer(call, EADDRNOTAVAIL);
+        fail(attempt, EADDRNOTAVAIL);
         return;
     }
     int acceptor = (int)as_int(METHOD(found, fileno)), stray;
@@ -57,19 +64,19 @@ static void over_tcp(struct attempt *attempt)
     socklen_t size = (socklen_t)copy_bytes(&inside, sizeof inside, item(way, 1));
     int error = connect(attempt->sock, &inside.any, size) ? errno : 0;
     if (error && error != EINPROGRESS) {
-        call_answer(call, error);
+        fail(attempt, error);
         return;
     }
     int theirs = accept_from(acceptor, attempt->sock);
     if (theirs < 0) {
-        call_answer(call, ECONNREFUSED);
+        fail(attempt, ECONNREFUSED);
         return;
     }
-    attempt->note.kind = TCP;
     Object end = end_add(call->program, attempt->cookie, attempt->family, false, &attempt->note, NULL);
     deliver(attempt, theirs, &attempt->note);
     close_now(attempt->sock);
     count(OVER_TCP);
+    flow_record(attempt, 0);
     if (!call_answer(call, error) && !error)
         SET(end, in_progress, Py_True); /* cancelled: when it is made again it gets its 0 */
 }
@@ -137,6 +144,7 @@ static bool over_unix(struct attempt *attempt)
     deliver(attempt, theirs, &note);
     end_connected(end);
     count(OVER_UNIX);
+    flow_record(attempt, 0);
     if (attempt->nonblocking)
         call_answer(call, EINPROGRESS);
     else if (call_answer(call, 0))

@@ -6,7 +6,7 @@ _Static_assert(sizeof(long) == sizeof(uint64_t), "the core is for 64-bit machine
 struct core core;
 
 /* The words of a file that the worker has mapped for its life. */
-static uint64_t *words_of(Object view)
+uint64_t *words_of(Object view)
 {
     Py_buffer buffer;
     no_exception(PyObject_GetBuffer(view, &buffer, PyBUF_WRITABLE));
@@ -41,6 +41,7 @@ static Object attach(Object arguments)
     core.pass_rights = IS(buffers, pass_rights);
     core.roomy = IS(buffers, enough);
     core.nothing = (int)GET_INT(core.events, _nothing);
+    flows_attach();
     core.pid = getpid();
     core.uid = geteuid();
     return Py_None;

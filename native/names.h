@@ -26,6 +26,8 @@
     /* Arrivals, Admitted, Header */ X(admit) X(bring) X(take) X(header) X(client) X(sender) X(server_port) \
     /* BacklogWaiters, Counters, Memory, OptionOracle, SourcePorts */ X(_waiting) X(made) X(_values) X(_short) \
         X(_until) X(short) X(_answers) X(_of) X(next) \
+    /* Recorder, its Entry and Writer; transports */ X(flows) X(allowed) X(ended) X(entry_of) X(generation) X(totals) \
+        X(reference) X(total) X(_records) X(words) X(remote) X(tcp) X(unix) \
     /* LastReference, sockets, sets */ X(fd) X(fileno) X(isdisjoint) \
     /* trap/core_support.py */ X(AUTO_TCP) X(COUNTERS) X(DELAYING) X(EPOLL_LARGE) X(EPOLLS_SEARCHED) X(RECEIVE_BUFFER) \
         X(SEND_BUFFER) X(SHORTEST) X(TCP_ONLY) X(Call) X(End) X(Note) X(Reach) X(WaitingCall) X(acceptor_for) \

@@ -2,34 +2,32 @@
 
 from __future__ import annotations
 
+from appswitch.cli import listing
 from appswitch.cli.ask import ask
-from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Values
-from appswitch.cli.output import local_time, report
+from appswitch.cli.listing import Columns
+from appswitch.cli.options import Command, Values
+from appswitch.cli.output import local_time
+
+_COLUMNS = Columns(
+    "TIME CLIENT PROGRAM SERVICE DESTINATION PORT COUNT RULE",
+    "PROGRAM DESTINATION",
+    {"TIME": lambda row: local_time(row["time"]), "COUNT": lambda row: row.get("count", 1)},
+)
 
 
 def main(values: Values) -> int:
-    found = ask(values, {"op": "denials"})
-    rows = [
-        (
-            local_time(row["time"]),
-            row["client"],
-            row["program"],
-            row["service"],
-            row["destination"],
-            row["port"],
-            row["rule"],
-        )
-        for row in found
-    ]
-    return report(values, found, ("TIME", "CLIENT", "PROGRAM", "SERVICE", "DESTINATION", "PORT", "RULE"), rows)
+    return listing.main(values, _COLUMNS, lambda: ask(values, {"op": "denials"}))
 
 
 COMMAND = Command(
     "denials",
     "[OPTIONS]",
-    "Connections that policy refused, the oldest first; the last thousand are kept.",
-    (OUTPUT, RUN_DIR),
+    "Connections that policy refused, the oldest first; the last thousand different ones are kept.",
+    listing.OPTIONS,
     main,
     """
-JSON: [{time (ISO 8601), client, service, destination, port, rule, program (id of the client), tags: [text]}].""",
+One that repeats has one line, with its last time. `appswitch flows --verdict denied -f` shows each as it comes.
+
+JSON: [{time (ISO 8601), client, service, destination, port, rule, program (id of the client), tags: [text], count,
+first (the time of the first)}].""",
 )

@@ -14,16 +14,18 @@ from appswitch.cli.options import Values
 from appswitch.model.documents import indented
 
 #: Last columns that are never cut.
-_TEXTS = ("VALUE", "RULE", "PROBLEM")
+_TEXTS = ("VALUE", "RULE", "PROBLEM", "DETAIL")
 #: Columns that a sentence must have, else it gets lines of its own; how far those are indented.
 _LEAST_FOR_TEXT, _INDENT = 16, 4
+#: Columns that a cell keeps when it is cut.
+_LEAST = 12
 
 
 def report(values: Values, document: Any, header: Sequence[str], rows: Sequence[Sequence[object]]) -> int:
     """Print the document as JSON if that was asked for, else the table."""
     if values.one("--output") == "json":
         return show(indented(document))
-    return show(table(header, rows, _width()))
+    return show(table(header, rows, terminal_width()))
 
 
 def report_all(
@@ -32,7 +34,7 @@ def report_all(
     """The document as JSON if that was asked for, else tables with a line between them; empty ones are left out."""
     if values.one("--output") == "json":
         return show(indented(document))
-    return show("\n\n".join(table(header, rows, _width()) for header, rows in tables if rows))
+    return show("\n\n".join(table(header, rows, terminal_width()) for header, rows in tables if rows))
 
 
 def table(header: Sequence[str], rows: Sequence[Sequence[object]], width: int | None = None) -> str:
@@ -41,9 +43,70 @@ def table(header: Sequence[str], rows: Sequence[Sequence[object]], width: int | 
     Where the last column is what the table is there for (`_TEXTS`), it goes on in further lines, and nothing is cut.
     """
     cells = [list(header), *([printable(cell) for cell in row] for row in rows)]
-    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    return _lines(header, cells, _widths(cells), width)
+
+
+def narrowed(
+    header: Sequence[str], rows: Sequence[Sequence[object]], spare: Sequence[str], width: int | None
+) -> tuple[Sequence[str], Sequence[Sequence[object]]]:
+    """The table without the `spare` columns that find no room: empty ones go first. Then the widest cells are cut."""
+    if width is None:
+        return header, rows
+    cells = [list(map(printable, row)) for row in rows]
+    empty = {name for at, name in enumerate(header) if all(row[at] == "-" for row in cells)}
+    sizes = _fitted(header, _widths([header, *cells]), sorted(spare, key=lambda name: name not in empty), width)
+    return [header[at] for at in sizes], [_cut(row, sizes) for row in cells]
+
+
+def _fitted(header: Sequence[str], widths: Sequence[int], spare: Sequence[str], width: int | None) -> dict[int, int]:
+    """The columns that stay, by their places, and their widths."""
+    sizes, last = dict(enumerate(widths)), len(header) - 1
+    if width is None:
+        return sizes
+    elastic = header[last] in (*_TEXTS, "COMMAND")  # `_lines` sees to these
+    if elastic:
+        sizes[last] = min(sizes[last], _LEAST_FOR_TEXT)
+    going = [header.index(name) for name in spare if name in header]
+    while sum(sizes.values()) + 2 * (len(sizes) - 1) > width:
+        widest = max((at for at in sizes if at != last or not elastic), key=sizes.__getitem__)
+        if going:
+            del sizes[going.pop(0)]
+        elif sizes[widest] > _LEAST and header[last] not in _TEXTS:
+            sizes[widest] -= 1
+        else:
+            break
+    return sizes | {last: widths[last]} if elastic else sizes
+
+
+def _cut(row: Sequence[str], sizes: dict[int, int]) -> list[str]:
+    return [row[at] if len(row[at]) <= size else row[at][: size - 1] + "…" for at, size in sizes.items()]
+
+
+class GrowingTable:
+    """A table that is printed while its rows come. The header is repeated when the columns move."""
+
+    def __init__(self, header: Sequence[str], spare: Sequence[str], width: int | None) -> None:
+        self._header, self._spare, self._width = header, spare, width
+        self._widths = _widths([header])
+        self._shown = ""
+
+    def more(self, rows: Sequence[Sequence[object]]) -> str:
+        cells: list[Sequence[str]] = [list(map(printable, row)) for row in rows]
+        self._widths = list(map(max, self._widths, _widths([self._header, *cells])))
+        sizes = _fitted(self._header, self._widths, self._spare, self._width)
+        head = _aligned(_cut(self._header, sizes), list(sizes.values()))
+        if head != self._shown:
+            cells, self._shown = [self._header, *cells], head
+        return _lines(self._header, [_cut(row, sizes) for row in cells], list(sizes.values()), self._width)
+
+
+def _widths(cells: Sequence[Sequence[str]]) -> list[int]:
+    return [max(map(len, column)) for column in zip(*cells, strict=True)]
+
+
+def _lines(header: Sequence[str], cells: Sequence[Sequence[str]], widths: Sequence[int], width: int | None) -> str:
     lines = [_aligned(row, widths) for row in cells]
-    if width is None or max(map(len, lines)) <= width:
+    if width is None or max(map(len, lines), default=0) <= width:
         return "\n".join(lines)
     if header[-1] in _TEXTS:
         return "\n".join(_continued(row, widths, width) for row in cells)
@@ -73,10 +136,12 @@ def printable(value: object) -> str:
     if value is None or value == "" or value == []:
         return "-"
     text = ",".join(map(str, value)) if isinstance(value, list) else str(value)
+    if text.isprintable():
+        return text
     return "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)
 
 
-def _width() -> int | None:
+def terminal_width() -> int | None:
     """Of the terminal; None when the output goes elsewhere."""
     try:
         return os.get_terminal_size(1).columns or None
@@ -98,6 +163,11 @@ def age_since(moment: str) -> str:
     """How long an ISO 8601 time is ago."""
     ago = datetime.datetime.now(datetime.UTC) - datetime.datetime.fromisoformat(moment)
     return age(max(0.0, ago.total_seconds()))
+
+
+def short_time(moment: str) -> str:
+    """As `local_time`, without today's date."""
+    return local_time(moment).removeprefix(f"{datetime.datetime.now().astimezone():%Y-%m-%d} ")
 
 
 def local_time(moment: str) -> str:

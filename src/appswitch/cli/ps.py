@@ -2,51 +2,39 @@
 
 from __future__ import annotations
 
-import shlex
-
+from appswitch.cli import listing
 from appswitch.cli.ask import ask
-from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
-from appswitch.cli.output import age_since, report, report_all, user_name
+from appswitch.cli.listing import Columns, Row
+from appswitch.cli.options import Command, Option, UsageError, Values
+from appswitch.cli.output import age_since
 from appswitch.model.number import whole
+from appswitch.switch import listings
 from appswitch.switch.paths import SwitchError
 
-#: Keys that a program has only when there is something to tell.
-_EXTRA = ("problem",)
+_PROGRAMS = Columns(
+    "ID PID USER NAME VIP TAGS PORTS AGE COMMAND",
+    "USER VIP AGE PID",
+    {"PORTS": lambda row: row["services"], "AGE": lambda row: age_since(row["since"])},
+)
+_PROBLEMS = Columns("ID PID PROBLEM", "", {"PROBLEM": lambda row: row.get("problem")})
+_AT_PORT = Columns("PORT PROTOCOL PID USER NAME VIP BOUND PUBLISHED COMMAND", "BOUND VIP USER PUBLISHED", {})
+_CONNECTIONS = Columns("PROGRAM NAME LOCAL PEER SIDE TRANSPORT", "TRANSPORT PROGRAM", {})
+_FIRST_KEYS = dict.fromkeys(("id", "pid", "uid", "user"))
 
 
 def main(values: Values) -> int:
     if (port := values.one("--port")) is not None:
-        return _at_port(values, port)
+        return listing.main(values, _AT_PORT, lambda: _at_port(values, port))
     if values.flag("--connections"):
-        return _connections(values)
-    found = ask(values, {"op": "ps"})
-    for row in found:
-        row["user"] = user_name(row["uid"])
-        row["command"] = shlex.join(row["command"])
-    keys = ("id", "pid", "uid", "user", "name", "vip", "tags", "command", "since", "services", "fenced")
-    document = [{key: row[key] for key in (*keys, *_EXTRA) if key in keys or key in row} for row in found]
-    problems = [(row["id"], row["pid"], row["problem"]) for row in document if "problem" in row]
-    rows = [
-        (
-            row["id"],
-            row["pid"],
-            row["user"],
-            row["name"],
-            row["vip"],
-            row["tags"],
-            row["services"],
-            age_since(row["since"]),
-            row["command"],
-        )
-        for row in document
-    ]
-    header = ("ID", "PID", "USER", "NAME", "VIP", "TAGS", "PORTS", "AGE", "COMMAND")
-    if not problems:
-        return report(values, document, header, rows)
-    return report_all(values, document, [(header, rows), (("ID", "PID", "PROBLEM"), problems)])
+        return listing.main(values, _CONNECTIONS, lambda: ask(values, {"op": "ps", "connections": True}))
+    return listing.main(values, _PROGRAMS, lambda: _programs(values), _PROBLEMS)
 
 
-def _at_port(values: Values, text: str) -> int:
+def _programs(values: Values) -> list[Row]:
+    return [_FIRST_KEYS | row for row in listings.programs(ask(values, {"op": "ps"}))]
+
+
+def _at_port(values: Values, text: str) -> list[Row]:
     """Who listens there."""
     port = whole(text, 1, 65535)
     if port is None:
@@ -56,19 +44,7 @@ def _at_port(values: Values, text: str) -> int:
     found = ask(values, {"op": "ps", "port": port})
     if any("protocol" not in row for row in found):
         raise SwitchError("the switch is of an older version, which does not know --port: try `appswitch up --upgrade`")
-    for row in found:
-        row["user"] = user_name(row["uid"])
-        row["command"] = shlex.join(row["command"])
-    keys = ("port", "protocol", "pid", "user", "name", "vip", "bound", "published", "command")
-    rows = [tuple(row[key] for key in keys) for row in found]
-    return report(values, found, [key.upper() for key in keys], rows)
-
-
-def _connections(values: Values) -> int:
-    found = ask(values, {"op": "ps", "connections": True})
-    keys = ("program", "name", "local", "peer", "side", "transport")
-    rows = [tuple(row[key] for key in keys) for row in found]
-    return report(values, found, [key.upper() for key in keys], rows)
+    return listings.programs(found)
 
 
 COMMAND = Command(
@@ -78,8 +54,7 @@ COMMAND = Command(
     (
         Option("--connections", "", "their connections instead, both ends of each that is on this host"),
         Option("--port", "PORT", "the processes that listen at this port, of TCP or UDP, or are published at it"),
-        OUTPUT,
-        RUN_DIR,
+        *listing.OPTIONS,
     ),
     main,
     """

@@ -2,53 +2,53 @@
 
 from __future__ import annotations
 
+from appswitch.cli import listing
 from appswitch.cli.ask import ask, ask_for_json
+from appswitch.cli.listing import Columns, Row
 from appswitch.cli.main import show
-from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Values
-from appswitch.cli.output import age, report
+from appswitch.cli.options import Command, Values
+from appswitch.cli.output import age
+
+
+def _published(row: Row) -> list[str]:
+    return [*row["published"], *(address for gateway in row.get("gateways", ()) for address in gateway["addresses"])]
+
+
+def _problem(row: Row) -> str:
+    return "; ".join(f"gateway {one['host']}: {one['problem']}" for one in row.get("gateways", ()) if one["problem"])
+
+
+COLUMNS = Columns(
+    "NAME VIP PORT PROTOCOL HOST PROGRAM STATE BOUND ADDRESS PUBLISHED TAGS BALANCE AGE REASON",
+    "BALANCE BOUND ADDRESS PROGRAM AGE VIP PUBLISHED REASON PROTOCOL STATE",
+    {
+        "STATE": lambda row: row.get("state", "up"),  # a switch of version 0.1.0 tells none
+        "PUBLISHED": _published,
+        "AGE": lambda row: age(row["since_s"]),
+        "REASON": lambda row: row.get("state_reason"),
+    },
+)
+_PROBLEMS = Columns("NAME PORT PROBLEM", "", {"PROBLEM": _problem})
 
 
 def main(values: Values) -> int:
     question = {"op": "services"}
-    if values.one("--output") == "json":  # with thousands of rows it counts that nobody decodes them
-        return show(ask_for_json(values, question))
-    found = ask(values, question)
-    rows = [
-        (
-            row["name"],
-            row["vip"],
-            row["port"],
-            row["protocol"],
-            row["host"],
-            row["program"],
-            row.get("state", "up"),  # a switch of version 0.1.0 tells none
-            row["bound"],
-            row["address"],
-            row["published"],
-            row["tags"],
-            row["balance"],
-            age(row["since_s"]),
-            row.get("state_reason"),
-        )
-        for row in found
-    ]
-    header = (
-        *("NAME", "VIP", "PORT", "PROTOCOL", "HOST", "PROGRAM", "STATE"),
-        *("BOUND", "ADDRESS", "PUBLISHED", "TAGS", "BALANCE", "AGE", "REASON"),
-    )
-    return report(values, found, header, rows)
+    if values.one("--output") == "json" and not values.flag("--filter") and not values.flag("--watch"):
+        return show(ask_for_json(values, question))  # with thousands of rows it counts that nobody decodes them
+    return listing.main(values, COLUMNS, lambda: ask(values, question), _PROBLEMS)
 
 
 COMMAND = Command(
     "services",
     "[OPTIONS]",
     "The services that programs offer, on all hosts of the cluster: one line for each listener or UDP port.",
-    (OUTPUT, RUN_DIR),
+    listing.OPTIONS,
     main,
     """
 JSON: [{name, vip, port, protocol (tcp or udp), instance, program (its id there), bound, address, listener, transport,
 balance, tags: [text], since_s, host (null outside a cluster), weight, uid (of its owner), published: ["ip:port"],
-state (up, slow, stalled, starting, unhealthy, draining or stopping), state_reason (on its own host, else null)}].
+state (up, slow, stalled, starting, unhealthy, draining or stopping), state_reason (on its own host, else null),
+gateways: [{host, port, addresses, problem}]}].
 bound is the address that the program gave to bind(); address the real "ip:port" behind the service, null when it has
 none; listener names the Unix socket below the run directory, null for those of other hosts and of UDP; published are
 the ports of this host that lead to it (`run --expose`).""",

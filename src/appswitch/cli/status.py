@@ -2,19 +2,30 @@
 
 from __future__ import annotations
 
-import shlex
 from typing import Any
 
 from appswitch.cli.ask import ask
-from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Values
+from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, Values
 from appswitch.cli.output import age, report
+from appswitch.switch import listings
 from appswitch.switch.unserved_programs import REMEDY
 from appswitch.table import counters
 from appswitch.trap import core
 
+#: Without --all: so many counters, and so many programs of each list.
+_COUNTERS, _PROGRAMS = 6, 3
+#: Counters of the usual work: those that are shown, after all that tell of trouble, and those that only --all shows.
+_WORK = "unix", "tcp", "remote", "egress", "arrived", "exposed", "gateway_in", "gateway_out", "conversations"
+_DETAILS = {
+    *("traps", "accepted", "core_calls", "core_arrivals", "dns_answered", "dns_forwarded", "dns_cached"),
+    *("gossip_sent", "gossip_received", "gossip_compared", "gossip_whole", "serf_sent", "serf_received"),
+    *("serf_messages", "datagrams", "udp_sent", "udp_arrived", "udp_asked", "offloaded", "datagrams_offloaded"),
+    *("gateway_bytes", "datagrams_refused"),
+}
+
 
 def main(values: Values) -> int:
-    found = ask(values, {"op": "status"})
+    found, everything = listings.status(ask(values, {"op": "status"})), values.flag("--all")
     rows: list[tuple[str, object]] = [
         ("version", found["version"]),
         *([("core", core.in_words(found["core"]["reason"]))] if "core" in found else []),
@@ -24,20 +35,40 @@ def main(values: Values) -> int:
         ("cluster", _cluster(found["cluster"])),
         *([("serf", _serf(found["cluster"]["serf"]))] if found["cluster"] and found["cluster"].get("serf") else []),
         *([("key", _key(found["cluster"]["key"]))] if found["cluster"] and found["cluster"].get("key") else []),
+        *([("gateway", _gateway(found["gateway"]))] if found.get("gateway") else []),
         ("programs", found["programs"]),
         ("services", found["services"]),
         ("restarts", found["restarts"]),
     ]
-    rows += [(process["role"], f"pid {process['pid']}") for process in found["processes"]]
+    if everything:
+        rows += [(process["role"], f"pid {process['pid']}") for process in found["processes"]]
+    else:
+        roles = [process["role"] for process in found["processes"]]
+        others = [role for role in roles if not role.startswith("worker")]
+        rows.append(("processes", f"{', '.join(others)}, workers: {len(roles) - len(others)}"))
     rows += [(f"no {row['feature']}", f"{row['without']} ({row['since']})") for row in found.get("missing", [])]
-    rows += [(f"fenced: program {row['program']}", _fenced(row)) for row in found["fenced"]]
-    for row in found.get("unserved", []):
-        row["command"] = shlex.join(row["command"])
-        rows.append((f"unserved: pid {row['pid']}", f"{row['command']}: {REMEDY}"))
-    counts = found["counters"]
-    shown = [name for name in counters.MEANING if counts.get(name) or not name.startswith(("gossip_", "serf_"))]
-    rows += [(name, f"{counts.get(name, 0)} {counters.MEANING[name]}") for name in shown]
-    return report(values, found, ("WHAT", "VALUE"), rows)
+    wrong = [(f"fenced: program {row['program']}", _fenced(row)) for row in found["fenced"]]
+    wrong += [(f"unserved: pid {row['pid']}", f"{row['command']}: {REMEDY}") for row in found["unserved"]]
+    if len(wrong) > _PROGRAMS and not everything:
+        wrong[_PROGRAMS:] = [("…", f"{len(wrong) - _PROGRAMS} more programs: see --all")]
+    wrong += [("problem", sentence) for sentence in found.get("problems", [])]
+    rows += wrong or [("problems", "none" if "problems" in found else "this switch's version does not tell")]
+    return report(values, found, ("WHAT", "VALUE"), [*rows, *_counters(found["counters"], everything)])
+
+
+def _counters(counts: dict[str, int], everything: bool) -> list[tuple[str, str]]:
+    moved = [name for name in counters.MEANING if counts.get(name)]
+    telling = sorted((name for name in moved if name not in _DETAILS), key=lambda name: (name in _WORK, -counts[name]))
+    shown = list(counters.MEANING) if everything else telling[:_COUNTERS]
+    rows = [(name, f"{counts.get(name, 0)} {counters.MEANING[name]}") for name in shown]
+    if len(moved) > len(shown):
+        rows.append(("other counters", f"{len(moved) - len(shown)} have moved: see --all"))
+    return rows
+
+
+def _gateway(found: dict[str, Any]) -> str:
+    where = f" at {', '.join(found['addresses'])}; ports: {len(found['ports'])}" if found["addresses"] else ""
+    return " and ".join(found["roles"]) + where
 
 
 def _fenced(row: dict[str, Any]) -> str:
@@ -60,18 +91,16 @@ def _cluster(found: dict[str, Any] | None) -> str:
 COMMAND = Command(
     "status",
     "[OPTIONS]",
-    "How the switch fares: its processes, how much it serves, and what it has counted since it came up.",
-    (OUTPUT, RUN_DIR),
+    "How the switch fares: what is up, what is wrong, and the counters that have moved since it came up.",
+    (Option("--all", "", "every process and every counter", short="-a"), OUTPUT, RUN_DIR),
     main,
     """
-The log is a file of 1 MiB at most; then it becomes switch.log.old, and another is begun. After `down` it is beside the
-run directory, as RUN_DIR.log.
-
 JSON: {version, run_dir, log (null: standard error), uptime_s, programs, services, traps, denied, strangers, workers,
 restarts, processes: [{role, pid}], counters: {name: number}, core: {compiled, reason (why not, or null)},
 cluster: {label, name, address, key: {name, worn (from 0 to 1)}, serf: {port, encrypted} or null} or null,
 missing: [{feature (of the kernel), since (when there is such), without (what follows)}],
 unserved (they have outlived their switch and must be started again): [{pid, uid, name, command}],
+problems (what else is wrong): [text], gateway: {roles, addresses, ports, problems} or null,
 fenced: [{program (id), name, pid, uid, reason}]}; traps, denied and strangers are the counters of that name. Fenced
 is a program that made a worker wait: it is served by one of its own. range: where names get their addresses.""",
 )

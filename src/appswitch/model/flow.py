@@ -14,6 +14,8 @@ from appswitch.model.service import Service
 
 ALLOWED, AUDIT, DENIED, REFUSED, FAILED = VERDICTS = "allowed", "audit", "denied", "refused", "failed"
 PASSED = ALLOWED, AUDIT
+#: Flows or events in one answer: by default, and at most.
+LIMIT, LIMIT_MOST = 100, 10_000
 NO_LISTENER, NO_OWNER = "no instance is ready at this port", "no program has this address"
 
 

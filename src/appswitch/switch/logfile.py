@@ -9,15 +9,20 @@ from __future__ import annotations
 import fcntl
 import logging
 import os
+import re
 import time
 from collections.abc import Hashable
+from contextlib import suppress
 from dataclasses import dataclass
+
+from appswitch.linux import journal
 
 #: Bytes after which the file becomes `switch.log.old`, in place of the one before.
 LIMIT = 1 << 20
 #: Lines of a kind that are written within so many seconds; then they are counted. Of a kind that does not end: one.
 FIRST, WINDOW = 20, 60.0
 _FORMAT = "%(asctime)s %(levelname)s %(name)s[%(process)d]: %(message)s"
+_HEAD = re.compile(r"[-0-9]{10} [:,0-9]{12} (DEBUG|INFO|WARNING|ERROR|CRITICAL) ")
 _OPEN = os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC | os.O_NOFOLLOW
 
 
@@ -78,7 +83,7 @@ class Log(logging.Handler):
 
     def __init__(self, path: str | None) -> None:
         super().__init__()
-        self._path = path
+        self._path, self._is_journal = path, journal.is_standard_error()
         self._repeats, self._pid = Repeats(), os.getpid()
         self.setFormatter(logging.Formatter(_FORMAT))
 
@@ -90,19 +95,59 @@ class Log(logging.Handler):
         try:
             wanted, sums = self._repeats.admit(kind, record.getMessage(), time.monotonic())
             for text in sums:
-                self._write(self.format(logging.LogRecord(record.name, record.levelno, "", 0, text, None, None)))
+                self._write(
+                    record.levelno, self.format(logging.LogRecord(record.name, record.levelno, "", 0, text, None, None))
+                )
             if wanted:
-                self._write(self.format(record))
+                self._write(record.levelno, self.format(record))
         except Exception:
             self.handleError(record)
 
-    def _write(self, line: str) -> None:
+    def _write(self, level: int, line: str) -> None:
+        if self._is_journal:
+            line = "\n".join(f"<{journal.priority(level)}>{part}" for part in _HEAD.sub("", line, 1).split("\n"))
+        elif self._path is not None:
+            _to_journal(self._path, level, line)
         try:
             if self._path is not None:
                 follow(self._path)
             os.write(2, (line + "\n").encode(errors="backslashreplace"))
         except OSError:
             pass  # the disk is full: the switch goes on
+
+
+def entries(text: str) -> list[tuple[int, str]]:
+    """A log's entries with their levels. A traceback belongs to the line before it; one that has none is an error."""
+    found: list[tuple[int, list[str]]] = []
+    for line in filter(None, text.split("\n")):
+        if head := _HEAD.match(line):
+            found.append((getattr(logging, head[1]), [line]))
+        elif found and (found[-1][0] >= logging.ERROR or not line.startswith("Traceback")):
+            found[-1][1].append(line)
+        else:
+            found.append((logging.ERROR, [line]))
+    return [(level, "\n".join(lines)) for level, lines in found]
+
+
+def copy_to_journal(path: str, address: str = journal.SOCKET) -> None:
+    """Have the log of a switch that is up go to the journal, too: its last lines, and all that come.
+
+    A link in the run directory says so, which all processes see, also those of a later version.
+    """
+    with suppress(OSError), open(path, errors="replace") as file:
+        text = file.read()
+        os.symlink(address, _journal_link(path))
+        for level, entry in entries(text)[-FIRST:]:
+            _to_journal(path, level, entry)
+
+
+def _journal_link(path: str) -> str:
+    return f"{os.path.dirname(path)}/state/journal"
+
+
+def _to_journal(path: str, level: int, entry: str) -> None:
+    with suppress(OSError):  # there is no link, or the journal does not keep up
+        journal.send(os.readlink(_journal_link(path)), level, _HEAD.sub("", entry, 1))
 
 
 def configure(path: str, level: int) -> None:

@@ -14,7 +14,7 @@ from typing import Any
 
 from appswitch.linux import clock
 from appswitch.model.event import KINDS, Event
-from appswitch.model.flow import ALLOWED, VERDICTS, Flow, matches
+from appswitch.model.flow import ALLOWED, LIMIT, LIMIT_MOST, VERDICTS, Flow, matches
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.queries.parts import field, gather
 from appswitch.switch.queries.view import PROTOCOLS, Row, View, iso
@@ -23,7 +23,6 @@ from appswitch.table import flows as flow_files
 from appswitch.table.history import Reading
 from appswitch.table.store import Table
 
-LIMIT, LIMIT_MOST = 100, 10_000
 _TEXT, _NUMBER = str | None, int | None
 #: What another host's rows must have, beside their time.
 _SHAPES: dict[str, dict[str, Any]] = {

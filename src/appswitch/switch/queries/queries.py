@@ -24,6 +24,7 @@ from appswitch.switch.policy import exchange
 from appswitch.switch.queries import history, inspection, port_owners, resolution, traffic
 from appswitch.switch.queries.connections import connections
 from appswitch.switch.queries.gateways import Gateways
+from appswitch.switch.queries.problems import problems
 from appswitch.switch.queries.view import PROTOCOLS, Row, View, iso
 from appswitch.switch.registry import Entry
 from appswitch.table import counters
@@ -47,7 +48,8 @@ def answer(view: View, operation: str, message: dict[str, Any]) -> Any:
 
 def status(view: View, table: Table) -> Row:
     total = summed(_each_counter(view.run_dir.stats))
-    return {
+    rows = live_services(table)
+    found = {
         "version": __version__,
         "core": core.document(),
         "run_dir": view.run_dir.path,
@@ -55,7 +57,7 @@ def status(view: View, table: Table) -> Row:
         "log": view.run_dir.log if logfile.is_ours(view.run_dir.log) else None,
         "uptime_s": round(time.monotonic() - view.started, 1),
         "programs": len(view.entries),
-        "services": len(live_services(table)),
+        "services": len(rows),
         "traps": total.get("traps", 0),
         "denied": total.get("denied", 0),
         "strangers": total.get("strangers", 0),
@@ -85,6 +87,7 @@ def status(view: View, table: Table) -> Row:
             if entry.fenced
         ],
     }
+    return found | {"problems": problems(view, table, rows, found)}
 
 
 def summed(counts: Iterable[dict[str, int]]) -> dict[str, int]:

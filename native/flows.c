@@ -1,0 +1,76 @@
+/* Records a connection that was made, as Recorder.reached of table/flows.py does. */
+#include "core.h"
+
+#include <time.h>
+
+/* As in table/history.py. */
+enum { COUNT = 0, FIRST = 3, VALUE_MOST = (1 << 28) - 1 };
+enum { CACHE_BITS = 10 };
+
+/* A copy of one of the recorder's entries. It holds both objects, so no others can have their addresses. */
+static struct entry {
+    Object reach, row;
+    uint64_t kind, generation, reference, *total;
+} cache[1 << CACHE_BITS];
+
+static struct {
+    uint64_t *ring, *totals, *generation, records;
+} recorder;
+
+void flows_attach(void)
+{
+    Object flows = GET(core.worker, flows), allowed = GET(flows, allowed);
+    recorder.ring = words_of(GET(allowed, words));
+    recorder.records = as_unsigned(GET(allowed, _records));
+    recorder.totals = words_of(GET(flows, totals));
+    recorder.generation = words_of(GET(flows, generation));
+}
+
+uint64_t since_boot(void)
+{
+    struct timespec time;
+    clock_gettime(CLOCK_BOOTTIME, &time);
+    return (uint64_t)time.tv_sec * 1000000000 + (uint64_t)time.tv_nsec;
+}
+
+static Object transport_of(const struct attempt *attempt)
+{
+    uint8_t kind = attempt->note.kind;
+    return names[kind == UNIX ? NAME_unix : kind == TCP ? NAME_tcp : NAME_remote];
+}
+
+static const struct entry *entry_of(const struct attempt *attempt)
+{
+    Object reach = attempt->reach, row = attempt->row;
+    uint64_t kind = attempt->note.kind, hash = ((uintptr_t)reach * 31 + (uintptr_t)row + kind) * 0x9e3779b97f4a7c15;
+    struct entry *entry = &cache[hash >> (64 - CACHE_BITS)];
+    if (entry->reach == reach && entry->row == row && entry->kind == kind && entry->generation == *recorder.generation)
+        return entry;
+    Object program = GET(attempt->call->program, number);
+    Object found = METHOD(GET(core.worker, flows), entry_of, program, reach, row, transport_of(attempt));
+    uint64_t reference = as_unsigned(GET(found, reference)), *total = recorder.totals + GET_INT(found, total);
+    Py_XDECREF(entry->reach);
+    Py_XDECREF(entry->row);
+    *entry = (struct entry){new_reference(reach), new_reference(row), kind, *recorder.generation, reference, total};
+    return entry;
+}
+
+/* `error`: the answer that the program gets. Call it before that answer: the program may take our processor. */
+void flow_record(const struct attempt *attempt, int error)
+{
+    if (error && error != EINPROGRESS) {
+        METHOD(GET(core.worker, flows), ended, GET(attempt->call->program, number), attempt->reach,
+               transport_of(attempt), unsigned_integer(attempt->began), attempt->row, integer(error));
+        return;
+    }
+    uint64_t moment = since_boot(), microseconds = (moment - attempt->began) / 1000 + 1;
+    if (microseconds > VALUE_MOST)
+        microseconds = VALUE_MOST;
+    const struct entry *entry = entry_of(attempt);
+    uint64_t written = recorder.ring[COUNT], *record = recorder.ring + FIRST + written % recorder.records * 2;
+    record[0] = moment;
+    record[1] = entry->reference | microseconds;
+    __atomic_store_n(&recorder.ring[COUNT], written + 1, __ATOMIC_RELEASE);
+    entry->total[0] += microseconds;
+    entry->total[1 + 64 - __builtin_clzll(microseconds)]++;
+}

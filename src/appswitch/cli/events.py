@@ -1,0 +1,40 @@
+"""`appswitch events`: what came, went or changed."""
+
+from __future__ import annotations
+
+from appswitch.cli import following
+from appswitch.cli.listing import Columns
+from appswitch.cli.options import Command, Option, Values, either
+from appswitch.cli.output import short_time
+from appswitch.model.event import KINDS
+
+_COLUMNS = Columns("TIME HOST KIND NAME ACTION DETAIL", "", {"TIME": lambda row: short_time(row["time"])})
+
+
+def main(values: Values) -> int:
+    request = {
+        "op": "events",
+        "kinds": following.some_of(values, "--kind", KINDS),
+        "name": values.one("--name"),
+        "all_hosts": not values.flag("--this-host"),
+    }
+    return following.main(values, _COLUMNS, request)
+
+
+COMMAND = Command(
+    "events",
+    "[OPTIONS]",
+    "Services, programs, hosts, policies and keys that came, went or changed, on all hosts, the oldest first.",
+    (
+        Option("--kind", "KIND", f"only these: {either(KINDS)}", many=True),
+        Option("--name", "NAME", "only of the things with this name; * is any text"),
+        Option("--this-host", "", "ask no other host"),
+        *following.OPTIONS,
+    ),
+    main,
+    """
+HOST is where it was seen: each host tells of a new member, policy or key.
+
+JSON: [{time (ISO 8601), host (null outside a cluster), kind, action (came, went or changed), name, detail}].
+With --follow, one event on each line.""",
+)

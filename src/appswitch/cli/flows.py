@@ -1,0 +1,75 @@
+"""`appswitch flows`: who has talked to whom, and who was refused."""
+
+from __future__ import annotations
+
+from appswitch.cli import following
+from appswitch.cli.listing import Columns, Row
+from appswitch.cli.options import Command, Option, Values, either
+from appswitch.cli.output import short_time
+from appswitch.model.flow import ALLOWED, VERDICTS
+from appswitch.model.identity import DOMAIN
+from appswitch.model.service import program_of
+
+
+def _setup(row: Row) -> str | None:
+    taken = row["setup_us"]
+    if taken is None:
+        return None
+    return f"{taken}us" if taken < 1000 else f"{taken / 1e3:.1f}ms" if taken < 1e6 else f"{taken / 1e6:.1f}s"
+
+
+def _instance(row: Row) -> str | None:
+    if row["instance"] is None:
+        return None
+    return str(program_of(row["instance"])) + (f"@{row['host']}" if row["host"] else "")
+
+
+def _name(given: str | None) -> str | None:
+    return given and given.strip().lower().replace(f".{DOMAIN}", "")
+
+
+def main(values: Values) -> int:
+    all_hosts, all_rules = values.flag("--all-hosts"), values.flag("--wide")
+    columns = Columns(
+        f"TIME {'HOST' * all_hosts} CLIENT SERVICE PORT INSTANCE TRANSPORT SETUP VERDICT RULE",
+        "TRANSPORT HOST SETUP INSTANCE",
+        {
+            "TIME": lambda row: short_time(row["time"]),
+            "HOST": lambda row: row["client_host"],
+            "SERVICE": lambda row: row["service"] or row["destination"],
+            "PORT": lambda row: f"{row['port']}/{row['protocol']}",
+            "INSTANCE": _instance,
+            "SETUP": _setup,
+            "RULE": lambda row: row["rule"] if all_rules or row["verdict"] != ALLOWED else None,
+        },
+    )
+    request = {
+        "op": "flows",
+        "client": _name(values.one("--from")),
+        "service": _name(values.one("--to")),
+        "verdicts": following.some_of(values, "--verdict", VERDICTS),
+        "all_hosts": all_hosts,
+    }
+    return following.main(values, columns, request)
+
+
+COMMAND = Command(
+    "flows",
+    "[OPTIONS]",
+    "The last connections and conversations over UDP, allowed and refused, the oldest first.",
+    (
+        Option("--from", "CLIENT", "only of this client: its name, or its address if it has none; * is any text"),
+        Option("--to", "SERVICE[:PORT]", "only to this name or address; * is any text"),
+        Option("--verdict", "VERDICT", f"only these: {either(VERDICTS)}", many=True),
+        Option("--all-hosts", "", "of the clients on all hosts of the cluster, not only on this one"),
+        *following.OPTIONS,
+    ),
+    main,
+    """
+Denied: policy forbade it. Refused: nobody took it. Failed: another error. Audit: an audit rule allowed it.
+INSTANCE is the server's program and its host. SETUP is how long the switch took to answer the connect().
+--wide shows the rules that allowed flows, too.
+
+JSON: [{time (ISO 8601), client, program (its id), client_host, service, destination, port, protocol, instance, host,
+transport, verdict, rule (or the reason), setup_us}]; null where there is none. With --follow, a line for each.""",
+)

@@ -1,0 +1,85 @@
+"""What `flows`, `events` and `logs` share: the last so many, and then those that come."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+
+from appswitch.cli import listing, output
+from appswitch.cli.ask import ask
+from appswitch.cli.listing import Columns, Row
+from appswitch.cli.main import show, warn
+from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, either, suggestion
+from appswitch.model.documents import indented
+from appswitch.model.flow import LIMIT, LIMIT_MOST
+from appswitch.model.number import whole
+
+FOLLOW = Option("--follow", "", "go on with those that come, until Ctrl-C", short="-f")
+OPTIONS = (
+    Option("--since", "TIME", "only those of the last 30s, 10m, 1h30m, 2d, …"),
+    Option("--last", "N", f"the last N at most (default: {LIMIT}; with --since {LIMIT_MOST})", short="-n"),
+    FOLLOW,
+    listing.WIDE,
+    OUTPUT,
+    RUN_DIR,
+)
+#: Seconds between two looks.
+EVERY = 0.25
+_UNITS = {"ms": 0.001, "s": 1, "sec": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
+_PART = r"([0-9]{1,6}(?:\.[0-9]{1,6})?) ?([a-z]+) ?"
+
+
+def seconds(text: str) -> float:
+    """UsageError."""
+    plain = text.strip().lower()
+    if re.fullmatch(f"(?:{_PART}){{1,4}}", plain):
+        with suppress(KeyError):
+            return sum(float(number) * _UNITS[unit] for number, unit in re.findall(_PART, plain))
+    raise UsageError(f"--since takes a length of time with its unit, such as 30s, 10m or 1h30m, not {text!r}")
+
+
+def last(values: Values, default: int) -> int:
+    given = values.one("--last")
+    number = default if given is None else whole(given.strip(), 0, LIMIT_MOST)
+    if number is None:
+        raise UsageError(f"--last takes a number from 0 to {LIMIT_MOST}, not {given!r}")
+    return number
+
+
+def some_of(values: Values, option: str, known: Sequence[str]) -> list[str]:
+    """The option's values, which may have commas between them."""
+    words = [word.strip().lower() for given in values.all(option) for word in given.split(",")]
+    for word in words:
+        if word not in known:
+            raise UsageError(f"{option} takes {either(known)}, not {word!r}{suggestion(word, known)}")
+    return words
+
+
+def main(values: Values, columns: Columns, request: Row) -> int:
+    what, since, as_json = request["op"], values.one("--since"), values.one("--output") == "json"
+    limit = last(values, LIMIT if since is None else LIMIT_MOST)
+    found = ask(values, request | {"seconds": None if since is None else seconds(since), "limit": limit})
+    if len(found[what]) == LIMIT_MOST:
+        found["warnings"].append(f"only the last {LIMIT_MOST:,} {what} are shown: ask for fewer by the options")
+    if not values.flag(FOLLOW.name):
+        code = show(indented(found[what]) if as_json else columns.table(found[what], listing.width(values)))
+        for warning in found["warnings"]:
+            warn(warning)
+        return code
+    table = output.GrowingTable(columns.header.split(), columns.spare.split(), listing.width(values))
+    told: list[str] = []
+    while True:
+        for warning in found["warnings"]:
+            if warning not in told:
+                warn(warning)
+        told = found["warnings"]
+        if found["lost"]:
+            warn(f"{found['lost']:,} {what} were lost: they came faster than they were read")
+        text = "\n".join(map(json.dumps, found[what])) if as_json else table.more(columns.cells(found[what]))
+        if text and show(text):
+            return 1
+        if not listing.pause(EVERY):
+            return 0
+        found = ask(values, request | {"cursor": found["cursor"], "limit": LIMIT_MOST})

@@ -1,0 +1,91 @@
+"""`appswitch logs`: what the switch's processes had to say. It reads the files, so a switch need not answer."""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+
+from appswitch.cli import following
+from appswitch.cli.listing import pause
+from appswitch.cli.main import show, warn
+from appswitch.cli.options import RUN_DIR, Command, Option, Values
+from appswitch.cli.output import printable
+from appswitch.switch import client, logfile, paths
+from appswitch.switch.paths import RunDir, SwitchError
+
+
+def main(values: Values) -> int:
+    least = getattr(logging, (values.one("--level") or "debug").upper())
+    count, follow = following.last(values, sys.maxsize), values.flag("--follow")
+    path = _path(values)
+    try:
+        for data in pieces(path):
+            found = [text for level, text in logfile.entries(data.decode(errors="replace")) if level >= least]
+            lines = [line for text in found[max(0, len(found) - count) :] for line in text.split("\n")]
+            if lines and show("\n".join(line and printable(line) for line in lines)):
+                return 1
+            if not follow or not pause(following.EVERY):
+                return 0
+            count = sys.maxsize
+    except OSError as error:
+        raise SwitchError(f"cannot read {path} ({error.strerror}): the log is for the switch's user and root") from None
+    warn("the switch has gone down")
+    return 0
+
+
+def _path(values: Values) -> str:
+    option = values.one("--run-dir")
+    run_dir = client.home(option, os.environ, os.geteuid())
+    roots = RunDir(paths.ROOTS)
+    if not paths.named(option, os.environ) and not os.path.exists(run_dir.control) and os.path.exists(roots.control):
+        run_dir = roots
+    if os.path.exists(run_dir.log) or (os.path.isdir(run_dir.path) and not os.access(run_dir.path, os.X_OK)):
+        return run_dir.log
+    if os.path.exists(run_dir.control):
+        raise SwitchError("the switch runs in the foreground and logs to standard error: look there, or in the journal")
+    if values.flag("--follow") or not os.path.exists(run_dir.last_log):
+        raise SwitchError(f"no switch is up in {run_dir}: start one with `appswitch up`")
+    warn(f"no switch is up in {run_dir}: this is the last one's log")
+    return run_dir.last_log
+
+
+def pieces(path: str) -> Iterator[bytes]:
+    """All of the log, then each time the whole lines that were added, also in a new file; until the log is removed."""
+    data = b""
+    with suppress(FileNotFoundError), open(f"{path}.old", "rb") as old:
+        data = old.read()
+    with suppress(FileNotFoundError):
+        while True:
+            with open(path, "rb") as file:
+                while _is_at(file.fileno(), path):
+                    lines, _, data = (data + file.read()).rpartition(b"\n")
+                    yield lines
+                data += file.read()
+    yield data
+
+
+def _is_at(fd: int, path: str) -> bool:
+    try:
+        return os.path.samestat(os.fstat(fd), os.stat(path))
+    except FileNotFoundError:
+        return False
+
+
+COMMAND = Command(
+    "logs",
+    "[OPTIONS]",
+    "The switch's log; when no switch is up, that of the last one.",
+    (
+        Option("--level", "LEVEL", "only lines of this level and graver ones", ("debug", "info", "warning", "error")),
+        Option("--last", "N", "only the last N lines", short="-n"),
+        following.FOLLOW,
+        RUN_DIR,
+    ),
+    main,
+    """
+The levels are debug, info, warning and error; `up --log-level` chooses which are written. The log is two files of
+1 MiB at most. Lines that repeat are summed up. Under systemd the journal has the same lines.""",
+)

@@ -1,0 +1,58 @@
+"""What is wrong, as `status` tells it: one sentence for each kind of thing."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+
+from appswitch.model import states
+from appswitch.model.address import unpack
+from appswitch.model.service import Service
+from appswitch.switch import member_list, published_ports
+from appswitch.switch.policy import exchange
+from appswitch.switch.queries.view import Row, View
+from appswitch.table.store import Table
+
+_NAMED = 3
+
+
+def problems(view: View, table: Table, rows: list[Service], status: Row) -> list[str]:
+    """`rows`: this host's."""
+    others = {
+        name: one["state"] for name, one in table.members().items() if member_list.is_switch(one) and not one["own"]
+    }
+    alive, policy = [name for name, state in others.items() if state == "alive"], exchange.head_of(table).current
+    found = [
+        *_some(
+            "hosts that do not answer", (name for name in others if others[name] in ("suspect", "failed")), "members"
+        ),
+        *_some(
+            "hosts with another policy",
+            (name for name in alive if exchange.head_of(table, name).current != policy),
+            "members",
+        ),
+        *_some(
+            "services that are not up",
+            (f"{row.name or unpack(row.vip)}:{row.port} ({row.state})" for row in rows if row.state != states.UP),
+            "services",
+        ),
+        *_some(
+            "programs whose published ports lead nowhere",
+            (one.identity.label for one in view.entries if published_ports.problem(one, rows, time.time())),
+            "ps",
+        ),
+        *_some("ports that the gateway cannot open", (status["gateway"] or {}).get("problems", ()), "services"),
+    ]
+    if states.DRAIN in table.marks.of(states.HOST):
+        found.append("this host is drained: `appswitch undrain --host .` ends that")
+    if view.cluster and not view.cluster["address"]:
+        found.append("this host has no address by which others could reach it: see `appswitch logs`")
+    if faults := status["counters"]["faults"]:
+        found.append(f"errors inside the switch: {faults}; see `appswitch logs --level error`")
+    return found
+
+
+def _some(what: str, names: Iterable[str], command: str) -> list[str]:
+    found = sorted(set(names))
+    more = f" and {len(found) - _NAMED} more" if len(found) > _NAMED else ""
+    return [f"{what}: {', '.join(found[:_NAMED])}{more}; see `appswitch {command}`"] if found else []
