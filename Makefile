@@ -57,6 +57,7 @@ $(INSTALLED)-dev: $(INSTALLED) | venv
 core: dev
 	@tools/debian-packages.sh gcc libc6-dev python3-dev >/dev/null
 	@$(VENV_PYTHON) tools/build_core.py
+	@$(VENV_PYTHON) tools/build_runtime.py
 
 lock: venv ## Renew requirements-dev.txt: the newest versions that pyproject.toml allows
 	@$(VENV_PYTHON) tools/lock.py

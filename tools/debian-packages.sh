@@ -46,6 +46,8 @@ containernetworking-plugins  -
 chromium        chromium
 chromium-driver chromedriver
 prometheus      promtool
+procps          ps
+git             git
 zsh             zsh
 fish            fish
 groff-base      groff

@@ -61,6 +61,8 @@ def test_every_command_and_option_is_offered() -> None:
         ("config ", "show"),
         ("container install d", "docker"),
         ("policy apply ", "<files>"),
+        ("policy test ", "webshop"),
+        ("policy history ", ""),
         ("nonsense ", ""),
     ],
 )

@@ -31,7 +31,7 @@ def test_a_restart_keeps_the_programs_and_a_stop_ends_the_switch(new_switch: Cal
         first.process.send_signal(signal.SIGUSR2)
         assert first.wait() == 0
         second = start(APPSWITCH_WORKERS="2")
-    assert "keeps the old ones" in second.errors()
+    assert "keeps its old settings" in second.errors()
     assert [(row["pid"], row.get("problem")) for row in switch.ask("ps")] == [(program.pid, None)]
     program.kill()
     assert second.terminate() == 0

@@ -71,11 +71,28 @@ def test_a_restart_applies_settings_unless_programs_run(system: System) -> None:
     restart = "systemctl restart appswitch; stat -c %a /run/appswitch/control.sock"
     with unnoticed(system):
         assert system(f"echo 'socket-mode = 0o666' >{SETTINGS}; {restart}") == "660"
-        assert "keeps the old ones" in system("systemctl status -n 0 appswitch")
+        assert "keeps its old settings" in system("systemctl status -n 0 appswitch")
     system.until("systemctl stop test-web; appswitch ps -o json", "[]")
     assert system(restart) == "666"
     system("appswitch down")
     system.until("systemctl is-active appswitch", "inactive")
+
+
+def test_the_units_settings_replace_those_of_an_unused_switch(system: System) -> None:
+    system(f"appswitch up; echo 'socket-mode = 0o666' >{SETTINGS}; systemctl start appswitch")
+    assert system("stat -c %a /run/appswitch/control.sock") == "666"
+
+
+def test_a_service_is_drained_when_it_stops(system: System) -> None:
+    start(
+        system, "web.service", f"{AFTER}[Service]\nExecStart={WEB}\nExecStop=appswitch stop --drain 5m --pid $MAINPID"
+    )
+    hold = "exec 3<>/dev/tcp/web/80; touch /run/held; exec sleep infinity"
+    start(system, "client.service", f"[Service]\nExecStart=appswitch run --wait-for web:80 -- bash -c '{hold}'")
+    system.until("ls /run/held", "/run/held")
+    system("systemctl stop --no-block test-web")
+    system.until("appswitch services | grep -cE 'stopping|drain'; systemctl is-active test-web", "1\ndeactivating")
+    system.until("systemctl stop test-client; systemctl is-active test-web", "inactive")
 
 
 def test_a_switch_that_was_killed_comes_again(system: System) -> None:

@@ -14,7 +14,7 @@ _PACKAGES = "busybox-static bash dash coreutils util-linux libc-bin kmod curl ip
 _TEST_TOOLS = ("pytest", "pytest-timeout", "hypothesis", "dnslib")
 #: The kernel loads them when it needs them, as on an installed system.
 _MODULES = ("tun", "veth", "dummy", "*_diag", "sch_ingress", "cls_bpf")
-_UNUSED = shutil.ignore_patterns("doc", "man", "locale", "zoneinfo", "gconv", "include", "*.a")
+_UNUSED = shutil.ignore_patterns("doc", "man", "locale", "gconv", "include", "*.a")
 
 
 def _run(*words: str | Path) -> None:

@@ -60,11 +60,16 @@ def _values(option: Option) -> Candidates:
 
 
 def _words(command: Command, before: list[str]) -> Candidates:
-    """By a usage line such as `[OPTIONS] NAME` or `list | use NAME`. The last form's placeholders hold for all."""
+    """By a usage line such as `[OPTIONS] NAME` or `list | use NAME`.
+
+    The details may list each form in full, indented. Else a verb that stands alone has the last form's placeholders.
+    """
     forms = [re.sub(r"\[(OPTIONS|--)\]", "", form).split() for form in command.usage.split(" | ")]
     if not before and len(forms) > 1:
         return Candidates({form[0]: "" for form in forms})
-    form = next((form for form in forms if form[:1] == before[:1] and form[1:]), forms[-1])
+    listed = [line.strip().split("  ")[0].split() for line in command.details.splitlines() if line.startswith(" ")]
+    fitting = [form for form in listed + forms if form[:1] == before[:1] and (form[1:] or form in listed)]
+    form = fitting[0] if fitting and len(forms) > 1 else forms[-1]
     if len(before) < len(form) and not form[len(before)].endswith("..."):
         return _meant(form[len(before)], command.name)
     if form and form[-1].endswith("..."):

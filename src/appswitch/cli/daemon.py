@@ -23,8 +23,7 @@ _RESTART = signal.SIGUSR2
 _ENDED = 0
 _SIGNALS = {signal.SIGTERM, signal.SIGINT, _RESTART}
 _OLD_SETTINGS = (
-    "the settings have changed, but programs run, so the switch keeps the old ones: "
-    "stop the programs, then restart the unit"
+    "programs run, so the switch keeps its old settings: to apply new ones, stop the programs and restart the unit"
 )
 
 
@@ -52,7 +51,8 @@ def _start(values: Values, run_dir: RunDir) -> str:
     settings = config.collect(values, os.environ, os.geteuid())
     given = {name: found.values for name, found in settings.found.items() if found.source != "default"}
     digest, note = hashlib.sha256(repr(given).encode()).hexdigest(), Path(run_dir.state, "settings-digest")
-    outdated = note.exists() and note.read_text() != digest and not _end_if_unused(run_dir)
+    same = note.exists() and note.read_text() == digest  # a switch that somebody else has started has no note
+    outdated = not same and not _end_if_unused(run_dir)
     if _call(run_dir, "up", "--upgrade") != 0:
         raise SwitchError("the switch did not start: the line before says why")
     if outdated:
