@@ -39,7 +39,8 @@ def wait(attempt: Attempt, row: Service, note: Note, again: Callable[[], None]) 
             options = attempt.options()
             if attempt.swap(ours):
                 end = attempt.remember(cookie_of(ours), UNIX, note, options, in_progress=True, connected=False)
-                waiting = InProgress(worker, row, note, end, theirs, Holder(attempt.program, attempt.call, ours))
+                holder = Holder(attempt.program, attempt.call, ours)
+                waiting = InProgress(worker, row, note, end, theirs, holder, attempt.recorder("unix"))
                 if nonblocking:
                     attempt.program.fail(attempt.call, errno.EINPROGRESS)
                 else:
@@ -111,7 +112,14 @@ class InProgress:
     """A connect() that waits for room, whether its call still waits or not."""
 
     def __init__(
-        self, worker: Worker, row: Service, note: Note, end: End, theirs: socket.socket, holder: Holder
+        self,
+        worker: Worker,
+        row: Service,
+        note: Note,
+        end: End,
+        theirs: socket.socket,
+        holder: Holder,
+        record: Callable[[Service, int], None],
     ) -> None:
         self._worker = worker
         self._row = row
@@ -119,6 +127,7 @@ class InProgress:
         self._end = end
         self._theirs = theirs
         self._holder = holder
+        self._record = record
         self._waiting: list[WaitingCall] = []
         worker.connecting[end.cookie] = self
         worker.ends.note_closed(end.cookie)  # our death would be its end
@@ -157,6 +166,7 @@ class InProgress:
         self._worker.backlog_waiters.made(self._row.cookie)
 
     def _finish(self, code: int) -> None:
+        self._record(self._row, code)
         del self._worker.connecting[self._end.cookie]
         self._theirs.close()
         self._end.closed = bool(code)
