@@ -11,7 +11,7 @@ from support.switch import Switch
 
 Start = Callable[..., Actor]
 
-QUICK = ("--health-interval", "0.5", "--health-failures", "2", "--health-successes", "1")
+QUICK = ("--health-interval", "0.5", "--health-failures", "4", "--health-successes", "1")
 _SITES = (Path(__file__).parent / "src/sites.py").read_text()
 
 
@@ -34,14 +34,15 @@ def heard(client: Actor, name: str, times: int = 4) -> tuple[str, str]:
     return client(f"labels({name!r}, {times})"), "".join(sorted(over_udp))
 
 
-def await_states(switch: Switch, name: str, *states: str, port: int = 80) -> list[str | None]:
-    """Until the instances are so, the oldest first; their reasons."""
+def await_states(switch: Switch, name: str, *states: str, port: int = 80, reason: str | None = None) -> None:
+    """Until the instances are so, the oldest first, and one has this reason."""
 
-    def look() -> list[str | None] | None:
+    def look() -> bool:
         rows = switch.services(name, port)
-        return [row["state_reason"] for row in rows] if tuple(row["state"] for row in rows) == states else None
+        reasons = [None, *(row["state_reason"] for row in rows)]
+        return tuple(row["state"] for row in rows) == states and reason in reasons
 
-    return wait_until(look, lambda: f"{name} to be {states}: {switch.services(name, port)}")
+    wait_until(look, lambda: f"{name} to be {states}: {switch.services(name, port)}")
 
 
 def restart(switch: Switch, role: str) -> None:

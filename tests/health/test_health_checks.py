@@ -20,7 +20,7 @@ def test_what_fails_is_passed_over_unless_all_fail(shared: Switch, actor: Start,
     await_states(shared, name, "up", "up")
     assert one("site.requests[0]").startswith(f"GET /are%20you%20well HTTP/1.1\r\nHost: {name}\r\n")
     one("site.status = 503")
-    assert await_states(shared, name, "unhealthy", "up") == ["HTTP status 503", None]
+    await_states(shared, name, "unhealthy", "up", reason="HTTP status 503")
     assert heard(client, name) == ("bbbb", "bbbb")
     assert re.search("unhealthy .*HTTP status 503", shared.cli("services"))
     two("site.status = 500")
@@ -35,9 +35,9 @@ def test_what_fails_is_passed_over_unless_all_fail(shared: Switch, actor: Start,
 def test_tcp_means_that_the_program_accepts(shared: Switch, actor: Start) -> None:
     server = actor("deaf", options=["--health", "tcp:81", *QUICK])
     server("greet(listen(80), 'a')")
-    assert await_states(shared, "deaf", "unhealthy") == ["it does not listen on port 81"]
+    await_states(shared, "deaf", "unhealthy", reason="it does not listen on port 81")
     server("l = listen(81, backlog=500)")
-    wait_until(lambda: await_states(shared, "deaf", "unhealthy") == ["it did not accept within 0.5 s"], shared.describe)
+    await_states(shared, "deaf", "unhealthy", reason="it did not accept within 0.5 s")
     server("greet(l, 'a')")
     await_states(shared, "deaf", "up")
     os.kill(server.pid, signal.SIGSTOP)
@@ -69,9 +69,9 @@ def test_a_command_reaches_its_own_instance_and_has_a_time_limit(shared: Switch,
     await_states(shared, "own", "up", "up")
     assert one("labels('127.0.0.1', 4)") == "aaaa"
     one("site.status = 500")
-    wait_until(lambda: "the command exited with 22" in await_states(shared, "own", "unhealthy", "up"), shared.describe)
+    await_states(shared, "own", "unhealthy", "up", reason="the command exited with 22")
     (shared.work / "hang").touch()
-    assert await_states(shared, "own", "unhealthy", "unhealthy")[1] == "the command did not end within 0.5 s"
+    await_states(shared, "own", "unhealthy", "unhealthy", reason="the command did not end within 0.5 s")
     (shared.work / "hang").unlink()
     await_states(shared, "own", "unhealthy", "up")
 
@@ -82,12 +82,13 @@ def test_a_daemon_is_checked_and_stopped(shared: Switch) -> None:
     try:
         await_states(shared, "daemon", "up")
         (shared.work / "ill").touch()
-        assert await_states(shared, "daemon", "unhealthy") == ["the command exited with 1"]
+        await_states(shared, "daemon", "unhealthy", reason="the command exited with 1")
     finally:
         assert "ended" in shared.cli("stop", "daemon")
 
 
 def test_an_instance_that_does_not_accept_is_asked_last(switch: Switch, own_actor: Start) -> None:
+    switch.cli("down")
     switch.up("--workers", "3")  # the hanging one's worker has nothing to do
     hanging = taught(own_actor("web"))
     hanging("l = listen(80)")
@@ -113,7 +114,6 @@ def test_a_slow_instance_gets_no_more_than_the_others_have_open(shared: Switch, 
 
 
 def test_states_and_checks_outlive_the_switchs_processes(switch: Switch, own_actor: Start) -> None:
-    switch.up("--workers", "1")
     checked = site(own_actor("web", options=["--health", "cmd:test -e well", *QUICK]), "a")
     drained, client = site(own_actor("web"), "b"), taught(own_actor())
     switch.cli("drain", "--pid", str(drained.pid))

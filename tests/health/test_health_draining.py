@@ -34,6 +34,7 @@ def test_drained_instances_get_nothing_new_and_keep_what_is_open(shared: Switch,
     assert client.errno("call('shop', 80)") == client("ask('shop', 700)") == "ECONNREFUSED"
     wait_until(lambda: from_outside(port) == "ConnectionRefusedError", shared.describe)
     assert client("get(s) + talk(u, b'?')") == "aa"
+    assert "drained" in shared.control("resolve", "shop:80").stdout
     assert one("labels('localhost', 1)") == "a"
     shared.cli("undrain", "shop", user=owner)
     wait_until(lambda: from_outside(port) == "a", shared.describe)
@@ -58,14 +59,13 @@ def test_a_rolling_replacement_loses_no_request(shared: Switch, actor: Start, ke
 def test_stop_says_what_is_left_and_undrain_brings_it_back(shared: Switch, actor: Start) -> None:
     site(actor("stubborn"), "a")("signal.signal(signal.SIGTERM, signal.SIG_IGN)")
     assert "has not ended" in shared.control("stop", "stubborn", "--drain=0", "--timeout=0", status=1).stderr
-    wait_until(lambda: await_states(shared, "stubborn", "stopping") == ["it got SIGTERM"], shared.describe)
+    await_states(shared, "stubborn", "stopping", reason="it got SIGTERM")
     shared.cli("undrain", "stubborn")
     await_states(shared, "stubborn", "up")
 
 
 @pytest.mark.parametrize("mode", [mode for mode in modes.possible() if mode.name == "user-root"], ids=str)
 def test_a_user_has_no_say_over_others_programs_or_the_host(switch: Switch, own_actor: Start) -> None:
-    switch.up()
     roots = site(own_actor("roots", user=modes.MYSELF), "a")
     for words, why in (
         (["drain", "roots"], "a program of user 0"),

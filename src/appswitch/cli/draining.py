@@ -24,6 +24,7 @@ OPTIONS = (
     RUN_DIR,
 )
 DETAILS = """
+
 NAME, or a virtual IP, means the programs that have it now, on all hosts. Root and the switch's user may name any
 program, other users their own.
 
