@@ -3,6 +3,7 @@
 import os
 import signal
 import socket
+from contextlib import ExitStack
 from socket import SOCK_DGRAM, SOCK_STREAM
 
 import pytest
@@ -84,6 +85,20 @@ def test_instances_are_balanced_and_one_that_fails_is_passed_over(edge, publish,
             assert edge.a.namespace.dropped()
     finally:
         edge.a.namespace.pass_all()
+
+
+def test_open_connections_are_counted_and_a_drained_instance_is_passed_over(edge, publish):
+    publish(edge.a, "least", 470, "a", options=["--balance", "least-connections"])
+    edge.await_word("a", 470)
+    with ExitStack() as stack:
+        for _ in range(20):
+            assert stack.enter_context(edge.connect(470)).recv(100)
+        publish(edge.b, "least", 470, "b")
+        edge.await_word("b", 470)
+        assert {edge.word(470) for _ in range(4)} == {"b"}
+        edge.g1.cli("drain", "least", "--host", "b")
+        edge.await_word("a", 470)
+        wait_until(lambda: {edge.word(470, kind=SOCK_DGRAM) for _ in range(4)} == {"a"}, edge.g1.describe)
 
 
 def test_a_listener_on_loopback_is_not_published(edge, publish):
