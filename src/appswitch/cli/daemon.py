@@ -15,7 +15,8 @@ from appswitch.cli import config
 from appswitch.cli.main import warn
 from appswitch.cli.options import RUN_DIR, Command, Values
 from appswitch.cli.starting import own_command
-from appswitch.switch import client, paths
+from appswitch.linux import journal
+from appswitch.switch import client, logfile, paths
 from appswitch.switch.paths import RunDir, SwitchError
 
 _RESTART = signal.SIGUSR2
@@ -37,6 +38,8 @@ def main(values: Values) -> int:
     for each in _SIGNALS:
         signal.signal(each, lambda *_: None)
     status = _start(values, run_dir)
+    if journal.is_standard_error():
+        logfile.copy_to_journal(run_dir.log)
     lock = os.open(run_dir.lock, os.O_RDONLY)
     threading.Thread(target=_await_end, args=(lock, wake_up), daemon=True).start()
     _notify(manager, f"READY=1\nSTATUS={status}")
