@@ -152,7 +152,8 @@ def _at(
     if isinstance(decision, Deny):
         return found | {"decision": "denied", "rule": decision.rule, "line": decision.line or None, "error": "EACCES"}
     if isinstance(decision, Refuse):
-        return found | {"decision": "refused", "rule": "nothing listens there for it", "error": "ECONNREFUSED"}
+        why = "its instances are drained" if rows and not balance.usable(rows) else "nothing listens there for it"
+        return found | {"decision": "refused", "rule": why, "error": "ECONNREFUSED"}
     denied = entry is not None and entry.options.egress == options.DENY
     verdict = access.verdict(access.party(client), outsider(destination), port, TCP)
     outcome = leave(vip, Virtual(str(view.network), is_routed), denied=denied, verdict=verdict)
