@@ -29,7 +29,7 @@ def claim(registry: Registry, uid: int = 1000, **message: Any) -> Any:
         ({"options": []}, "same version"),
         ({"options": {"transport": "carrier pigeon"}}, "auto, tcp, unix"),
         ({"options": {"balance": []}}, "round-robin"),
-        ({"options": {"egress": "maybe"}}, "allow, deny"),
+        ({"options": {"egress": "maybe"}}, "allow, gateway, deny"),
         ({"tags": [f"k{n}=v" for n in range(65)]}, "too many"),
         ({"name": "no spaces"}, "cannot be a name"),
         ({"ip": "127.0.0.1"}, "cannot be a virtual IP"),
