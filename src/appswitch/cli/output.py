@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import datetime
 import os
-import pwd
 from collections.abc import Sequence
 from functools import partial
 from typing import Any
@@ -173,11 +172,3 @@ def short_time(moment: str) -> str:
 def local_time(moment: str) -> str:
     """An ISO 8601 time as this place's clocks show it."""
     return datetime.datetime.fromisoformat(moment).astimezone().strftime("%Y-%m-%d %H:%M:%S")
-
-
-def user_name(uid: int) -> str:
-    """The user's name; the number for one who has none."""
-    try:
-        return pwd.getpwuid(uid).pw_name
-    except KeyError:
-        return str(uid)

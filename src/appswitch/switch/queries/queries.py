@@ -8,12 +8,11 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
 from appswitch import __version__
-from appswitch.linux import features, namespace, procfs, sock_diag
+from appswitch.linux import features, namespace, priority, procfs, sock_diag
 from appswitch.model.address import unpack
 from appswitch.model.identity import Tags
 from appswitch.model.service import TCP, UDP, Service
@@ -34,9 +33,7 @@ from appswitch.trap import core, sigpipe
 
 def answer(view: View, operation: str, message: dict[str, Any]) -> Any:
     """The document for one operation; SwitchError when there is nothing of the kind that was asked for."""
-    with suppress(OSError):  # a share of processor time like anybody's, not the switch's own (linux/priority.py)
-        os.setsid()
-        os.setpriority(os.PRIO_PROCESS, 0, max(0, os.getpriority(os.PRIO_PROCESS, 0)))
+    priority.be_ordinary()
     table = Table(view.run_dir.table, readonly=True)
     try:
         if operation in _LISTINGS:

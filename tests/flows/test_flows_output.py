@@ -1,0 +1,78 @@
+"""Filters, narrow terminals and the log's reader; no process is started."""
+
+import os
+
+import pytest
+
+from appswitch.cli import following, logs
+from appswitch.cli.listing import selector
+from appswitch.cli.options import UsageError
+from appswitch.cli.output import GrowingTable
+from appswitch.cli.services import COLUMNS
+from appswitch.switch import logfile
+
+WEB = {"name": "web", "vip": "100.64.100.200", "port": 80, "protocol": "tcp", "host": "rack-1-host-2", "program": 1}
+WEB |= {"bound": "0.0.0.0", "address": "[fd00::1]:40000", "published": [], "tags": ["group=1", "tier=Front"]}
+WEB |= {"balance": "round-robin", "since_s": 100}
+ROWS = [WEB, WEB | {"name": "web-2", "port": 81, "address": None}, WEB | {"name": None, "port": 82, "tags": []}]
+
+
+@pytest.mark.parametrize(
+    ("filters", "ports"),
+    [
+        (["name=web"], [80]),
+        ([" NAME = 'Web*' "], [80, 81]),
+        (["port=80", "port=82"], [80, 82]),
+        (["tag=tier=front", "port!=80"], [81]),
+        (["tags="], [82]),
+        (["address=[fd00::1]:*"], [80, 82]),
+    ],
+)
+def test_filters(filters, ports):
+    assert [row["port"] for row in filter(selector(COLUMNS, filters), ROWS)] == ports
+
+
+def test_mistakes_are_told():
+    for text, said in (("web", "COLUMN=VALUE"), ("nmae=web", "did you mean name")):
+        with pytest.raises(UsageError, match=said):
+            selector(COLUMNS, [text])
+    for text in ("10", "-1m", "1y", "", "9" * 99 + "s"):
+        with pytest.raises(UsageError, match="such as 30s"):
+            following.seconds(text)
+    assert [following.seconds(text) for text in ("10m", " 1H30M", "1.5 min")] == [600, 5400, 90]
+
+
+@pytest.mark.parametrize("name", ["web", "n" * 63])
+def test_what_matters_stays_at_80_columns(name):
+    header, line = COLUMNS.table([WEB | {"name": name}], 80).splitlines()
+    assert max(len(header), len(line)) <= 80
+    cells = dict(zip(header.split(), line.split(), strict=True))
+    assert (cells["NAME"][:20], cells["PORT"], cells["HOST"]) == (name[:20], "80", WEB["host"])
+    assert cells["TAGS"] == "group=1,tier=Front"
+
+
+def test_a_followed_table_repeats_its_header_only_when_columns_move():
+    table = GrowingTable(["A", "RULE"], [], 80)
+    said = [table.more(rows) for rows in ([], [], [["a", "a long \x1b"]], [["aa", "b"]])]
+    assert said == ["A  RULE", "", "a  a long \\x1b", "A   RULE\naa  b"]
+
+
+def test_the_log_is_followed_into_its_next_file(tmp_path):
+    log = tmp_path / "log"
+    (tmp_path / "log.old").write_text("1\n")
+    with log.open("wb", 0) as first:
+        first.write(b"2\n3")
+        pieces = logs.pieces(str(log))
+        assert next(pieces) == b"1\n2"
+        first.write(b"3\n")
+    os.replace(log, f"{log}.old")
+    log.write_text("4\n")
+    assert next(pieces) == b"33\n4"
+    log.unlink()
+    assert list(pieces) == [b""]
+
+
+def test_a_traceback_is_an_error():
+    info, error = (f"2026-01-01 10:00:00,000 {level} a[1]: b" for level in ("INFO", "ERROR"))
+    text = f"{error}\nTraceback\n x\n{info}\nTraceback\n y\n"
+    assert logfile.entries(text) == [(40, f"{error}\nTraceback\n x"), (20, info), (40, "Traceback\n y")]
