@@ -38,6 +38,7 @@ FIELDS: dict[tuple[str, ...], dict[str, type | tuple[type, ...]]] = {
         "state": str,
         "state_reason": (str, type(None)),
         "uid": int,
+        "gateways": list,
         "published": list,
     },
     ("ps",): {
