@@ -5,6 +5,7 @@ Each runs from the root of the sources; `--help` lists the options. A map:
     __main__    `make bench`: one host; a file a case: throughput, transactions, breakdown, web, stores, startup,
                 footprint, table (with rows, work on a switch's table in processes of its own)
     cluster     `make bench-cluster`: five hosts · detection: when they notice that one fails
+    health      how soon a failing instance is passed over; a service with a slow or hanging one
     udp         `make bench-udp`, with sockperf
     scale       `make sim`: simulated clusters; scale_scenes: what happens in them
     page        the command line of the first three, and where figures and pages go
