@@ -66,6 +66,8 @@ class Site:
     def _answer(self, request: Request) -> Response:
         check_site(request)
         check_reads(request)
+        if request.path == "/favicon.ico":
+            return self._files["icon.svg"]
         if request.path == "/":
             cookie = self._access.exchange(request.query.removeprefix("secret="))
             self._opened()

@@ -33,6 +33,7 @@ class Status(TypedDict):
     version: str
     core: Annotated[dict[str, Any], "Whether the compiled core is used, and why not."]
     run_dir: str
+    range: Annotated[str, "Of the virtual IPs of names."]
     log: str | None
     uptime_s: float
     programs: int
@@ -46,6 +47,7 @@ class Status(TypedDict):
     problems: list[str]
     counters: dict[str, int]
     cluster: Annotated[dict[str, Any] | None, "Its label and key, and this host's name and address."]
+    gateway: Annotated[dict[str, Any] | None, "Its roles, addresses, ports and problems, if this host is one."]
     unserved: Annotated[list[dict[str, Any]], "Programs that have outlived their switch."]
     missing: Annotated[list[dict[str, Any]], "Features that this kernel lacks."]
     fenced: Annotated[list[dict[str, Any]], "Programs that made a worker wait, and have their own."]
@@ -90,6 +92,7 @@ class Service(TypedDict):
     state: Annotated[str, "up, slow, stalled, starting, unhealthy, draining or stopping."]
     state_reason: Annotated[str | None, "Known on the instance's own host."]
     uid: int
+    gateways: Annotated[list[dict[str, Any]], "Those that publish it: host, addresses, problem."]
     published: Annotated[list[str], "Ports of this host that lead to it, as ip:port."]
 
 
@@ -149,6 +152,9 @@ class Member(TypedDict):
     version: str | None
     kind: Annotated[str, "switch or serf."]
     tags: dict[str, str]
+    policy: Annotated[str | None, "The id of the policy in force there."]
+    groups_only: Annotated[bool, "Its version knows no policy."]
+    gateway: Annotated[list[str], "Its roles: ingress, egress."]
 
 
 class Inspection(TypedDict):

@@ -154,7 +154,7 @@ ROUTES = (
         "policy show",
         "The policy in force; null when there is none.",
         documents.Policy | None,
-        _asking("policy", action="show"),
+        _asking("policy", action="show", version=None),
         (Parameter("version", "Another version, by its number or id."),),
     ),
     Route(

@@ -14,10 +14,12 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any
 
+from appswitch.linux import priority
 from appswitch.model.documents import indented
 from appswitch.switch import client, wire
 from appswitch.switch.api import documents, metrics, openapi, routes, web
 from appswitch.switch.api.web import Refused, Request, Response
+from appswitch.switch.other_hosts import ON_BEHALF
 from appswitch.switch.paths import RunDir, SwitchError
 
 #: Seconds without a client after which the process ends: more than lie between two usual scrapes.
@@ -30,9 +32,7 @@ _WARNINGS = 10
 
 def run(run_dir: RunDir, api: int | None, port: int | None) -> None:
     """Serve the listeners with these descriptors."""
-    with suppress(OSError):  # a share of processor time like anybody's (linux/priority.py)
-        os.setsid()
-        os.setpriority(os.PRIO_PROCESS, 0, max(0, os.getpriority(os.PRIO_PROCESS, 0)))
+    priority.be_ordinary()
     applications: dict[socket.socket, web.Application] = {}
     if api is not None:
         applications[socket.socket(fileno=api)] = partial(_answer, run_dir)
@@ -80,7 +80,7 @@ def _ask(run_dir: RunDir, caller: int, message: wire.Message) -> Any:
         if connection is None:
             raise SwitchError("the switch is going down")
         with connection:
-            return connection.request(message | {"caller": caller})["result"]
+            return connection.request(message | {ON_BEHALF: caller})["result"]
     except client.Refused as error:
         raise Refused(HTTPStatus.UNPROCESSABLE_ENTITY, str(error)) from None
     except SwitchError as error:

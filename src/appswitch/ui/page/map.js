@@ -3,32 +3,40 @@
 import { byId, svg, update } from "./dom.js";
 import { layOut } from "./layout.js";
 import { unique } from "./model.js";
-import { aspect, setContent } from "./viewport.js";
+import { aspect, fits, setContent } from "./viewport.js";
 import { count, joined, number, rate, shorten } from "./words.js";
 
-/** More boxes than this show only their names. */
+/** More boxes than this show only their names, and so do those that would not fit. */
 const CAPTIONS = 20;
 const ruler = document.createElement("canvas").getContext("2d");
 let layout = null;
 let shape = "";
 
 export function draw({ boxes, arrows }, selected) {
-  for (const box of boxes) {
-    box.label = shorten(box.name, 30);
-    box.caption = caption(box);
-    box.compact = boxes.length > CAPTIONS;
-    const widest = Math.max(measure(box.label, "600 14px"), box.compact ? 0 : measure(box.caption, "11px"));
-    box.width = Math.max(box.compact ? 60 : 100, 10 * Math.ceil(widest / 10) + 20);
-    box.height = box.compact ? 26 : 48;
-  }
+  for (const box of boxes) Object.assign(box, { label: shorten(box.name, 30), caption: caption(box) });
+  setSizes(boxes, boxes.length > CAPTIONS);
   const next = JSON.stringify([boxes.map((box) => [box.key, box.width]), arrows.map((arrow) => arrow.key)]);
   if (next !== shape) {
-    [shape, layout] = [next, layOut(boxes, arrows, aspect())];
+    [shape, layout] = [next, arrange(boxes, arrows, boxes.length > CAPTIONS)];
     setContent(layout);
   }
+  setSizes(boxes, layout.compact);
   const chosen = boxes.find((box) => box.members.some((node) => node.name === selected));
   update(byId("arrows"), arrows.map((arrow) => drawArrow(arrow, chosen)));
   update(byId("boxes"), boxes.map((box) => drawBox(box, chosen)));
+}
+
+function arrange(boxes, arrows, compact) {
+  setSizes(boxes, compact);
+  const found = layOut(boxes, arrows, aspect());
+  return compact || fits(found) ? { ...found, compact } : arrange(boxes, arrows, true);
+}
+
+function setSizes(boxes, compact) {
+  for (const box of boxes) {
+    const widest = Math.max(measure(box.label, "600 14px"), compact ? 40 : Math.max(80, measure(box.caption, "11px")));
+    Object.assign(box, { compact, width: 10 * Math.ceil(widest / 10) + 20, height: compact ? 26 : 48 });
+  }
 }
 
 function measure(text, font) {

@@ -12,6 +12,10 @@ let moved = false;
 
 export const aspect = () => map.clientWidth / Math.max(1, map.clientHeight);
 
+const fitting = ({ width, height }) =>
+  Math.min((map.clientWidth - 2 * MARGIN.x) / width, (map.clientHeight - 2 * MARGIN.y) / height);
+export const fits = (size) => fitting(size) >= READABLE;
+
 function show(next, byUser) {
   [view, moved] = [next, byUser];
   byId("view").setAttribute("transform", `translate(${view.x} ${view.y}) scale(${view.scale})`);
@@ -19,10 +23,9 @@ function show(next, byUser) {
 
 export function fit(least = READABLE) {
   const [width, height] = [map.clientWidth, map.clientHeight];
-  const fitting = Math.min((width - 2 * MARGIN.x) / content.width, (height - 2 * MARGIN.y) / content.height);
-  const scale = Math.max(least, Math.min(1.25, fitting || 1));
+  const scale = Math.max(least, Math.min(1.25, fitting(content) || 1));
   const x = Math.max(MARGIN.x, (width - scale * content.width) / 2);
-  show({ x, y: (height - scale * content.height) / 2, scale }, scale < READABLE);
+  show({ x, y: Math.max(MARGIN.y, (height - scale * content.height) / 2), scale }, scale < READABLE);
 }
 
 export const fitAll = () => fit(0.05);
