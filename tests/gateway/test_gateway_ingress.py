@@ -48,7 +48,8 @@ def test_the_server_sees_the_real_client_by_each_gateway_protocol_and_family(edg
 
 
 def test_listings_tell_of_gateways(edge, publish):
-    publish(edge.a, "named", 445, at="g2,g3")
+    [warning] = publish(edge.a, "named", 445, at="g2,g3").program.errors().splitlines()
+    assert "--at g3: no such gateway" in warning
     edge.await_word("named", 445, "10.78.0.2")
     assert edge.word(445) == "ECONNREFUSED"
     assert problems(edge.a, "named") == {"g3": "no such gateway is up"}

@@ -33,7 +33,7 @@ class Resolvers:
     def _of(self, program: Program) -> Forwarder:
         if program.by_gateway and self._gateways is not None and self._gateways.places:
             return self._of_gateways
-        if program.container is None:
+        if program.container is None or not program.container.resolvers:  # none: started before an upgrade
             return self._of_host
         if program.id not in self._of_container:
             servers = resolv_conf.parse("".join(f"nameserver {server}\n" for server in program.container.resolvers))

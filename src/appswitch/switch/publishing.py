@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import closing
 from typing import TYPE_CHECKING
 
 from appswitch.model import publication
 from appswitch.model.identity import Refusal
 from appswitch.model.publication import Port, Publication
 from appswitch.table import gateways
+from appswitch.table.store import Table
 
 if TYPE_CHECKING:
     from appswitch.switch.registry import Entry, Hosts
@@ -43,6 +45,18 @@ def claim(entry: Entry, others: Iterable[Entry], hosts: Hosts | None) -> tuple[P
     known += [each for other in others for each in _publications(other, own)]
     there = gateways.gateways(hosts.records, own)
     return tuple(publication.claim(wanted, there, known) for wanted in _publications(entry, own))
+
+
+def warnings(entry: Entry, table_path: str) -> list[str]:
+    """Of gateways that it names and that are not up: a name may be mistyped."""
+    if not entry.options.at:
+        return []
+    with closing(Table(table_path, readonly=True)) as table:
+        up = [gateway.host for gateway in gateways.gateways(table.records, table.own_name()) if gateway.ingress]
+    missing = [name for name in entry.options.at if name not in up and not (up and name == publication.ALL)]
+    return [
+        f"--at {name}: no such gateway is up (see `appswitch members`); it publishes when it is" for name in missing
+    ]
 
 
 def _publications(entry: Entry, host: str) -> list[Publication]:
