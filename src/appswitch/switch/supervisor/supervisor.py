@@ -30,7 +30,7 @@ from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Registry
 from appswitch.switch.settings import Settings
 from appswitch.switch.supervisor import cluster, containers, control, descriptors, run_dir_watch
-from appswitch.switch.supervisor.api_sockets import ApiSockets, act_for_caller
+from appswitch.switch.supervisor.api_sockets import ApiSockets
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.children import Children
 from appswitch.switch.supervisor.cluster import Cluster
@@ -281,7 +281,6 @@ class Supervisor:
             self._programs.attach(client, message, fds)
             return
         descriptors.close_all(fds)
-        act_for_caller(client, message)
         if operation == "register":
             self._programs.register(client, message)
         elif operation == "container":
