@@ -466,7 +466,8 @@ def test_lists_are_stable_json_and_plain_columns(switch: Switch, python: str) ->
     assert row["command"].startswith(f"{python} -c ")
     [service] = switch.cli("services", "-o", "json")
     expected = ["name", "vip", "port", "protocol", "instance", "program", "bound", "address", "listener"]
-    expected += ["transport", "balance", "tags", "since_s", "host", "weight", "uid", "published"]
+    expected += ["transport", "balance", "tags", "since_s", "host", "weight", "state", "state_reason"]
+    expected += ["uid", "gateways", "published"]
     assert list(service) == expected
     assert (service["name"], service["vip"], service["port"]) == ("web", row["vip"], 80)
     assert service["protocol"] == "tcp"
