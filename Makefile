@@ -1,7 +1,7 @@
 # Every target works from a bare clone: it does its own set-up first.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help venv dev core lock another demo demo-cluster test test-no-core oldest compat differential soak suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway test-new-docker sim packages test-packages kernels pythons clean
+.PHONY: help venv dev core lock another demo demo-cluster test test-no-core oldest compat differential soak suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway bench-policy bench-health bench-flows test-new-docker sim packages test-packages kernels pythons clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -156,9 +156,19 @@ bench-containers: dev ## Measure Docker's bridge beside AppSwitch (as root); wri
 	@$(VENV_PYTHON) tools/build_runtime.py
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.containers $(BENCH_ARGS)
 
-bench-gateway: dev ## Measure a gateway beside HAProxy (as root); writes docs/gateway-benchmarks.md
+bench-gateway: core ## Measure a gateway beside HAProxy (as root); writes docs/gateway-benchmarks.md
 	@tools/debian-packages.sh haproxy iperf iproute2 nginx-light wrk >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.gateway $(BENCH_ARGS)
+
+bench-policy: core ## Measure what the number of rules costs a connect
+	@$(VENV_PYTHON) -m bench.policy $(BENCH_ARGS)
+
+bench-health: core ## Measure health checks and balancing on two hosts (as root)
+	@tools/debian-packages.sh iproute2 >/dev/null
+	@$(VENV_PYTHON) -m bench.health $(BENCH_ARGS)
+
+bench-flows: core ## Measure what recording a flow costs
+	@$(VENV_PYTHON) -m bench.flows $(BENCH_ARGS)
 
 sim: dev ## Simulate up to 5,000 hosts (about 2 minutes on 2 cores); writes docs/scale.md
 	@$(VENV_PYTHON) -m bench.scale $(SIM_ARGS)

@@ -46,6 +46,13 @@ def status(system: System) -> dict:
     return json.loads(system("appswitch status -o json"))
 
 
+def check_libraries(system: System) -> None:
+    """Those that only `top` and `ui` import."""
+    assert "web" in system("appswitch top")
+    system("appswitch ui --no-browser >/run/ui 2>&1 &")
+    system.until("head -c 13 /run/ui", "The map is at")
+
+
 @pytest.mark.parametrize("release", systems.RELEASES)
 def test_the_life_of_the_deb_on_a_bare_system(release: str) -> None:
     with systems.running(systems.bare(release)) as system:
@@ -53,12 +60,13 @@ def test_the_life_of_the_deb_on_a_bare_system(release: str) -> None:
         assert "no switch is up" in system("appswitch status", 1)
         assert system("tail -qn +2 /proc/net/{tcp,udp}{,6}") == ""
         assert system("dpkg --verify appswitch") == ""
-        system(f"for name in {' '.join(COMMANDS)}; do appswitch $name --help; done; appswitch doctor")
+        system(f"for name in {' '.join(COMMANDS)}; do appswitch $name -h >/dev/null; done; appswitch doctor")
         system(f"echo 'workers = 1' >>{SETTINGS}; appswitch up --node-interface lo; {WEB}")
         assert status(system)["core"]["compiled"]
         with systems.unnoticed(system):
             system(f"{NEXT_DEB} dpkg -i /next.deb")
             assert status(system)["version"] == "99.0"
+        check_libraries(system)
         system("dpkg --remove appswitch")
         assert system(f"tail -1 {SETTINGS}; test -e /var/lib/appswitch/cluster.json") == "workers = 1"
         system("test ! -e /run/appswitch; dpkg --purge appswitch")
@@ -71,7 +79,6 @@ def test_the_life_of_the_rpm() -> None:
         assert "digests OK" in system("rpm --checksig /mnt/*.rpm")
         assert "python3dist(lmdb) >= " in system("rpm --install /mnt/*.rpm", 1)
         system("dpkg --purge python3-xstatic-dagre; rpm --install --nodeps /mnt/*.rpm; rpm --verify --nodeps appswitch")
-        system("cd /usr/lib/appswitch; python3 -c 'import xstatic.pkg.dagre'")
         assert "no switch is up" in system("appswitch status", 1)
         system(f"echo 'workers = 1' >>{SETTINGS}; appswitch run true; {WEB}")
         with systems.unnoticed(system):
@@ -79,6 +86,7 @@ def test_the_life_of_the_rpm() -> None:
             system("rpm --reinstall --nodeps /mnt/*.rpm")
             assert status(system)["processes"] != before["processes"]
             assert before["core"]["compiled"]
+        check_libraries(system)
         system("rpm --erase appswitch")
         assert system(f"tail -1 {SETTINGS}.rpmsave") == "workers = 1"
         assert system("find /usr -name '*appswitch*'; test ! -e /run/appswitch") == ""

@@ -2,7 +2,6 @@
 
 import argparse
 import platform
-import shlex
 import subprocess
 import sys
 
@@ -19,18 +18,18 @@ _EMULATORS = {
     "arm64": ("qemu-system-arm", ["-machine", "virt", "-cpu", "cortex-a72"], "ttyAMA0"),
 }
 _TESTS = "tests/linux/test_epoll_move.py tests/linux/test_sock_diag.py tests/trap/test_transparency_scenes.py"
-_SCRIPT = """
+_SCRIPT = f"""
 uname -srm
 appswitch up
 appswitch status | grep -E '^(core|no) '
 appswitch down
 python3 tools/demo.py
-python3 -m pytest -q --one-mode --tb=short --assert=plain -p no:cacheprovider {tests}
+python3 -m pytest {_TESTS}
 """
 _LONGEST = "2h"
 
 
-def passes(name: str, tests: str) -> bool:
+def passes(name: str, script: str) -> bool:
     release, architecture = MACHINES[name]
     package, options, console = _EMULATORS[architecture]
     processor = image.PROCESSORS[architecture]
@@ -38,7 +37,7 @@ def passes(name: str, tests: str) -> bool:
     if processor != platform.machine():
         needed += [f"gcc-{processor.replace('_', '-')}-linux-gnu", f"libc6-dev-{architecture}-cross"]
     subprocess.run(["tools/debian-packages.sh", *needed], check=True)
-    kernel, initramfs = image.make(release, architecture, _SCRIPT.format(tests=shlex.join(shlex.split(tests))))
+    kernel, initramfs = image.make(release, architecture, script)
     command = ["timeout", "--foreground", _LONGEST, f"qemu-system-{processor}", *options, "-m", "3G", "-no-reboot"]
     command += ["-nodefaults", "-display", "none", "-serial", "stdio", "-kernel", str(kernel)]
     command += ["-initrd", str(initramfs), "-append", f"console={console} quiet panic=-1 mitigations=off"]
@@ -53,10 +52,10 @@ def passes(name: str, tests: str) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser("make kernels", description=__doc__)
     parser.add_argument("--machine", action="append", choices=MACHINES, help="only this one (repeatable)")
-    parser.add_argument("--tests", default=_TESTS, help="arguments for pytest")
+    parser.add_argument("--script", default=_SCRIPT, help="shell commands to run in the checkout instead")
     given = parser.parse_args()
     try:
-        results = {name: passes(name, given.tests) for name in given.machine or MACHINES}
+        results = {name: passes(name, given.script) for name in given.machine or MACHINES}
     except subprocess.CalledProcessError:
         sys.exit("The machine cannot be made: see above.")
     except KeyboardInterrupt:

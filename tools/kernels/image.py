@@ -6,7 +6,7 @@ import sys
 import tomllib
 from pathlib import Path
 
-import build_core
+from tools import build_core
 
 FOLDER = Path("build/kernels")
 PROCESSORS = {"amd64": "x86_64", "arm64": "aarch64"}
@@ -71,7 +71,7 @@ def _add_modules(root: Path, kernel: Path) -> None:
 
 
 def _add_checkout(target: Path, system: Path, processor: str) -> None:
-    for name in ("src", "tests", "tools", "docs"):
+    for name in ("src", "tests", "tools", "docs", "bench"):
         shutil.copytree(name, target / name)
     shutil.copy("pyproject.toml", target)
     headers = [f"-isystem{system}/usr/include/python3.11", f"-idirafter{system}/usr/include"]

@@ -2,6 +2,7 @@
 # Process 1 of an emulated machine: complete the system, run /script in the checkout, tell its status, power off.
 [[ $$ -eq 1 ]] || exit 1
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin:/busybox LANG=C.UTF-8 HOME=/tmp
+export PYTEST_ADDOPTS='-v --one-mode --tb=short --assert=plain -p no:cacheprovider'
 mkdir -p /busybox /proc /sys /dev /run /tmp /var/tmp
 /bin/busybox --install -s /busybox
 mount -t proc proc /proc
