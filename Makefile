@@ -1,7 +1,7 @@
 # Every target works from a bare clone: it does its own set-up first.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help venv dev core lock another demo demo-cluster test test-no-core oldest compat differential soak suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway bench-policy bench-health bench-flows test-new-docker sim packages test-packages kernels pythons clean
+.PHONY: help venv dev core lock another demo demo-cluster test test-no-core oldest compat differential soak pictures suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway bench-policy bench-health bench-flows test-new-docker sim packages test-packages kernels pythons clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -114,6 +114,10 @@ differential: dev ## Random programs, natively and under the switch (DIFF_EXAMPL
 
 soak: dev ## Kill the switch's processes a thousand times under load; SOAK_ARGS="--kills 100 --seed 1"
 	$(VENV_PYTHON) -m pytest -s tests/service/test_service_kills.py --kills 1000 --within 1 $(SOAK_ARGS)
+
+pictures: dev ## Make the pictures of docs/map.md by the browser's tests
+	@tools/debian-packages.sh chromium chromium-driver >/dev/null
+	@PICTURES=docs $(VENV_PYTHON) -m pytest -q -s tests/api/test_ui_browser.py
 
 suites: dev ## CPython's own network tests, natively and under the switch; writes docs/suites.md
 	@left_out="$$(tools/debian-packages.sh python3.11 libpython3.11-testsuite)" && test -z "$$left_out"
