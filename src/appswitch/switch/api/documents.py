@@ -176,6 +176,8 @@ class ResolvedPort(TypedDict):
     port: int
     decision: Annotated[str, "allowed, denied, refused, outside or switch."]
     rule: str
+    line: Annotated[int | None, "Of the rule in the policy."]
+    audit: bool
     error: Annotated[str | None, "What connect() would fail with."]
     balance: str | None
     instances: Annotated[list[dict[str, Any]], "In the order in which they would be tried."]

@@ -47,7 +47,7 @@ function linkSection(title, links, end, labelOf = (link) => link[end]) {
 function commands(lines, options) {
   return section("In a terminal", lines.filter((words) => words), (words) => {
     const line = commandLine(["appswitch", ...words, ...options]);
-    return html("div", { class: "command spread" }, html("code", {}, line), html("button", { "data-copy": line }, "Copy"));
+    return html("div", { class: "command spread" }, html("code", {}, line.split(/(?<= )/).map((word) => html("span", {}, word))), html("button", { "data-copy": line }, "Copy"));
   });
 }
 
@@ -83,9 +83,9 @@ export function about(node, flows, { traffic, options }, allHosts) {
     section("Instances", instances, instanceRow),
     section("Time to connect", timed, (load) =>
       row(load.host ?? "this host", `median ${duration(load.setup_median_us)} · p99 ${duration(load.setup_p99_us)}`)),
-    section("Programs on this host", programs, (program) => row(`pid ${program.pid}`, program.user, program.command)),
     commands([known && ["inspect", name], ["flows", direction, name, ...scope(allHosts)]], options),
     section("Last flows", [...flows].reverse().slice(0, ROWS), flowRow),
+    section("Programs on this host", programs, (program) => row(`pid ${program.pid}`, program.user, program.command)),
   ];
 }
 

@@ -12,7 +12,7 @@ const TRAFFIC_EVERY = 400;
 const LISTINGS_EVERY = 2000;
 
 const state = { documents: null, nodes: new Map(), boxes: [], flows: [], trail: [], selected: "", paused: false, problem: "" };
-let listed = { at: -Infinity };
+let listed = {};
 
 const allHosts = () => Boolean(listed.status?.cluster) && byId("all-hosts").checked;
 
@@ -25,16 +25,18 @@ async function get(path, query = {}) {
 }
 
 async function read() {
-  if (performance.now() - listed.at > LISTINGS_EVERY) await readListings();
+  if (!listed.status) await readListings();
   const traffic = await get("v1/traffic", { seconds: byId("seconds").value, all_hosts: allHosts() });
   const isNew = (load) => load.instances && state.nodes.get(load.name)?.kind !== "service";
   if (state.documents && traffic.services.some(isNew)) await readListings();
+  else if (performance.now() - listed.at > LISTINGS_EVERY) readListings().catch(() => (listed.at = 0));
   if (state.paused) return;
   state.documents = { ...listed, traffic };
   state.nodes = nodesOf(state.documents);
 }
 
 async function readListings() {
+  listed.at = performance.now();
   const paths = ["v1/status", "v1/services", "v1/programs", "options.json"];
   const [status, services, programs, options] = await Promise.all(paths.map((path) => get(path)));
   listed = { status, services, programs, options, at: performance.now() };
@@ -55,7 +57,7 @@ async function follow() {
   const began = performance.now();
   if (!state.paused && !document.hidden) state.problem = await read().then(() => "", (error) => error.message);
   // A switch that answers slowly is asked less often.
-  setTimeout(follow, Math.min(5000, Math.max(TRAFFIC_EVERY, 2 * (performance.now() - began))));
+  setTimeout(follow, Math.min(5000, Math.max(TRAFFIC_EVERY, performance.now() - began)));
   if (!document.hidden) render();
 }
 

@@ -1,0 +1,46 @@
+# Examples of alerts for Prometheus. They expect the job's name to be "appswitch".
+groups:
+  - name: appswitch
+    rules:
+      - alert: AppSwitchDown
+        expr: up{job="appswitch"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The switch on {{ $labels.instance }} does not answer. See `appswitch status`."
+      - alert: AppSwitchRestarts
+        expr: increase(appswitch_restarts_total[15m]) > 2 or increase(appswitch_faults_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The switch on {{ $labels.instance }} has errors. See `appswitch logs`."
+      - alert: AppSwitchHostFailed
+        expr: max(appswitch_cluster_members{state="failed"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A host of the cluster has failed. See `appswitch members`."
+      - alert: AppSwitchServiceUnhealthy
+        expr: >
+          sum by (service) (appswitch_service_instances{state=~"unhealthy|stalled"})
+          unless sum by (service) (appswitch_service_instances{state=~"up|slow"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.service }} has no healthy instance. See `appswitch services`."
+      - alert: AppSwitchRefusals
+        expr: rate(appswitch_refusals_total[5m]) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses connections ({{ $labels.reason }}). See `appswitch top`."
+      - alert: AppSwitchForgedHeaders
+        expr: increase(appswitch_header_rejections_total{reason=~"forged|replayed"}[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Somebody without the cluster's key calls {{ $labels.instance }}. See `appswitch key list`."
+      - alert: AppSwitchKeyWorn
+        expr: max(appswitch_key_wear_ratio) > 0.75
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster's key was not replaced in time. See `appswitch key --help`."

@@ -1,0 +1,70 @@
+"""Chromium without a window, on the map's page."""
+
+import os
+from pathlib import Path
+from typing import Any
+
+from selenium import webdriver
+from selenium.webdriver.common.by import By
+
+from support.needs import need
+from support.program import wait_until
+
+_FLAGS = (
+    "--headless",
+    "--disable-gpu",
+    "--disable-quic",
+    "--disable-dev-shm-usage",
+    "--no-first-run",
+    "--no-proxy-server",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+)
+
+
+class Browser:
+    """`home` takes all that it writes."""
+
+    def __init__(self, home: Path) -> None:
+        options = webdriver.ChromeOptions()
+        options.binary_location = need("chromium")
+        for flag in (*_FLAGS, f"--user-data-dir={home}/profile", *(["--no-sandbox"] if os.geteuid() == 0 else [])):
+            options.add_argument(flag)
+        options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
+        service = webdriver.ChromeService(need("chromedriver"), env={"PATH": os.defpath, "HOME": str(home)})
+        self.driver = webdriver.Chrome(options, service)
+        size = {"width": 1360, "height": 780, "deviceScaleFactor": 1, "mobile": False}
+        self.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
+
+    def close(self) -> None:
+        self.driver.quit()
+
+    def value(self, expression: str, *arguments: object) -> Any:
+        return self.driver.execute_script(f"return {expression}", *arguments)
+
+    def texts(self, selector: str) -> list[str]:
+        return self.value("[...document.querySelectorAll(arguments[0])].map((found) => found.textContent)", selector)
+
+    def wait(self, selector: str, words: str) -> str:
+        """The text of the first such element that has these words, once there is one."""
+        return wait_until(
+            lambda: next((text for text in self.texts(selector) if words in text), None),
+            lambda: f"{words!r} in {selector}: {self.texts(selector)} {self.texts('#problem')} {self.errors()}",
+        )
+
+    def click(self, selector: str) -> None:
+        self.driver.find_element(By.CSS_SELECTOR, selector).click()
+
+    def press(self, *keys: str) -> None:
+        webdriver.ActionChains(self.driver).send_keys(*keys).perform()
+
+    def errors(self) -> list[str]:
+        """What the console got since the last call."""
+        return [entry["message"] for entry in self.driver.get_log("browser") if entry["level"] == "SEVERE"]
+
+    def picture(self, name: str) -> None:
+        """Save what it shows, if PICTURES names a folder (`make pictures`)."""
+        if folder := os.environ.get("PICTURES"):
+            assert self.driver.save_screenshot(f"{folder}/{name}.png")
