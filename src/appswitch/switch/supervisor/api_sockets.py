@@ -23,15 +23,6 @@ log = logging.getLogger("appswitch.supervisor")
 _API, _METRICS = "api", "metrics"
 
 
-def act_for_caller(client: control.Client, message: wire.Message) -> None:
-    """The API asks for its callers: such a client has the caller's rights from now on. SwitchError."""
-    if "caller" not in message:
-        return
-    if client.uid != os.geteuid() or type(message["caller"]) is not int:
-        raise SwitchError("only the switch's own API may ask for another user")
-    client.uid = message["caller"]
-
-
 class ApiSockets:
     """The supervisor watches the listeners only while no process serves them."""
 
