@@ -55,7 +55,8 @@ def test_listings_tell_of_gateways(edge, publish):
     assert problems(edge.a, "named") == {"g3": "no such gateway is up"}
     assert "no such gateway is up" in str(edge.a.control("services"))
     assert "ingress,egress" in edge.b.cli("members").replace(" ", "")
-    assert "445/tcp" in edge.g2.cli("status")
+    assert "ingress at 10.78.0.2" in edge.g2.cli("status")
+    assert "445/tcp" in edge.g2.ask("status")["gateway"]["ports"]
     assert edge.g2.counters()["gateway_bytes"] > 0
 
 
@@ -71,19 +72,20 @@ def test_a_server_on_the_gateways_host_gets_the_socket_itself(edge, publish):
             os.kill(gateway, signal.SIGCONT)
 
 
-def test_instances_are_balanced_and_one_that_fails_is_passed_over(edge, publish, actor_on):
-    private = actor_on(edge.g1, "many")
-    private(SERVE + "serve(80, 'private')")
+@pytest.mark.parametrize(("verdict", "port"), [("reject with tcp reset", 447), ("drop", 460)])
+def test_instances_are_balanced_and_one_that_fails_is_passed_over(edge, publish, actor_on, verdict, port):
+    name = f"many{port}"
+    actor_on(edge.g1, name)(SERVE + "serve(80, 'private')")
     for host in "ab":
-        publish(getattr(edge, host), "many", 447, host)
-        edge.await_word(host, 447)
-    assert sorted(edge.word(447) for _ in range(6)) == list("aaabbb")
-    real = next(row["address"] for row in edge.g1.services("many") if (row["host"], row["protocol"]) == ("a", "tcp"))
+        publish(getattr(edge, host), name, port, host)
+        edge.await_word(host, port)
+    assert sorted(edge.word(port) for _ in range(6)) == list("aaabbb")
+    real = next(row["address"] for row in edge.g1.services(name) if (row["host"], row["protocol"]) == ("a", "tcp"))
+    before = edge.g1.counters()["passed_over"]
     try:
-        for verdict in ("reject with tcp reset", "drop"):
-            edge.a.namespace.drop(f"tcp dport {real.split(':')[1]}", verdict=verdict)
-            assert [edge.word(447) for _ in range(4)] == ["b"] * 4
-            assert edge.a.namespace.dropped()
+        edge.a.namespace.drop(f"tcp dport {real.split(':')[1]}", verdict=verdict)
+        assert [edge.word(port) for _ in range(8)] == ["b"] * 8
+        assert 0 < edge.g1.counters()["passed_over"] - before < 3  # not each client tries it again
     finally:
         edge.a.namespace.pass_all()
 

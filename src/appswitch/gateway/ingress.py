@@ -18,6 +18,7 @@ from appswitch.gateway.context import Context
 from appswitch.gateway.target import Target
 from appswitch.header import balancer
 from appswitch.linux import clock
+from appswitch.model import balance
 from appswitch.model.address import pack, unpack
 from appswitch.model.exposure import seen_as
 from appswitch.model.flow import to_instance
@@ -78,8 +79,7 @@ class _Connection:
                     self._connect(row)
                 return
             except OSError as error:
-                self._record(row, error.errno)
-                self._context.counters.add("passed_over")
+                self._failed(row, error.errno)
         self._context.counters.add("gateway_refused")
         reset(self._sock)
 
@@ -129,22 +129,26 @@ class _Connection:
         except BlockingIOError:
             return
         except OSError as error:
-            self._record(row, error.errno)
-            self._pass_over(server)
+            self._pass_over(row, server, error.errno)
         else:
             self._stop_waiting(server)
             self._join(row, server)
 
     def _late(self, row: Service, server: _socket.socket) -> None:
-        self._record(row, errno.ETIMEDOUT)
         self._context.hosts.was_silent(row.real[0], time.monotonic())
-        self._pass_over(server)
+        self._pass_over(row, server, errno.ETIMEDOUT)
 
-    def _pass_over(self, server: _socket.socket) -> None:
+    def _pass_over(self, row: Service, server: _socket.socket, code: int | None) -> None:
         self._stop_waiting(server)
         server.close()
-        self._context.counters.add("passed_over")
+        self._failed(row, code)
         self.next()
+
+    def _failed(self, row: Service, code: int | None) -> None:
+        self._record(row, code)
+        self._context.counters.add("passed_over")
+        if row.remote and code == errno.ECONNREFUSED:
+            self._context.hosts.pass_over(balance.endpoint(row), time.monotonic())
 
     def _stop_waiting(self, server: _socket.socket) -> None:
         self._context.beginning -= 1
