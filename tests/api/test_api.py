@@ -5,6 +5,7 @@ import shlex
 import subprocess
 from contextlib import closing
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import jsonschema
@@ -12,14 +13,16 @@ import openapi_spec_validator
 import pytest
 
 from api.shop import Shop
-from appswitch.client import ApiError, Client
+from appswitch.client import ApiError, Client, GapWarning
 from appswitch.switch.api import streams
 from appswitch.switch.api.routes import ROUTES, Route
 from appswitch.switch.other_hosts import ON_BEHALF
-from support.modes import MYSELF, ORDINARY, Person
+from service.acting import start_actor
+from support.hosts import Hosts
+from support.modes import MODES, MYSELF, ORDINARY, Person
 from support.needs import need
 from support.program import wait_until
-from support.released import keys
+from support.released import Command, keys
 
 #: Keys whose values change by themselves.
 MOVING = {
@@ -104,7 +107,7 @@ def test_streams_bring_what_happens_from_now_on(shop: Shop) -> None:
 def test_a_stream_tells_what_it_lacks() -> None:
     found = {"flows": [1], "cursor": "", "lost": 3, "warnings": ["two is silent"]}
     lost = {"warning": "3 flows came too fast and were lost"}
-    batches = streams.follow("flows", lambda _: dict(found), {})
+    batches = streams.follow(lambda _: found, {"op": "flows"})
     assert next(batches) == [{"warning": "two is silent"}, lost, 1]
     assert next(batches) == [lost, 1]
 
@@ -138,3 +141,18 @@ def test_another_user_cannot_act_as_the_owner(shop: Shop, python: str, message: 
     )
     line = [python, "-S", "-c", code, shop.switch.run_dir / "control.sock", json.dumps(message)]
     assert words in subprocess.check_output(line, text=True, cwd="/", **ORDINARY.popen_arguments())
+
+
+@needs_root
+def test_one_host_answers_for_all(appswitch_command: Command, actor_file: Path, python: str) -> None:
+    with closing(Hosts(2, appswitch_command, mode=MODES[1])) as hosts:
+        hosts.up()
+        client = Client(hosts[0].run_dir)
+        with closing(start_actor(hosts[1], actor_file.parent, python, "far")) as far:
+            far("greet(listen(80), ''); hear('far', 80)")
+            assert client.traffic(seconds=3600)["links"] == client.events(name="far", all_hosts=False) == []
+            assert [link["client"] for link in client.traffic(seconds=3600, all_hosts=True)["links"]] == ["far"]
+            assert {event["kind"] for event in client.events(name="far")} == {"program", "service"}
+        hosts[1].namespace.drop("meta l4proto tcp", verdict="reject with tcp reset")
+        with pytest.warns(GapWarning, match="left out"):
+            assert client.flows(all_hosts=True) == []

@@ -25,7 +25,7 @@ def main(values: Values) -> int:
         raise UsageError(f"--port takes a port from 1 to 65535, not {text!r}")
     client = Client(values.one("--run-dir"))
     client.status()
-    named = paths.named(values.one("--run-dir"), os.environ)
+    named = paths.named(values.one("--run-dir"), {})
     with _listen(wanted) as listener:
         port = listener.getsockname()[1]
         site: Site = Site(

@@ -5,19 +5,16 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from functools import partial
 from http import HTTPStatus
-from operator import itemgetter
 from typing import Any
 from urllib.parse import parse_qs, unquote
 
 from appswitch.model.event import KINDS
-from appswitch.model.flow import VERDICTS
+from appswitch.model.flow import LIMIT, LIMIT_MOST, VERDICTS
 from appswitch.model.number import whole
 from appswitch.switch import listings, wire
 from appswitch.switch.api import documents, streams
 from appswitch.switch.api.web import Refused
-from appswitch.switch.queries.history import LIMIT_MOST
 
 #: Gives the result of a request to the control socket.
 Ask = Callable[[wire.Message], Any]
@@ -83,15 +80,30 @@ def _asking(operation: str, finish: Callable[[Any], Any] = lambda found: found, 
     return lambda ask, arguments: finish(ask({"op": operation} | fixed | arguments))
 
 
-def _recorded(name: str, what: str, document: Any, *filters: Parameter) -> tuple[Route, Route]:
+def _recorded(name: str, what: str, document: Any, *filters: Parameter, all_hosts: bool = False) -> tuple[Route, Route]:
     """The list and the stream of flows, or of events."""
     parameters = (
         *filters,
         _SECONDS,
-        Parameter("limit", "The newest so many.", int, LIMIT_MOST),
-        _ALL_HOSTS,
+        Parameter(
+            "limit", f"The newest so many. A list has {LIMIT} by default, or the most with seconds.", int, LIMIT_MOST
+        ),
+        replace(_ALL_HOSTS, meaning=f"Ask all hosts of the cluster; {str(all_hosts).lower()} by default."),
     )
-    listing, follow = _asking(name, itemgetter(name)), partial(streams.follow, name)
+
+    def question(arguments: Arguments, limit: int) -> wire.Message:
+        return {
+            "op": name,
+            "all_hosts": all_hosts,
+            "limit": LIMIT_MOST if "seconds" in arguments else limit,
+        } | arguments
+
+    def listing(ask: Ask, arguments: Arguments) -> Any:
+        return ask(question(arguments, LIMIT))[name]
+
+    def follow(ask: Ask, arguments: Arguments) -> Any:
+        return streams.follow(ask, question(arguments, 0))
+
     summary = f"{what}, one on each line as they happen. Past ones come first if seconds or limit is given."
     return (
         Route(f"/v1/{name}", name, f"{what}, the oldest first.", list[document], listing, parameters),
@@ -186,6 +198,7 @@ ROUTES = (
         documents.Event,
         Parameter("name", "A name, or a pattern such as web-*."),
         Parameter("kind", "Of one of these kinds.", list[str], choices=KINDS, key="kinds"),
+        all_hosts=True,
     ),
 )
 _PATTERNS = [(re.compile(re.sub(r"\{(\w+)\}", r"(?P<\1>[^/]+)", route.path) + "/?"), route) for route in ROUTES]

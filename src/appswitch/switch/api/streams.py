@@ -6,17 +6,17 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from appswitch.model.flow import LIMIT_MOST
 from appswitch.switch import wire
-from appswitch.switch.queries.history import LIMIT_MOST
 
 #: Seconds between two questions.
 _EVERY = 0.25
 
 
-def follow(operation: str, ask: Callable[[wire.Message], Any], arguments: wire.Message) -> Iterator[list[Any]]:
-    """Lists of new rows, often empty. Past rows come first only if `seconds` or `limit` asks for them."""
-    question = {"op": operation} | arguments
-    first = ask({"limit": LIMIT_MOST if "seconds" in arguments else 0} | question)  # now: a refusal gets its status
+def follow(ask: Callable[[wire.Message], Any], question: wire.Message) -> Iterator[list[Any]]:
+    """The rows that answer the question, then lists of new ones, often empty."""
+    operation = question["op"]
+    later = {key: value for key, value in question.items() if key != "seconds"} | {"limit": LIMIT_MOST}
 
     def batches(found: wire.Message) -> Iterator[list[Any]]:
         told: list[str] = []
@@ -26,7 +26,6 @@ def follow(operation: str, ask: Callable[[wire.Message], Any], arguments: wire.M
             told = found["warnings"]
             yield [*({"warning": sentence} for sentence in gaps), *found[operation]]
             time.sleep(_EVERY)
-            found = ask(question | {"cursor": found["cursor"], "limit": LIMIT_MOST})
+            found = ask(later | {"cursor": found["cursor"]})
 
-    question.pop("seconds", None)
-    return batches(first)
+    return batches(ask(question))  # asked now, so that a refusal gets its status
