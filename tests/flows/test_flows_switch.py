@@ -61,6 +61,7 @@ def test_each_decision_is_one_flow(switch, program_on):
         ("refused", "tcp", 9, nobody),
         ("refused", "udp", 9, nobody),
     ]
+    assert switch.cli("denials", "--filter", "client=other").endswith(f"{line(1)} (2 times)\n")
     links = request(switch, "traffic", seconds=3600)["links"]
     assert [(row["client"], row["connects"], row["refusals"]) for row in links] == [("other", 1, 2), ("web", 5, 2)]
     assert links[1]["open"] == 1

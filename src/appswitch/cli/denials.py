@@ -4,14 +4,20 @@ from __future__ import annotations
 
 from appswitch.cli import listing
 from appswitch.cli.ask import ask
-from appswitch.cli.listing import Columns
+from appswitch.cli.listing import Columns, Row
 from appswitch.cli.options import Command, Values
 from appswitch.cli.output import local_time
 
+
+def _rule(row: Row) -> str:
+    count = row.get("count", 1)
+    return f"{row['rule']} ({count:,} times)" if count > 1 else str(row["rule"])
+
+
 _COLUMNS = Columns(
-    "TIME CLIENT PROGRAM SERVICE DESTINATION PORT COUNT RULE",
+    "TIME CLIENT PROGRAM SERVICE DESTINATION PORT RULE",
     "PROGRAM DESTINATION",
-    {"TIME": lambda row: local_time(row["time"]), "COUNT": lambda row: row.get("count", 1)},
+    {"TIME": lambda row: local_time(row["time"]), "RULE": _rule},
 )
 
 
