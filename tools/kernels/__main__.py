@@ -17,14 +17,12 @@ _EMULATORS = {
     "amd64": ("qemu-system-x86", ["-cpu", "Nehalem"], "ttyS0"),
     "arm64": ("qemu-system-arm", ["-machine", "virt", "-cpu", "cortex-a72"], "ttyAMA0"),
 }
-_TESTS = "tests/linux/test_epoll_move.py tests/linux/test_sock_diag.py tests/trap/test_transparency_scenes.py"
-_SCRIPT = f"""
+
+_SCRIPT = """
 uname -srm
-appswitch up
-appswitch status | grep -E '^(core|no) '
-appswitch down
+appswitch doctor
 python3 tools/demo.py
-python3 -m pytest {_TESTS}
+python3 -m pytest tests/trap/emulated.py
 """
 _LONGEST = "2h"
 
