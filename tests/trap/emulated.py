@@ -19,8 +19,8 @@ print(server.recv(9).decode())
 
 @pytest.fixture(scope="module")
 def shared(appswitch_command: Callable[[modes.Person], Path]) -> Iterator[Switch]:
-    """An ordinary user's own; the demo has root's."""
-    switch = Switch(modes.MODES[1], appswitch_command)
+    """Root's, for an ordinary user's programs. With these kernels' net.core.wmem_max, a user's own takes TCP alone."""
+    switch = Switch(modes.MODES[2], appswitch_command)
     try:
         switch.up()
         assert switch.ask("status")["core"]["compiled"]
@@ -38,5 +38,6 @@ def test_scenes_over_tcp(shared: Switch, compare: Callable[..., None]) -> None:
     compare(shared, "streams.py", options=("--transport", "tcp"))
 
 
-def test_a_name_and_a_datagram(shared: Switch, python: str) -> None:
-    assert shared.check([python, "-c", DATAGRAM], name="me", status=0).stdout == "hello\n"
+@pytest.mark.parametrize("mode", [modes.MODES[1]], ids=str, indirect=True)
+def test_a_users_first_run_with_a_name_and_a_datagram(new_switch: Callable[..., Switch], python: str) -> None:
+    assert new_switch().check([python, "-c", DATAGRAM], name="me", status=0, timeout=300).stdout == "hello\n"

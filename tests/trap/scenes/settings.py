@@ -75,6 +75,10 @@ ASKED = sorted({(level, name) for level, name, _ in SET}) + [
 ]
 
 
+#: Its TCP does not know SO_PEEK_OFF; the Unix socket behind a listener does (docs/transparency.md).
+OLD_KERNEL = tuple(map(int, os.uname().release.split(".")[:2])) < (6, 9)
+
+
 def ask(sock: socket.socket, level: int, name: int, size: int = 64) -> str:
     value = told(sock.getsockopt, level, name, size)
     return value.hex() if isinstance(value, bytes) else str(value)
@@ -86,6 +90,8 @@ def everything(sock: socket.socket) -> dict[str, str]:
     for key, least in (("1/7", 16384), ("6/2", 500)):
         if struct.unpack("i", bytes.fromhex(found[key]))[0] >= least:
             found[key] = "enough"
+    if OLD_KERNEL:
+        del found[f"{SOL_SOCKET}/{SO_PEEK_OFF}"]
     return found
 
 
