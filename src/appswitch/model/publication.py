@@ -12,11 +12,10 @@ from appswitch.model.address import is_any, is_v4, unpack
 from appswitch.model.exposure import parse as parse_exposure
 from appswitch.model.gateway import Gateway
 from appswitch.model.identity import Refusal
-from appswitch.model.service import TCP, UDP, Service
+from appswitch.model.service import PROTOCOLS, TCP, UDP, Service
 
 #: The value of --at that means all of them.
 ALL = "gateways"
-PROTOCOLS = {TCP: "tcp", UDP: "udp"}
 
 
 class Port(NamedTuple):

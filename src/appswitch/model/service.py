@@ -10,6 +10,7 @@ from appswitch.model.identity import Tags
 from appswitch.model.states import UP
 
 TCP, UDP = 6, 17
+PROTOCOLS = {TCP: "tcp", UDP: "udp"}
 _SERIAL_BITS = 24
 
 

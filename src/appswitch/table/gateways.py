@@ -8,8 +8,8 @@ from typing import Any
 
 from appswitch.model.address import pack
 from appswitch.model.gateway import Gateway
-from appswitch.model.publication import PROTOCOLS, Port, Publication
-from appswitch.model.service import Place
+from appswitch.model.publication import Port, Publication
+from appswitch.model.service import PROTOCOLS, Place
 from appswitch.table.records import Records
 
 GATEWAY, PUBLICATION = "gateway", "publication"

@@ -15,9 +15,10 @@ from typing import Any
 from appswitch.linux import clock
 from appswitch.model.event import KINDS, Event
 from appswitch.model.flow import ALLOWED, LIMIT, LIMIT_MOST, VERDICTS, Flow, matches
+from appswitch.model.service import PROTOCOLS
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.queries.parts import field, gather
-from appswitch.switch.queries.view import PROTOCOLS, Row, View, iso
+from appswitch.switch.queries.view import Row, View, iso
 from appswitch.table import events as event_file
 from appswitch.table import flows as flow_files
 from appswitch.table.history import Reading

@@ -9,11 +9,9 @@ from typing import Any
 from appswitch.linux import sock_diag, socket_owners
 from appswitch.model.address import unpack
 from appswitch.model.exposure import Place
-from appswitch.model.service import TCP, UDP, Service
+from appswitch.model.service import PROTOCOLS, TCP, UDP, Service
 from appswitch.switch.queries.view import View, ask_programs
 from appswitch.switch.registry import Entry
-
-_PROTOCOLS = {TCP: "tcp", UDP: "udp"}
 
 
 def at_port(view: View, services: list[Service], port: int) -> list[dict[str, Any]]:
@@ -28,7 +26,7 @@ def at_port(view: View, services: list[Service], port: int) -> list[dict[str, An
     return [
         {
             "port": row.port,
-            "protocol": _PROTOCOLS[row.proto],
+            "protocol": PROTOCOLS[row.proto],
             "pid": pid,
             "command": socket_owners.command(pid) or list(entry.argv),
             "program": entry.number,

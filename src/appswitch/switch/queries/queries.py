@@ -15,7 +15,7 @@ from appswitch import __version__
 from appswitch.linux import features, namespace, priority, procfs, sock_diag
 from appswitch.model.address import unpack
 from appswitch.model.identity import Tags
-from appswitch.model.service import TCP, UDP, Service
+from appswitch.model.service import PROTOCOLS, TCP, UDP, Service
 from appswitch.model.states import UP
 from appswitch.switch import logfile, member_list, other_hosts, published_ports, unserved_programs
 from appswitch.switch.paths import SwitchError
@@ -24,7 +24,7 @@ from appswitch.switch.queries import history, inspection, port_owners, resolutio
 from appswitch.switch.queries.connections import connections
 from appswitch.switch.queries.gateways import Gateways
 from appswitch.switch.queries.problems import problems
-from appswitch.switch.queries.view import PROTOCOLS, Row, View, iso
+from appswitch.switch.queries.view import Row, View, iso
 from appswitch.switch.registry import Entry
 from appswitch.table import counters
 from appswitch.table.store import Table

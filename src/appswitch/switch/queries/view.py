@@ -13,12 +13,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from appswitch.model.identity import DEFAULT_RANGE
-from appswitch.model.service import TCP, UDP
 from appswitch.switch.paths import RunDir
 from appswitch.switch.registry import Entry
 
 Row = dict[str, Any]
-PROTOCOLS = {TCP: "tcp", UDP: "udp"}
 _RANGE = ipaddress.IPv4Network(DEFAULT_RANGE)
 
 
