@@ -4,6 +4,7 @@ import os
 import select
 import socket
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -52,7 +53,7 @@ class Bench:
         self.outlets.close(outlet)
 
     def open(self, port: int, uid: int = 0) -> EgressSocket:
-        program: Any = SimpleNamespace(id=1, identity=SimpleNamespace(uid=uid))
+        program: Any = SimpleNamespace(outer_network=nullcontext, id=1, identity=SimpleNamespace(uid=uid))
         return self.outlets.get(program, SOURCE, port)
 
     def ports(self) -> set[int]:
