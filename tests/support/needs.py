@@ -48,9 +48,9 @@ _PACKAGES = {
 }
 
 
-#: The first version that users have: each later one gets on with it.
-RELEASED = "32d0972"
-_NO_RELEASED = f"the released version (this copy's history lacks {RELEASED})"
+#: The commit of each released version. Today's code must work with all of them.
+RELEASES = {"0.1.0": "32d0972", "0.2.0": "e2056b1"}
+_NO_RELEASED = f"the released version (this copy's history lacks {RELEASES['0.1.0']})"
 
 
 def left_out() -> set[str]:
@@ -58,12 +58,12 @@ def left_out() -> set[str]:
     return set(os.environ.get("APPSWITCH_LEFT_OUT", "").split()) | (set() if _has_released() else {_NO_RELEASED})
 
 
-def released(place: Path) -> None:
-    """Put src/ of the released version there; skips the test when this copy of the repository does not have it."""
+def released(place: Path, version: str = "0.1.0") -> None:
+    """Put src/ of a released version there; skips the test when this copy of the repository does not have it."""
     if not _has_released():
         pytest.skip(f"there is not {_NO_RELEASED}")
     place.mkdir()
-    archive = subprocess.run([*_GIT, "archive", RELEASED, "src"], stdout=subprocess.PIPE, check=True)
+    archive = subprocess.run([*_GIT, "archive", RELEASES[version], "src"], stdout=subprocess.PIPE, check=True)
     subprocess.run(["tar", "-x", "-C", place], input=archive.stdout, check=True)
 
 
@@ -73,8 +73,9 @@ _GIT = ("git", "-c", "safe.directory=*", "-C", str(Path(__file__).parents[2]))
 
 @functools.cache
 def _has_released() -> bool:
+    oldest = RELEASES["0.1.0"]
     try:
-        return subprocess.run([*_GIT, "cat-file", "-e", f"{RELEASED}^{{tree}}"], capture_output=True).returncode == 0
+        return subprocess.run([*_GIT, "cat-file", "-e", f"{oldest}^{{tree}}"], capture_output=True).returncode == 0
     except FileNotFoundError:
         return False
 

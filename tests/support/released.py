@@ -29,11 +29,11 @@ sys.exit(main())
 class Versions:
     """Where a person finds the command of either version; each runs by the same interpreter."""
 
-    def __init__(self, today: Command, public: Path) -> None:
+    def __init__(self, today: Command, public: Path, version: str = "0.1.0") -> None:
         self.today = today
-        self._place = public / "released"
+        self._place = public / f"released-{version}"
         if not (self._place / "src").exists():
-            needs.released(self._place)
+            needs.released(self._place, version)
             # The ordinary user cannot write what Python compiles.
             subprocess.run([sys.executable, "-m", "compileall", "-q", self._place], check=True)
 
