@@ -2,16 +2,18 @@
 
 import re
 from collections import Counter
+from functools import partial
 from pathlib import Path
 from random import Random
 from textwrap import dedent
 
 import pytest
 
+from appswitch.cli import settings_file
 from appswitch.cli.policy import _text
 from appswitch.model.party import Party
 from appswitch.model.policy_document import review
-from appswitch.model.policy_document.reader import Invalid, read
+from appswitch.model.policy_document.reader import Invalid, read, read_stored
 from appswitch.switch.paths import SwitchError
 from policy.applying import rule
 
@@ -51,7 +53,17 @@ def test_a_file_without_end_is_refused():
         ("default = deny", (1, 11), "not TOML"),
         ("\n  default = 'drop'", (2, 3), "group, allow or deny"),
         ("[rule]\naction = 'deny'", (1, 1), "double brackets"),
-        ("[[rule]]\nactoin = 'deny'", (1, 1), "needs action"),
+        ("[[rule]]\nactoin = 'deny'", (2, 1), "did you mean action"),
+        ("[[rule]]", (1, 1), "needs action"),
+        ("defualt = 'deny'", (1, 1), "unknown key 'defualt': did you mean default"),
+        ("Default = 'deny'", (1, 1), "did you mean default"),
+        ("\n[[rules]]\naction = 'deny'", (2, 3), "did you mean rule"),
+        (rule("deny", "nme = 'x'"), (2, 10), "did you mean name"),
+        (rule("deny", "port = 1"), (2, 10), "did you mean to.port"),
+        ("[[test]]\nexpect = 'deny'\nto.prot = 1", (3, 4), "did you mean port"),
+        pytest.param("a." * 30_000 + "a = 1", (1, 32), "at most 16 parts", id="dots"),
+        pytest.param("[" + "'=' . " * 30_000 + "a]", (1, 96), "at most 16 parts", id="quoted dots"),
+        pytest.param("a.a.a.a.a.a = 1\n" * 60_001, (60_001, 2), "300,000 dots", id="many keys"),
         (rule("deny") + "default = 'deny'", (5, 1), "to the top"),
         (rule("deny", "", "port = [80, 65536]"), (3, 20), "no port"),
         (rule("deny", "", "port = true"), (3, 8), "no port"),
@@ -62,7 +74,7 @@ def test_a_file_without_end_is_refused():
         (rule("allow", "outside = true, name = 'a'"), (2, 1), "by ip"),
         (rule("allow", "outside = 'false'"), (2, 10), "without quotes"),
         (
-            "x = '''\n[[rule]]\n''' # [[rule]]\n" + rule("deny") + "[[rule]]\naction='deny'\n[rule.'to']\n tag=1",
+            rule("deny") + "name = '''\n[[rule]]\n''' # [[rule]]\n" + "[[rule]]\naction='deny'\n[rule.'to']\n tag=1",
             (11, 2),
             "text",
         ),
@@ -78,8 +90,21 @@ def test_a_refusal_names_place_and_cause(text, place, cause):
     assert caught.value.problem[:2] == place
 
 
-def test_an_unknown_key_is_warned_of_and_lets_nothing_more_pass():
-    document = read(rule("allow", "gruop = '1'") + rule("deny", "nmae = 'a'", "tag = 'gruop=1'"))
+def test_dots_in_strings_and_comments_are_no_keys():
+    dots = "." * 40
+    for quote in ("'", '"', "'''", '"""'):
+        assert read(f"# {dots}\n{rule('deny')}name = {quote}{dots}{quote}").rules[0].name == dots
+
+
+def test_the_settings_file_has_the_same_limit(tmp_path):
+    (tmp_path / "c").write_text("a." * 100 + "a = 1")
+    with pytest.raises(SwitchError, match="at most 16 parts"):
+        settings_file.read(str(tmp_path / "c"), must=True)
+
+
+@pytest.mark.parametrize("lenient", [read_stored, partial(read, allow_unknown_keys=True)])
+def test_an_allowed_unknown_key_is_warned_of_and_lets_nothing_more_pass(lenient):
+    document = lenient(rule("allow", "gruop = '1'") + rule("deny", "nmae = 'a'", "tag = 'gruop=1'"))
     hints = [(line, text.partition("did you mean ")[2]) for line, _, text in document.warnings]
     assert hints == [(2, 'tag = "group=…"?'), (6, "name?"), (7, "group?")]
     assert [found.action for found in document.rules] == ["deny"]

@@ -14,7 +14,7 @@ from appswitch.header.refused import Malformed, Misdirected
 from appswitch.header.window import Windows
 from appswitch.model.address import pack
 from appswitch.model.party import Party, outsider
-from appswitch.model.policy_versions import KEPT
+from appswitch.model.policy_versions import KEPT, Peer, Version, is_synced
 from appswitch.switch.paths import RunDir, SwitchError
 from appswitch.switch.policy import exchange, history
 from appswitch.switch.policy.store import Store
@@ -68,9 +68,11 @@ def test_all_come_to_one_history_and_one_host_offers_each_version(stores, seed):
             hear(one, other)
     settle(stores)
     last = sorted(made, key=lambda id_: id_.zfill(20))[-KEPT:]
-    assert [list(history.load(store.path).packed) for store in stores] == [last] * 3
+    assert [list(history.load(store.path).packed)[-KEPT:] for store in stores] == [last] * 3
     assert {current(store) for store in stores} == {last[-1]}
-    assert sorted(id_ for store in stores for id_ in exchange.head_of(store.table).offers) == sorted(last)
+    assert sorted(id_ for store in stores for id_ in exchange.head_of(store.table).offers) == sorted(
+        stores[0].versions().packed
+    )
 
 
 def test_a_version_counts_only_when_all_its_pieces_are_there_and_right(stores):
@@ -153,3 +155,73 @@ def test_a_host_that_cannot_keep_a_policy_applies_none_and_holds_on_to_anothers(
     hear(two, one)
     hear(two, one, lambda _: {})
     assert current(two) == two.versions().current == id_
+    assert exchange.head_of(two.table).failure.id == id_
+    assert not two.catch_up()
+    os.rmdir(f"{two.path}.new")
+    assert two.catch_up()
+    assert (history.load(two.path).current, exchange.head_of(two.table).failure) == (id_, None)
+
+
+def test_a_full_run_directory_does_not_keep_the_previous_policy_in_force(stores):
+    one, two, _ = stores
+    os.mkdir(f"{two.view.run_dir.state}/policy.json.new")
+    id_ = apply(one, "default = 'deny'")
+    with pytest.raises(OSError):
+        hear(two, one)
+    assert two.table.policy.access().policy.default == "deny"
+    assert (current(two), exchange.head_of(two.table).failure.id) == (None, id_)
+
+
+def test_the_switch_itself_refuses_unknown_keys(stores):
+    with pytest.raises(SwitchError, match="unknown key 'defualt'"):
+        apply(stores[0], "defualt = 'deny'")
+
+
+def conflicts(stores):
+    settle(stores)
+    return {tuple(exchange.head_of(store.table).overruled) for store in stores}
+
+
+@pytest.mark.parametrize("lead", [1, KEPT + 2])
+def test_the_last_version_of_the_losing_side_is_kept_and_reported_until_the_next_apply(stores, lead):
+    one, two, three = stores
+    apply(one, "# common")
+    assert conflicts(stores) == {()}
+    apply(one, "# replaced on purpose")
+    loser = apply(one, "default = 'deny'")
+    for number in range(2 + lead):
+        apply(two, f"# {number}")
+    assert conflicts(stores) == {(loser,)}
+    assert history.load(three.path).version(loser).text == "default = 'deny'"
+    apply(three, "# resolved")
+    assert conflicts(stores) == {()}
+
+
+def test_being_away_or_applying_the_same_text_is_no_conflict(stores):
+    one, two, _ = stores
+    apply(one, "# same")
+    apply(two, "# same")
+    assert conflicts(stores) == {()}
+    for number in range(2 * KEPT):
+        apply(one, f"# {number}")
+    assert conflicts(stores) == {()}
+
+
+def test_malformed_additions_to_heads_and_versions_are_not_used(stores):
+    one, two, _ = stores
+    record = {"cluster": "ours", "has": [], "offers": [], "overruled": 7, "failure": [1, 2], "cut": ["x", "y", 3]}
+    hear(two, one, lambda _: {(exchange.HEAD, ""): msgpack.packb(record)})
+    assert exchange.head_of(two.table, "a") == exchange.Head("ours", [], [], [])
+    for ancestors in (7, ["x"]):
+        with pytest.raises(ValueError, match="ancestors"):
+            Version.unpack(Version(1, "", False, "", "", "", "", ancestors).pack())
+
+
+def test_when_a_starting_host_is_synced():
+    old, new = "1-" + "f" * 12, "2-" + "0" * 12
+    assert not is_synced(new, [], tried_all=True)
+    assert not is_synced(None, [Peer(old, False)], tried_all=True)
+    assert not is_synced(old, [Peer(old, False), Peer(new, True)], tried_all=True)
+    assert not is_synced(old, [Peer(old, True)], tried_all=False)
+    assert is_synced(old, [Peer(old, True)], tried_all=True)
+    assert is_synced(new, [Peer(old, False), Peer(None, False)], tried_all=False)

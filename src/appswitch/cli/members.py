@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from appswitch.cli.ask import ask
 from appswitch.cli.main import show, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Values
@@ -25,7 +27,7 @@ def main(values: Values) -> int:
             row["version"],
             row["kind"],
             [f"{key}={value}" for key, value in row["tags"].items()],
-            "groups only" if row.get("groups_only") else row.get("policy"),
+            "groups only" if row.get("groups_only") else _policy(row),
             row.get("gateway"),
         )
         for row in found
@@ -33,6 +35,10 @@ def main(values: Values) -> int:
     if any(row.get("policy") for row in found) and any(row.get("groups_only") for row in found):
         warn("a host knows groups only: between it and the others, the policy and the groups must both allow")
     return report(values, found, _HEADER, rows)
+
+
+def _policy(row: dict[str, Any]) -> str | None:
+    return f"{row['policy'] or '-'} (error: see status)" if row.get("policy_error") else row.get("policy")
 
 
 COMMAND = Command(
@@ -44,7 +50,8 @@ COMMAND = Command(
     """
 JSON: [{name, address, port (of its gossip), state, since (ISO 8601: of the state), services, programs (counts),
 own (is it this host?), version (of AppSwitch), kind (switch or serf), tags (Serf's, by name), policy (the id of the
-one in force there, or null), groups_only (its version knows no policy), gateway: [ingress, egress]}]; empty when the
+one in force there, or null), policy_error: {id, text} or null, policy_cut: {id, ended, unjudged} or null,
+groups_only (its version knows no policy), gateway: [ingress, egress]}]; empty when the
 switch is in no cluster. Of kind serf are members of the Serf cluster of `up --serf` that are no switches of this
 cluster; they have neither services nor programs (null).""",
 )

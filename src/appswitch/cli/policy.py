@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from base64 import b64encode
 from typing import Any
 
@@ -12,19 +11,22 @@ from appswitch.cli.main import complain, one_line, show, tell, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, suggestion
 from appswitch.cli.output import local_time, report
 from appswitch.cli.policy_report import PAIRS_MOST, Inventory, Row, pair
+from appswitch.cli.policy_rollout import wait_for_members, why_missing
 from appswitch.cli.settings_file import decoded
 from appswitch.model.access import Policy
 from appswitch.model.documents import indented
 from appswitch.model.policy_document import review
-from appswitch.model.policy_document.reader import SIZE_MOST, Invalid, Problem, read
-from appswitch.model.policy_versions import PACKED_MOST, compress, newest
+from appswitch.model.policy_document.reader import SIZE_MOST, Invalid, Problem, UnknownKeys, read, read_stored
+from appswitch.model.policy_versions import PACKED_MOST, compress
+from appswitch.model.rules import DENY
 from appswitch.switch import client
 from appswitch.switch.paths import SwitchError
 
 _USAGE = "check FILE | apply FILE | show [VERSION] | history | rollback [VERSION] | test CLIENT SERVICE:PORT"
 _NONE = "There is no policy: the group rule decides."
-#: Seconds that other hosts are waited for, and lines of one kind that are printed.
-_PATIENCE, _LINES = 20.0, 50
+#: Lines of one kind that are printed.
+_LINES = 50
+_LENIENT = "--allow-unknown-keys"
 
 
 def main(values: Values) -> int:
@@ -44,6 +46,8 @@ def main(values: Values) -> int:
         raise UsageError(f"write policy {next(each for each in _USAGE.split(' | ') if each.startswith(action))}")
     if values.flag("--cut") and action not in ("apply", "rollback"):
         raise UsageError("--cut goes with apply and rollback only")
+    if values.flag(_LENIENT) and action not in ("check", "apply", "rollback"):
+        raise UsageError(f"{_LENIENT} goes with check and apply only")
     return run(values, words)
 
 
@@ -69,7 +73,7 @@ def _rollback(values: Values, words: list[str]) -> int:
         raise SwitchError("no policy was applied yet, so there is none to go back to")
     wanted = words[0] if words else str(kept[-1]["version"] - 1)
     text = 'default = "group"\n' if wanted == "0" else _ask(values, "show", version=wanted)["text"]
-    return _change(values, f"policy {wanted}", text, f"rollback to {wanted}")
+    return _change(values, f"policy {wanted}", text, f"rollback to {wanted}", stored=True)
 
 
 def _show(values: Values, words: list[str]) -> int:
@@ -86,7 +90,7 @@ def _history(values: Values, _: list[str]) -> int:
         return show(_NONE)
     rows = [
         (
-            f"{row['version']}{' (in force)' * row['current']}",
+            f"{row['version']}{' (in force)' * row['current']}{' (overruled)' * row.get('overruled', 0)}",
             row["id"],
             local_time(row["time"]),
             row["user"],
@@ -121,11 +125,15 @@ def _text(path: str) -> str:
     return text
 
 
-def _review(values: Values, source: str, text: str, *, live: bool) -> Row:
+def _review(values: Values, source: str, text: str, *, live: bool, stored: bool = False) -> Row:
     """Says what it finds, unless JSON is wanted. `live`: there is a switch to compare with."""
     found: Row = {"rules": 0, "tests": 0, "errors": [], "warnings": [], "changes": None, "replaces": None}
     try:
-        document = read(text)
+        document = read_stored(text) if stored else read(text, allow_unknown_keys=values.flag(_LENIENT))
+    except UnknownKeys as unknown:
+        found["errors"] = _problems(source, unknown.problems, "")
+        complain(f"correct the keys, or pass {_LENIENT} if they are meant for a newer version", 0)
+        return found
     except Invalid as invalid:
         return found | {"errors": _problems(source, [invalid.problem], "")}
     errors = list(review.failed_tests(document))
@@ -133,6 +141,8 @@ def _review(values: Values, source: str, text: str, *, live: bool) -> Row:
     if live and not errors:
         inventory = Inventory(_ask(values, "inventory"))
         found["replaces"], old = _current(values)
+        if old is not None and old.default == DENY and not document.default_line:
+            warnings.append(Problem(1, 1, 'it has no default, so the group rule replaces default = "deny"'))
         warnings += review.unmatched_selectors(document, inventory.programs)
         found["changes"], whole = inventory.changes(old, document.policy(source))
         if not whole:
@@ -156,48 +166,50 @@ def _problems(source: str, problems: list[Problem], prefix: str) -> list[Row]:
     return [problem._asdict() for problem in sorted(problems)]
 
 
-def _change(values: Values, source: str, text: str, note: str) -> int:
-    found = _review(values, source, text, live=True)
+def _change(values: Values, source: str, text: str, note: str, *, stored: bool = False) -> int:
+    found = _review(values, source, text, live=True, stored=stored)
     if found["errors"]:
         return (_is_json(values) and show(indented(found))) or complain("nothing was applied", 1)
     request = {"op": "policy", "action": "apply", "after": found["replaces"], "cut": values.flag("--cut"), "note": note}
+    request |= {"text": b64encode(compress(text)).decode(), "allow_unknown_keys": values.flag(_LENIENT)}
     with switch(values) as connection:
-        found |= connection.request(request | {"text": b64encode(compress(text)).decode()})["result"]
+        found |= {"unjudged": []} | connection.request(request)["result"]
     cut = f"; {_count(found['cut'], 'TCP connection')} cut here" if values.flag("--cut") else ""
     _say(values, f"Policy {found['version']} is in force on this host{cut}.")
-    others = _await_members(values, found["id"])
-    found["missing"] = [row["name"] for row in others if row["policy"] != found["id"]]
+    found |= _roll_out(values, found["id"], found["unjudged"])
+    is_complete = found["synced"] and not found["missing"] and not found["unjudged"]
+    return (_is_json(values) and show(indented(found))) or (0 if is_complete else 3)
+
+
+def _roll_out(values: Values, id_: str, unjudged: list[Row]) -> Row:
+    """Wait for the other hosts, and report what each has done. `unjudged` is this host's."""
+    synced = ask(values, {"op": "status"}).get("policy", {}).get("synced", True)
+    members = wait_for_members(values, id_)
+    others, missing = [row for row in members if row["state"] != "left"], []
     for row in others:
-        if row["groups_only"]:
-            warn(f"host {row['name']} runs a version that knows groups only: upgrade it")
-        elif _lacks(row, found["id"]):
-            warn(f"host {row['name']} ({row['state']}) does not have it yet: it catches up when it is in reach")
-        elif row["policy"] != found["id"]:
-            warn(f"host {row['name']} has the newer policy {row['policy']}, which wins: see `appswitch policy history`")
+        if reason := why_missing(row, id_):
+            missing.append(row["name"])
+            warn(f"host {row['name']} {reason}")
+        if (cut := row.get("policy_cut")) and cut["id"] == id_:
+            unjudged = unjudged + [{"host": row["name"], "text": line} for line in cut["unjudged"]]
+            if cut["ended"]:
+                _say(values, f"{_count(cut['ended'], 'TCP connection')} cut on host {row['name']}.")
+        elif values.flag("--cut") and not reason:
+            warn(f"host {row['name']} does not report what --cut did there: that takes version 0.3.0 on both hosts")
+    for line in _first([f"--cut on host {row['host']}: {row['text']}" for row in unjudged]):
+        warn(line)
+    if not synced:
+        warn("this host has not synced with another member since it started: the cluster may have a newer policy")
     if others:
-        _say(values, f"Hosts that have it: {1 + len(others) - len(found['missing'])} of {1 + len(others)}.")
-    return (_is_json(values) and show(indented(found))) or (3 if found["missing"] else 0)
-
-
-def _await_members(values: Values, id_: str) -> list[Row]:
-    """The other hosts, once all that can have this version do."""
-    deadline = time.monotonic() + _PATIENCE
-    while True:
-        members = ask(values, {"op": "members"})
-        others = [row for row in members if row["kind"] == "switch" and not row["own"] and row["state"] != "left"]
-        awaited = any(row["state"] == "alive" and not row["groups_only"] and _lacks(row, id_) for row in others)
-        if not awaited or time.monotonic() > deadline:
-            return others
-        time.sleep(0.2)
-
-
-def _lacks(member: Row, id_: str) -> bool:
-    return member["policy"] is None or newest([member["policy"], id_])[-1] != member["policy"]
+        _say(values, f"Hosts that have it: {1 + len(others) - len(missing)} of {1 + len(others)}.")
+    if left := [row["name"] for row in members if row["state"] == "left"]:
+        _say(values, f"Hosts that are down or have left, and get it if they return: {', '.join(left)}.")
+    return {"missing": missing, "unjudged": unjudged, "synced": synced}
 
 
 def _current(values: Values) -> tuple[str | None, Policy | None]:
     found = _ask(values, "show", version=None)
-    return (found["id"], read(found["text"]).policy(f"policy {found['version']}")) if found else (None, None)
+    return (found["id"], read_stored(found["text"]).policy(f"policy {found['version']}")) if found else (None, None)
 
 
 def _ask(values: Values, action: str, **more: object) -> Any:
@@ -225,7 +237,12 @@ COMMAND = Command(
     "policy",
     "check | apply | show | history | rollback | test ... [OPTIONS]",
     "Who may reach whom: one TOML document for all hosts, with its own tests (docs/policy.md).",
-    (Option("--cut", help="apply, rollback: also end the open connections that it forbids"), OUTPUT, RUN_DIR),
+    (
+        Option("--cut", help="apply, rollback: also end the open connections that it forbids"),
+        Option(_LENIENT, help="check, apply: warn of unknown keys instead of refusing them"),
+        OUTPUT,
+        RUN_DIR,
+    ),
     main,
     """
     check FILE                      run its tests, and say what it would change (`-`: standard input)
@@ -242,11 +259,13 @@ COMMAND = Command(
     action = "allow"                # or "deny", "audit"
 
 Only root and the switch's user apply and roll back.
-Exit code 1: the document is refused, or `test` finds only denials. 3: applied, but a host does not have it.
+Exit code 1: the document is refused, or `test` finds only denials. 3: applied, but a host has not saved it,
+or --cut could not judge a connection.
 JSON: check: {rules, tests, errors and warnings: [{line, column, text}], changes: [{client, server, port, protocol,
-before, after, rule, line}], replaces (an id)}; apply and rollback add {version, id, cut, missing: [host]}; history:
-[{version, id, current, cut, time, user, host, note}]; show: one of these with text, or null; test: [{client, server,
-port, protocol, hosts, decision: allowed | audited | denied, rule, line}].""",
+before, after, rule, line}], replaces (an id)}; apply and rollback add {version, id, cut, missing: [host],
+unjudged: [{host, text}], synced}; history: [{version, id, current, overruled, cut, time, user, host, note}];
+show: one of these with text, or null;
+test: [{client, server, port, protocol, hosts, decision: allowed | audited | denied, rule, line}].""",
     words=True,
     mixed=True,
 )

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
+from appswitch.model.toml_limits import check_limits
 from appswitch.switch.paths import SwitchError
 
 _SIZE = 1 << 20
@@ -62,6 +63,7 @@ def read(path: str, must: bool) -> File:
         raise SwitchError(f"{path} is larger than {_SIZE >> 20} MiB: give --config a file of settings")
     text = decoded(path, data).replace("\r\n", "\n").replace("\r", "\n")
     try:
+        check_limits(text)
         return File(path, text, tomllib.loads(text), bool(mode & _OTHERS_READ))
     except (ValueError, RecursionError) as error:
         raise SwitchError(f"{path} is not TOML: {_explained(text, str(error))}") from None

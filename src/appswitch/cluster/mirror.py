@@ -54,6 +54,25 @@ class Mirror:
         self._pending: dict[str, dict[bytes, bytes | None]] = {}
         # Hosts whose rows in the table are still those that a router before this one wrote.
         self._inherited = table.hosts()
+        #: Rows that the table had no room for, by host.
+        self._unwritten: dict[str, set[bytes]] = {}
+        self._only_kinds: Container[str] | None = None
+
+    def restrict(self, kinds: Container[str]) -> None:
+        """Exchange nothing that a connection needs: no services or relay addresses, and only these kinds of records."""
+        self._only_kinds = kinds
+
+    def unrestrict(self, hosts: Iterable[str]) -> None:
+        """Exchange everything again, and queue the rows of these hosts for `write`."""
+        self._only_kinds = None
+        for host in hosts:
+            self._pending.setdefault(host, {}).update(self.replica.rows(host))
+
+    def _passes(self, key: bytes) -> bool:
+        if self._only_kinds is None:
+            return True
+        name = rows.record_name(key)
+        return name[0] in self._only_kinds if name else not rows.is_service(key)
 
     # this host's rows ----------------------------------------------------------------------------------
 
@@ -69,7 +88,7 @@ class Mirror:
         if self.me in self.rings:
             wanted[rows.RING] = rows.ring_value(self.rings[self.me])
         gone = dict.fromkeys(key for key in self.replica.rows(self.me) if key not in wanted and key != rows.WEAR)
-        return self._take(self.replica.change(gone | wanted))
+        return self._change(gone | wanted)
 
     def changed(self, keys: Iterable[bytes]) -> list[bytes]:
         """Take up what has changed under these keys of the table (`table.poke`); what everybody is to be told."""
@@ -85,7 +104,10 @@ class Mirror:
                 claims = _told_claims(self._table.own_claims(key))
                 changes[rows.claims_key(key)] = rows.claims_value(claims) if claims else None
         known = self.replica.rows(self.me)
-        return self._take(self.replica.change({k: v for k, v in changes.items() if v is not None or k in known}))
+        return self._change({k: v for k, v in changes.items() if v is not None or k in known})
+
+    def _change(self, changes: Mapping[bytes, bytes | None]) -> list[bytes]:
+        return self._take(self.replica.change({key: value for key, value in changes.items() if self._passes(key)}))
 
     def set_ring(self, ring: Ring) -> list[bytes]:
         """This host has these keys in use; what everybody is to be told."""
@@ -100,7 +122,7 @@ class Mirror:
         return {rows.record_key(name): value for name, value in self._table.records.of_host(host).items()}
 
     def _info(self) -> bytes:
-        return rows.info_value(self._table.program_count(), self._table.relay(""))
+        return rows.info_value(self._table.program_count(), self._table.relay("") if self._only_kinds is None else None)
 
     # the others' -----------------------------------------------------------------------------------------
 
@@ -156,6 +178,18 @@ class Mirror:
         there |= {rows.INFO, *self._records(host)}
         self._pending.setdefault(host, {}).update(dict.fromkeys(there - known.keys()) | known)
 
+    @property
+    def is_written(self) -> bool:
+        """Whether the table has everything that was received."""
+        return not (self._pending or self._unwritten)
+
+    def retry(self) -> None:
+        """Queue the rows again that could not be written."""
+        unwritten, self._unwritten = self._unwritten, {}
+        for host, keys in unwritten.items():
+            known = self.replica.rows(host)
+            self._pending.setdefault(host, {}).update({key: known.get(key) for key in keys})
+
     def write(self) -> bool:
         """Write a batch of others' rows; True when there is more."""
         if not self._pending:
@@ -165,6 +199,17 @@ class Mirror:
         batch = [(key, pending.pop(key)) for key in list(islice(pending, AT_ONCE))]
         if not pending:
             del self._pending[host]
+        try:
+            self._write_batch(host, [(key, value if self._passes(key) else None) for key, value in batch])
+        except OSError as error:
+            self._postpone(host, (key for key, _ in batch), error)
+        return bool(self._pending)
+
+    def _postpone(self, host: str, keys: Iterable[bytes], error: OSError) -> None:
+        log.error("cannot write the rows of host %s (%s): free space in the run directory", host, error.strerror)
+        self._unwritten.setdefault(host, set()).update(keys)
+
+    def _write_batch(self, host: str, batch: list[tuple[bytes, bytes | None]]) -> None:
         services: dict[bytes, Service | None] = {}
         claims: dict[bytes, list[Claim]] = {}
         for key, value in batch:
@@ -173,13 +218,14 @@ class Mirror:
             except rows.Malformed as error:
                 self._refused()
                 log.warning("a row of host %s is refused: %s", host, error)
+            except OSError as error:  # a large record must not hold up the other rows
+                self._postpone(host, [key], error)
         if services:
             self._table.apply_host_changes(host, services)
         if claims:
             self._table.apply_host_claims(host, claims)
             for vip in claims:
                 self._warn(vip)
-        return bool(self._pending)
 
     def _sort(
         self,
@@ -201,7 +247,7 @@ class Mirror:
         elif key == rows.INFO:
             if value is not None:
                 self.programs[host] = rows.programs(value)
-            place = None if value is None else rows.relay(value)
+            place = None if value is None or self._only_kinds is not None else rows.relay(value)
             if place != self._table.relay(host):
                 self._table.set_relay(host, place)
         elif key == rows.RING and value is not None:

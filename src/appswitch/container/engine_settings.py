@@ -8,6 +8,8 @@ import tomllib
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from appswitch.model.toml_limits import check_limits
+
 _BEGIN, _END = "# begin: appswitch container install", "# end: appswitch container install"
 _OURS = re.compile(f"{_BEGIN}\n.*?{_END}\n?", re.DOTALL)
 _CRI = {2: "io.containerd.grpc.v1.cri", 3: "io.containerd.cri.v1.runtime"}
@@ -66,6 +68,7 @@ def _containerd(text: str, runtime: str | None) -> str:
     if not runtime:
         return text
     text = text if text.strip() else "version = 2\n"
+    check_limits(text)
     settings = tomllib.loads(text)
     if settings.get("version") not in tuple(_CRI):
         raise ValueError("it has neither `version = 2` nor `version = 3`")
@@ -82,6 +85,7 @@ def _containerd(text: str, runtime: str | None) -> str:
 
 def _joined(before: str, lines: list[str], after: str = "") -> str:
     text = before + "\n" * (before[-1:] not in ("", "\n")) + "\n".join([_BEGIN, *lines, _END, after])
+    check_limits(text)
     tomllib.loads(text)
     return text
 

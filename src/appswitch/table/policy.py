@@ -54,12 +54,17 @@ class PolicyTable:
                 self._as_of, self._head = generation, head
         return self._access
 
-    def put(self, title: str, rules: bytes, default: str, default_line: int) -> None:
-        """From now on this holds. `rules`: of `compile_rules`. OSError when there is no room."""
+    def put(self, title: str, rules: bytes, default: str, default_line: int) -> bool:
+        """Enforce `rules` (of `compile_rules`); False if they were in force already. Raises OSError without room."""
         with self._writer.transaction() as txn:
+            if txn.get(_RULES, db=self.database) == rules:
+                _, *head = unpack(txn.get(_HEAD, db=self.database))
+                if head == [title, default, default_line]:
+                    return False
             txn.put(_HEAD, pack([txn.id(), title, default, default_line]), db=self.database)
             txn.put(_RULES, rules, db=self.database)
             self._generations.all_changed(txn)
+        return True
 
     def _user_name(self, host: str, uid: int) -> str | None:
         name = self._records.get(USERS, str(uid), host)

@@ -7,10 +7,13 @@ import tomllib
 from bisect import bisect_right
 from collections import Counter
 
+from appswitch.model.toml_limits import STRING
+
 Path = tuple[str | int, ...]
 
-_STRING = r'''"""(?:\\.|[^\\])*?"{3,5}|\'\'\'.*?'{3,5}|"(?:\\.|[^"\\])*"|'[^']*\''''
-_TOKEN = re.compile(rf"""#[^\n]*|{_STRING}|[\w:+-]+|[^ \t]""", re.DOTALL)
+#: No valid policy has longer paths. Deeper items report their ancestor's position, which bounds the memory used.
+_MAX_DEPTH = 5
+_TOKEN = re.compile(rf"""#[^\n]*|{STRING}|[\w:+-]+|[^ \t]""", re.DOTALL)
 
 
 class Positions:
@@ -63,7 +66,8 @@ class Positions:
         while True:
             quoted = self._token[0] in "'\""
             path = (*path, tomllib.loads(f"key={self._token}")["key"] if quoted else self._token)
-            self._offsets.setdefault(path, self._offset)
+            if len(path) <= _MAX_DEPTH:
+                self._offsets.setdefault(path, self._offset)
             if self._next() != ".":
                 return path
             self._next()
@@ -86,7 +90,8 @@ class Positions:
             if opening == "{":
                 self._pair(path)
             else:
-                self._offsets[*path, count] = self._offset
-                self._value((*path, count))
+                if len(path) < _MAX_DEPTH:
+                    self._offsets[*path, count] = self._offset
+                self._value((*path[:_MAX_DEPTH], count))
                 count += 1
         self._next()

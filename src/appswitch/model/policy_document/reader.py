@@ -6,8 +6,9 @@ import difflib
 import re
 import tomllib
 import unicodedata
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import islice
 from typing import Any, NamedTuple, TypeVar
 
 from appswitch.model.access import Policy
@@ -18,12 +19,16 @@ from appswitch.model.policy_document.positions import Path, Positions
 from appswitch.model.rule_index import RuleIndex, compile_rules
 from appswitch.model.rules import ALLOW, AUDIT, DENY, Rule, Selector, is_pattern
 from appswitch.model.service import TCP
+from appswitch.model.toml_limits import TooComplex, check_limits
 
 #: Bytes of a document, and its rules.
 SIZE_MOST, RULES_MOST = 4 << 20, 20_000
 _ACTIONS = ALLOW, DENY, AUDIT
 _OF_CLIENT = "name", "ip", "tag", "user", "host", "outside"
 _KEYS = {"from": _OF_CLIENT, "to": (*_OF_CLIENT, "port", "protocol")}
+_TOP_KEYS = "default", "rule", "test"
+_ENTRY_KEYS = {"rule": ("name", *_KEYS, "action"), "test": ("name", *_KEYS, "expect")}
+_MAX_UNKNOWN_KEYS = 1000
 _MEANT = {"group": 'tag = "group=…"', "address": "ip", "cidr": "ip", "port": "to.port", "protocol": "to.protocol"}
 #: For the sides of a test that state none: in no network, and not the same.
 _NO_ADDRESS = {"from": b"", "to": b"\0"}
@@ -43,6 +48,12 @@ class Invalid(Exception):
     def __init__(self, line: int, column: int, text: str) -> None:
         super().__init__(f"line {line}, column {column}: {text}")
         self.problem = Problem(line, column, text)
+
+
+class UnknownKeys(Invalid):
+    def __init__(self, problems: list[Problem]) -> None:
+        super().__init__(*problems[0])
+        self.problems = problems
 
 
 class Expectation(NamedTuple):
@@ -71,16 +82,55 @@ class Document(NamedTuple):
         return Policy(title, RuleIndex(self.compiled), self.default, self.default_line)
 
 
-def read(text: str) -> Document:
-    """Invalid."""
-    text = text.replace("\r\n", "\n").replace("\r", "\n")
+def read(text: str, *, allow_unknown_keys: bool = False) -> Document:
+    """Read a new policy. Raises Invalid, or UnknownKeys unless these are allowed."""
+    try:
+        check_limits(_with_newlines(text))
+    except TooComplex as error:
+        raise Invalid(error.line, error.column, f"{error.reason}: write as in to = {{ port = 80 }}") from None
+    return _read(text, strict=not allow_unknown_keys)
+
+
+def read_stored(text: str) -> Document:
+    """Read a policy that was applied before, perhaps by a release with fewer checks. Raises Invalid."""
+    return _read(text, strict=False)
+
+
+def _read(text: str, *, strict: bool) -> Document:
+    text = _with_newlines(text)
     try:
         top, positions = tomllib.loads(text), Positions(text)
     except RecursionError:
         raise Invalid(1, 1, "its brackets are nested too deeply") from None
     except ValueError as error:
         raise _not_toml(text, str(error)) from None
+    if strict and (unknown := list(islice(_unknown_keys(top, positions), _MAX_UNKNOWN_KEYS))):
+        raise UnknownKeys(sorted(unknown))
     return _Reader(positions).document(top)
+
+
+def _with_newlines(text: str) -> str:
+    return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def _unknown_keys(top: Table, positions: Positions) -> Iterator[Problem]:
+    """Checked before the values, because a misspelt key explains a missing one."""
+    tables: list[tuple[Path, object, Sequence[str]]] = [((), top, _TOP_KEYS)]
+    for kind, keys in _ENTRY_KEYS.items():
+        for number, entry in enumerate(top[kind] if isinstance(top.get(kind), list) else ()):
+            if isinstance(entry, dict) and "default" not in entry:  # a misplaced default has its own error
+                tables.append(((kind, number), entry, keys))
+                tables += [((kind, number, side), entry.get(side), known) for side, known in _KEYS.items()]
+    for path, table, known in tables:
+        for key in table if isinstance(table, dict) else ():
+            if key not in known:
+                yield Problem(*positions.of((*path, key)), f"unknown key {values.shown(key)}: {_hint(key, known)}")
+
+
+def _hint(key: str, known: Sequence[str]) -> str:
+    meant = _MEANT | {name: name for name in known}
+    near = difflib.get_close_matches(key[:80].lower(), meant, 1)
+    return f"did you mean {meant[near[0]]}?" if near else f"the keys here are {', '.join(known)}"
 
 
 def _not_toml(text: str, error: str) -> Invalid:
@@ -102,7 +152,7 @@ class _Reader:
         self._selectors: dict[Selector, tuple[int, int]] = {}
 
     def document(self, top: Table) -> Document:
-        self._warn_of_keys(top, (), ("default", "rule", "test"), "it is ignored")
+        self._warn_of_keys(top, (), _TOP_KEYS, "it is ignored")
         default = self._one(top, ("default",), partial(values.choice, (GROUP, ALLOW, DENY)))
         tables = self._tables(top, "rule")
         if len(tables) > RULES_MOST:
@@ -116,7 +166,7 @@ class _Reader:
         """An unknown key is an attribute that is not known: it never lets more pass."""
         action = self._action(table, (*path, "action"))
         effect = "the rule denies without it" if action == DENY else "the rule never matches"
-        doubtful = self._check_entry(table, path, "action", effect)
+        doubtful = self._check_entry(table, path, effect)
         client, server = (self._selector(table.get(side, {}), (*path, side)) for side in _KEYS)
         ports, protocols = self._ports(table, path)
         name = self._one(table, (*path, "name"), values.text) or ""
@@ -130,7 +180,7 @@ class _Reader:
 
     def _test(self, table: Table, path: Path) -> Expectation:
         action = self._action(table, (*path, "expect"))
-        self._check_entry(table, path, "expect", "it is ignored")
+        self._check_entry(table, path, "it is ignored")
         client, server = (self._party(table.get(side, {}), (*path, side)) for side in _KEYS)
         ports, protocols = self._ports(table, path)
         if not ports or any(first != last for first, last in ports):
@@ -192,11 +242,11 @@ class _Reader:
             raise self._invalid((key,), f"begin each {key} with [[{key}]], in double brackets")
         return found
 
-    def _check_entry(self, table: Table, path: Path, action_key: str, effect: str) -> bool:
+    def _check_entry(self, table: Table, path: Path, effect: str) -> bool:
         """Whether a rule or test has unknown keys."""
         if "default" in table:
             raise self._invalid((*path, "default"), "move default to the top, before the first [[rule]] or [[test]]")
-        doubtful = self._warn_of_keys(table, path, ("name", *_KEYS, action_key), effect)
+        doubtful = self._warn_of_keys(table, path, _ENTRY_KEYS[str(path[0])], effect)
         for side, keys in _KEYS.items():
             if not isinstance(table.get(side, {}), dict):
                 raise self._invalid((*path, side), f'write {side} = {{ name = "web" }}; leave it out for everybody')
@@ -206,10 +256,7 @@ class _Reader:
     def _warn_of_keys(self, table: Table, path: Path, known: Sequence[str], effect: str) -> bool:
         unknown = [key for key in table if key not in known]
         for key in unknown:
-            meant = _MEANT | {name: name for name in known}
-            near = difflib.get_close_matches(key[:80].lower(), meant, 1)
-            hint = f"did you mean {meant[near[0]]}?" if near else f"the keys here are {', '.join(known)}"
-            text = f"the key {values.shown(key)} is unknown, so {effect}: {hint}"
+            text = f"the key {values.shown(key)} is unknown, so {effect}: {_hint(key, known)}"
             self._warnings.append(Problem(*self._at((*path, key)), text))
         return bool(unknown)
 

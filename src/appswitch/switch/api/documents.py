@@ -45,6 +45,7 @@ class Status(TypedDict):
     restarts: int
     processes: list[Process]
     problems: list[str]
+    policy: Annotated[dict[str, Any], "Its id, whether it is synced, overruled versions, and errors in saving it."]
     counters: dict[str, int]
     cluster: Annotated[dict[str, Any] | None, "Its label and key, and this host's name and address."]
     gateway: Annotated[dict[str, Any] | None, "Its roles, addresses, ports and problems, if this host is one."]
@@ -153,6 +154,8 @@ class Member(TypedDict):
     kind: Annotated[str, "switch or serf."]
     tags: dict[str, str]
     policy: Annotated[str | None, "The id of the policy in force there."]
+    policy_error: Annotated[dict[str, str] | None, "The id of a policy that it cannot read or save, and why."]
+    policy_cut: Annotated[dict[str, Any] | None, "What `--cut` of its policy did there: id, ended, unjudged."]
     groups_only: Annotated[bool, "Its version knows no policy."]
     gateway: Annotated[list[str], "Its roles: ingress, egress."]
 
@@ -209,6 +212,7 @@ class Policy(TypedDict):
     version: int
     id: str
     current: bool
+    overruled: Annotated[bool, "The version in force was applied on a host that had not received this one."]
     cut: bool
     time: Time
     user: str

@@ -79,6 +79,7 @@ def families(status: Row, members: list[Row], services: list[Row], totals: list[
     own = [row for row in services if not cluster or row["host"] == cluster["name"]]
     return [
         *_of_switch(status),
+        *_of_policy(status["policy"]),
         *(_of_cluster(cluster, members) if cluster else ()),
         _instances(own),
         *_of_flows(totals),
@@ -101,6 +102,12 @@ def _of_switch(status: Row) -> Iterator[Family]:
     yield Family(
         "restarts", "counter", "Processes of the switch that were started again.", [Sample({}, status["restarts"])]
     )
+
+
+def _of_policy(policy: Row) -> Iterator[Family]:
+    yield _gauge("policy_conflicts", "Policies overruled by one applied elsewhere.", len(policy["overruled"]))
+    yield _gauge("policy_error", "1 if this host cannot read or save the newest policy.", int(bool(policy["error"])))
+    yield _gauge("policy_synced", "0 while this host waits for the cluster's policy.", int(policy["synced"]))
 
 
 def _of_cluster(cluster: Row, members: list[Row]) -> Iterator[Family]:

@@ -11,6 +11,7 @@ import os
 import socket
 from collections.abc import Iterator
 from contextlib import suppress
+from typing import NamedTuple
 
 from appswitch.linux import libc, namespace, pidfd, procfs
 from appswitch.linux.sockopt import SO_COOKIE
@@ -29,8 +30,12 @@ _DNS = 53
 _UNSPEC = bytes(16)
 
 
-def cut(view: View, table: Table) -> int:
-    """How many it has ended."""
+class CutResult(NamedTuple):
+    ended: int
+    unjudged: list[str]
+
+
+def cut(view: View, table: Table) -> CutResult:
     connections = _Connections(view, table)
     ended = set()
     for sock in _sockets(view):
@@ -39,7 +44,7 @@ def cut(view: View, table: Table) -> int:
             if end is not None and connections.is_forbidden(end, sock):
                 _end(sock)
                 ended.add(end.cookie)
-    return len(ended)
+    return CutResult(len(ended), [])
 
 
 def _sockets(view: View) -> Iterator[socket.socket]:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 import os
 from base64 import b64decode, b64encode
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
-from appswitch.model.policy_versions import Version, id_of, newest
+from appswitch.linux.storage import write_atomically
+from appswitch.model.policy_versions import MAX_ANCESTORS, Version, conflicts, id_of, newest, overruled
 from appswitch.switch.paths import SwitchError
 
 _FORMAT = 1
@@ -29,7 +31,26 @@ class History(NamedTuple):
 
     def merged(self, more: dict[str, bytes]) -> History:
         both = self.packed | more
-        return History(self.cluster, {id_: both[id_] for id_ in newest(both)})
+        ordered = History(self.cluster, {id_: both[id_] for id_ in newest(both, len(both))})
+        retained = ordered.retained()
+        return History(self.cluster, {id_: packed for id_, packed in ordered.packed.items() if id_ in retained})
+
+    def retained(self, others: Iterable[str] = ()) -> set[str]:
+        """Which of its own versions and these others it should hold: the newest, and the overruled."""
+        ids = [*self.packed, *others]
+        return {*newest(ids), *self.overruled(ids)}
+
+    def overruled(self, ids: Iterable[str]) -> list[str]:
+        return overruled(ids, self.current, self.version(self.current).ancestors) if self.current else []
+
+    def conflicts(self) -> list[str]:
+        losers = {id_: self.version(id_) for id_ in self.overruled(self.packed)}
+        return conflicts(losers, self.version(self.current)) if losers and self.current else []
+
+    def lineage(self) -> list[str]:
+        """The ancestors of the next version."""
+        earlier = [ancestor for id_ in self.packed for ancestor in self.version(id_).ancestors or ()]
+        return newest([*self.packed, *earlier], MAX_ANCESTORS)
 
 
 def path_beside(memory: str) -> str:
@@ -40,7 +61,7 @@ def path_beside(memory: str) -> str:
 
 def load(path: str) -> History:
     """An empty one when there is no file. SwitchError."""
-    remedy = "restore it, or remove it and apply the policy again"
+    remedy = "restore it from a backup or from another member, or remove it and apply the policy again"
     try:
         with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
             if os.fstat(file.fileno()).st_uid != os.geteuid():
@@ -55,24 +76,19 @@ def load(path: str) -> History:
         if not os.path.lexists(path):
             return History("", {})
         raise SwitchError(f"cannot read {path}, which keeps the policy ({error.strerror}): {remedy}") from None
-    except (ValueError, KeyError, TypeError):
+    except (ValueError, KeyError, TypeError, RecursionError):
         raise SwitchError(f"{path}, which keeps the policy, is damaged: {remedy}") from None
 
 
 def save(path: str, history: History) -> None:
     """It is on the disk, whole, when this returns. OSError."""
-    directory, new = os.path.dirname(path), f"{path}.new"
-    os.makedirs(directory, mode=0o700, exist_ok=True)
-    with suppress(FileNotFoundError):
-        os.unlink(new)
     versions = [b64encode(packed).decode() for packed in history.packed.values()]
-    with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="ascii") as file:
-        json.dump({"format": _FORMAT, "cluster": history.cluster, "versions": versions}, file)
-        file.flush()
-        os.fsync(file)
-    os.replace(new, path)
-    fd = os.open(directory, os.O_RDONLY)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
+    write_atomically(path, json.dumps({"format": _FORMAT, "cluster": history.cluster, "versions": versions}).encode())
+
+
+def ensure_saved(path: str, history: History) -> None:
+    """Save it unless the file has it already. Raises OSError."""
+    with suppress(SwitchError):
+        if load(path) == history:
+            return
+    save(path, history)

@@ -30,32 +30,37 @@ def answer(store: Store, uid: int, message: wire.Message) -> Any:
         case {"action": "apply"} if uid not in (0, os.geteuid()):
             raise SwitchError(f"only root and the switch's user ({os.geteuid()}) may change the policy")
         case {"action": "apply", "text": str(packed), "after": str() | None as after, "cut": bool(cut), "note": str()}:
-            return _apply(store, uid, packed, after, cut, message["note"][:_NOTE_MOST])
+            lenient = message.get("allow_unknown_keys") is True
+            return _apply(store, uid, packed, after, cut, message["note"][:_NOTE_MOST], lenient)
     raise SwitchError("the request is not as this switch knows it: use `appswitch` of the same version")
 
 
-def _apply(store: Store, uid: int, packed: str, after: str | None, cut: bool, note: str) -> Row:
+def _apply(store: Store, uid: int, packed: str, after: str | None, cut: bool, note: str, lenient: bool) -> Row:
     try:
         text = str(decompress(b64decode(packed)))
     except ValueError:
         raise SwitchError("the request has no policy: use `appswitch` of the same version") from None
+    user = users.name_of(uid) or str(uid)
     try:
-        id_, ended = store.apply(text, after=after, cutting=cut, user=users.name_of(uid) or str(uid), note=note)
+        done = store.apply(text, after=after, cutting=cut, user=user, note=note, allow_unknown_keys=lenient)
     except OSError as error:
         where = f"{store.path} and {store.view.run_dir}"
-        raise SwitchError(f"cannot write the policy down ({error.strerror}): see that {where} can be written") from None
-    return {"version": number_of(id_), "id": id_, "cut": ended}
+        raise SwitchError(f"cannot save the policy ({error.strerror}): see that {where} can be written") from None
+    unjudged = [{"host": store.table.policy.access().host, "text": line} for line in done.unjudged]
+    return {"version": number_of(done.id), "id": done.id, "cut": done.ended, "unjudged": unjudged}
 
 
 def _listed(kept: History, id_: str) -> Row:
     fields = kept.version(id_)._asdict()
-    del fields["text"]
+    del fields["text"], fields["ancestors"]
+    fields["overruled"] = id_ in kept.overruled(kept.packed)
     return {"version": fields.pop("number"), "id": id_, "current": id_ == kept.current} | fields
 
 
 def _shown(kept: History, wanted: str | None) -> Row | None:
     """By number or id; None when the current one is wanted, and there is none."""
     found = [id_ for id_ in kept.packed if wanted in (None, id_, str(number_of(id_)))]
+    found.sort(key=kept.overruled(kept.packed).__contains__, reverse=True)  # a number means the winning side's
     if not found and wanted is not None:
         raise SwitchError(f"there is no version {wanted[:80]!r}: `appswitch policy history` shows those that are kept")
     return _listed(kept, found[-1]) | {"text": kept.version(found[-1]).text} if found else None

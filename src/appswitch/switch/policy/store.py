@@ -1,4 +1,4 @@
-"""Changes to this host's policy. One process at a time makes them: in the file, then in the table, then for others."""
+"""Changes to this host's policy. One process at a time makes them, and announces them to other hosts last."""
 
 from __future__ import annotations
 
@@ -7,15 +7,16 @@ import fcntl
 import logging
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 from appswitch.model import event
-from appswitch.model.policy_document.reader import Document, Invalid, read
+from appswitch.model.policy_document.reader import Document, Invalid, read, read_stored
 from appswitch.model.policy_document.review import failed_tests
 from appswitch.model.policy_versions import PACKED_MOST, Version, id_of, number_of
 from appswitch.switch.paths import SwitchError
-from appswitch.switch.policy import cut, exchange, history, users
+from appswitch.switch.policy import cut, exchange, health, history, users
+from appswitch.switch.policy.exchange import CutReport, Failure, Head
 from appswitch.switch.policy.history import History
 from appswitch.switch.queries.view import View
 from appswitch.table import changes, events
@@ -50,21 +51,22 @@ class Store:
         if kept.current is not None:
             history.save(self._copy, kept)
             self._enforce(kept.version(kept.current), _document(kept, kept.current))
-            exchange.publish(self.table, kept, {})
+            self._publish(kept, {})
 
-    def catch_up(self) -> None:
-        """Take what other hosts have, and offer what they may lack. SwitchError, OSError."""
+    def catch_up(self) -> bool:
+        """Take what other hosts have, and offer what they may lack. Returns whether the result is on disk.
+
+        Raises SwitchError if the newest version cannot be read, and OSError if the run directory is full.
+        """
         with self._locked():
             self._catch_up()
+            return exchange.head_of(self.table).failure is None
 
-    def apply(self, text: str, *, after: str | None, cutting: bool, user: str, note: str) -> tuple[str, int]:
-        """The new version's id, and how many connections were cut. `after`: the version that the user has seen."""
-        try:
-            document = read(text)
-            if failed := next(failed_tests(document), None):
-                raise Invalid(*failed)
-        except Invalid as invalid:
-            raise SwitchError(f"the policy is refused: {invalid}") from None
+    def apply(
+        self, text: str, *, after: str | None, cutting: bool, user: str, note: str, allow_unknown_keys: bool = False
+    ) -> CutReport:
+        """Put a new version in force. `after` is the version that the user has seen. Raises SwitchError or OSError."""
+        document = self._checked(text, allow_unknown_keys)
         with self._locked():
             kept = self._catch_up()
             if kept.current != after:
@@ -73,11 +75,13 @@ class Store:
             known = [*kept.packed, *(id_ for head in heads.values() for id_ in head.has)]
             number = 1 + max(map(number_of, known), default=0)
             now = datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds")
-            version = Version(number, text, cutting, now, user, self.table.policy.access().host, note)
+            version = Version(number, text, cutting, now, user, self.table.policy.access().host, note, kept.lineage())
             packed = version.pack()
             if len(packed) > PACKED_MOST:
                 raise SwitchError(f"the policy takes more than {PACKED_MOST >> 10} KiB when compressed: shorten it")
-            new = History(self.cluster, kept.packed).merged({id_of(packed): packed})
+            id_ = id_of(packed)
+            new = History(self.cluster, kept.packed).merged({id_: packed})
+            changes.wake(self.table.directory, exchange.HEAD)  # if this process dies halfway, a catch-up repairs it
             history.save(self.path, new)
             try:
                 history.save(self._copy, new)
@@ -86,47 +90,93 @@ class Store:
                 for path in (self.path, self._copy):
                     history.save(path, kept)
                 raise
-            ended = self._cut() if cutting else 0
-            exchange.publish(self.table, new, heads)
-            return id_of(packed), ended
+            report = self._cut(id_) if cutting else None
+            try:
+                self._publish(new, heads, cut=report)
+            except OSError as error:
+                raise SwitchError(
+                    f"{version.title} is in force on this host only, because {self.view.run_dir} cannot be written "
+                    f"({error.strerror}): free space there, and the switch sends it to the other hosts"
+                ) from None
+            return report or CutReport(id_, 0, [])
+
+    def _checked(self, text: str, allow_unknown_keys: bool) -> Document:
+        kept = self.versions()
+        is_rollback = any(kept.version(id_).text == text for id_ in kept.packed)
+        try:
+            document = read_stored(text) if is_rollback else read(text, allow_unknown_keys=allow_unknown_keys)
+            if failed := next(failed_tests(document), None):
+                raise Invalid(*failed)
+        except Invalid as invalid:
+            raise SwitchError(f"the policy is refused: {invalid}") from None
+        return document
 
     def _catch_up(self) -> History:
         heads = exchange.others(self.table, self.cluster)
-        kept = self.versions()
-        new = kept._replace(cluster=self.cluster) if self.founder else kept
-        # What a host brings from elsewhere holds for itself, and only until its cluster has a policy.
-        ours = new if new.cluster == self.cluster else History(self.cluster, {})
-        if fetched := exchange.fetch(self.table, heads, ours.packed):
-            new = ours.merged(fetched)
+        new = self._merged(heads)
         if new.current is None:
             return new
-        is_news = new.current != exchange.head_of(self.table).current
-        document = _document(new, new.current) if is_news else None
-        if new != kept:
-            try:
-                history.save(self.path, new)
-            except OSError as error:
-                log.error("the policy will be forgotten when the switch ends, for %s: %s", self.path, error.strerror)
-            history.save(self._copy, new)
-        if document is not None:
-            version = new.version(new.current)
-            self._enforce(version, document)
-            if version.cut:
-                self._cut()
-        exchange.publish(self.table, new, heads)
+        try:
+            self._adopt(new, new.current, heads)
+        except (SwitchError, OSError) as error:
+            text = _cannot_save(new.current, self.view.run_dir.path, error) if isinstance(error, OSError) else None
+            failure = Failure(new.current, text or f"cannot read policy {new.current}: upgrade AppSwitch on it")
+            with suppress(OSError):
+                exchange.put_head(self.table, exchange.head_of(self.table)._replace(failure=failure))
+            raise
         return new
 
+    def _merged(self, heads: dict[str, Head]) -> History:
+        """This host's history with the versions that the others offer."""
+        new = self.versions()
+        if self.founder:
+            new = new._replace(cluster=self.cluster)
+        # What a host brings from elsewhere holds for itself, and only until its cluster has a policy.
+        ours = new if new.cluster == self.cluster else History(self.cluster, {})
+        return ours.merged(fetched) if (fetched := exchange.fetch(self.table, heads, ours)) else new
+
+    def _adopt(self, new: History, current: str, heads: dict[str, Head]) -> None:
+        """Enforce, save, then acknowledge: a full disk must not keep the previous version in force."""
+        before, report, failure = exchange.head_of(self.table), None, None
+        if current != before.current:
+            version = new.version(current)
+            self._enforce(version, _document(new, current))
+            report = self._cut(current) if version.cut else None
+        try:
+            # After a failed fsync the file may look right without being on disk.
+            (history.save if before.failure else history.ensure_saved)(self.path, new)
+        except OSError as error:
+            failure = Failure(current, _cannot_save(current, self.path, error))
+            if failure != before.failure:
+                log.error("this host %s", failure.text)
+        history.ensure_saved(self._copy, new)
+        self._publish(new, heads, failure, report)
+
+    def _publish(
+        self, new: History, heads: dict[str, Head], failure: Failure | None = None, cut: CutReport | None = None
+    ) -> None:
+        reported = exchange.head_of(self.table).overruled
+        for id_ in new.conflicts():
+            if id_ not in reported and new.current:
+                text = health.conflict(id_, new.current)
+                log.warning("%s", text)
+                events.add(self.table.directory, [event.Event(event.POLICY, event.WENT, new.version(id_).title, text)])
+        exchange.publish(self.table, new, heads, failure, cut)
+
     def _enforce(self, version: Version, document: Document) -> None:
-        self.table.policy.put(version.title, document.compiled, document.default, document.default_line)
+        if not self.table.policy.put(version.title, document.compiled, document.default, document.default_line):
+            return
         detail = f"in force, applied by {version.user} on {version.host}"
         events.add(self.table.directory, [event.Event(event.POLICY, event.CHANGED, version.title, detail)])
         log.info("%s is in force, applied by %.80r on %.80r", version.title, version.user, version.host)
 
-    def _cut(self) -> int:
+    def _cut(self, id_: str) -> CutReport:
         changes.wake(self.view.run_dir.table, CUT)
-        ended = cut.cut(self.view, self.table)
-        log.info("connections that the policy forbids, and that were cut: %d", ended)
-        return ended
+        result = cut.cut(self.view, self.table)
+        log.info("connections that the policy forbids, and that were cut: %d", result.ended)
+        for line in result.unjudged:
+            log.warning("--cut: %s", line)
+        return CutReport(id_, *result)
 
     @contextmanager
     def _locked(self) -> Iterator[None]:
@@ -136,8 +186,15 @@ class Store:
             yield
 
 
+def _cannot_save(id_: str, path: str, error: OSError) -> str:
+    return (
+        f"cannot save policy {id_} in {path} ({error.strerror}), and may lose it in a restart: "
+        "free space or fix the permissions there; the switch keeps retrying"
+    )
+
+
 def _document(kept: History, id_: str) -> Document:
     try:
-        return read(kept.version(id_).text)
+        return read_stored(kept.version(id_).text)
     except Invalid as invalid:
         raise SwitchError(f"this version of AppSwitch cannot read policy {id_} ({invalid}): upgrade it") from None

@@ -9,7 +9,7 @@ from appswitch.model import states
 from appswitch.model.address import unpack
 from appswitch.model.service import Service
 from appswitch.switch import member_list, published_ports
-from appswitch.switch.policy import exchange
+from appswitch.switch.policy import exchange, health
 from appswitch.switch.queries.view import Row, View
 from appswitch.table.store import Table
 
@@ -23,6 +23,7 @@ def problems(view: View, table: Table, rows: list[Service], status: Row) -> list
     }
     alive, policy = [name for name, state in others.items() if state == "alive"], exchange.head_of(table).current
     found = [
+        *health.problems(status["policy"]),
         *_some(
             "hosts that do not answer", (name for name in others if others[name] in ("suspect", "failed")), "members"
         ),

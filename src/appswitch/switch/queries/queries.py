@@ -20,6 +20,7 @@ from appswitch.model.states import UP
 from appswitch.switch import logfile, member_list, other_hosts, published_ports, unserved_programs
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.policy import exchange
+from appswitch.switch.policy import health as policy_health
 from appswitch.switch.queries import history, inspection, port_owners, resolution, traffic
 from appswitch.switch.queries.connections import connections
 from appswitch.switch.queries.gateways import Gateways
@@ -63,6 +64,7 @@ def status(view: View, table: Table) -> Row:
         "processes": [{"role": role, "pid": pid} for role, pid in view.processes],
         "counters": total,
         "cluster": view.cluster,
+        "policy": policy_health.summary(table),
         "gateway": Gateways(table, view.host).status(),
         "unserved": [
             {"pid": row["pid"], "uid": row["uid"], "name": row["name"], "command": row["argv"]}

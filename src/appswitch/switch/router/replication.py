@@ -25,6 +25,8 @@ log = logging.getLogger("appswitch.router")
 
 #: Seconds after a poke until everything is compared, for what other pokes may have failed to tell.
 _COMPARE = 1.0
+#: Seconds between attempts to write rows into a full table.
+_RETRY_INTERVAL = 1.0
 _DATAGRAM = 1 << 16
 
 
@@ -44,7 +46,11 @@ class Replication:
         changed: Callable[[Member, Event], None],
     ) -> None:
         self._mirror, self._others, self._refuse, self._start, self._changed = mirror, others, refuse, start, changed
-        self._writing = self._comparing = False
+        self._writing = self._comparing = self._retrying = False
+        #: Whether another member's state has been received.
+        self.has_merged = False
+        #: Called after received rows have been written.
+        self.on_written: Callable[[], None] = lambda: None
         self._repair = Repair(mirror.replica, random.Random(), lambda: [member.name for member in others()])
         self._repair_timer: asyncio.TimerHandle | None = None
         self._first_news: list[bytes] = []  # what was told to nobody yet
@@ -61,6 +67,16 @@ class Replication:
         if self._others():
             self._first_news = []
         self.spread(self._mirror.compare() or [self._mirror.replica.head()])
+
+    def known_hosts(self) -> list[str]:
+        """The other live members whose rows have been received."""
+        return [member.name for member in self._others() if self._mirror.replica.known(member.name)]
+
+    def unrestrict(self) -> None:
+        """Send and write the rows that `Mirror.restrict` held back."""
+        self._mirror.unrestrict(self.known_hosts())
+        self.announce()
+        self._write()
 
     def disinherit(self) -> None:
         """The rows of hosts that have not been heard of since the start go."""
@@ -99,6 +115,15 @@ class Replication:
                 await asyncio.sleep(0)
         finally:
             self._writing = False
+        if not (self._mirror.is_written or self._retrying):
+            self._retrying = True
+            asyncio.get_running_loop().call_later(_RETRY_INTERVAL, self._retry)
+        self.on_written()
+
+    def _retry(self) -> None:
+        self._retrying = False
+        self._mirror.retry()
+        self._write()
 
     # the gossip's delegate -------------------------------------------------------------------------------
 
@@ -115,6 +140,7 @@ class Replication:
     def merge_state(self, state: bytes, join: bool) -> None:
         try:
             self.spread(self._mirror.merge(state))
+            self.has_merged = True
         except replica.Malformed as error:
             self._malformed(error)
         self._follow()

@@ -48,6 +48,7 @@ from appswitch.switch.router.joining import JOIN, Failure, join, listening
 from appswitch.switch.router.key_changes import KeyChanges
 from appswitch.switch.router.key_renewal import KeyRenewal
 from appswitch.switch.router.own_address import OwnAddress
+from appswitch.switch.router.policy_gate import PolicyGate
 from appswitch.switch.router.replication import Replication
 from appswitch.switch.router.serf import PORT_TAG, SerfMember
 from appswitch.table import events, poke
@@ -114,6 +115,7 @@ class Router:
         self._ending = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
         self._replication = Replication(self._mirror, self._others, self._refuse, self._start, self._member_changed)
+        self._gate = PolicyGate(self._table, self._mirror, self._replication, self._settings.label, message["starting"])
         self._told_members: list[tuple[str, int]] = []
         self._node: Node
 
@@ -128,13 +130,16 @@ class Router:
         try:
             await self._begin()
         except (Failure, SwitchError) as error:
+            if self._must_join:
+                self._table.forget_cluster()
             self._tell({"op": "failed", "reason": str(error)})
             log.error("this host cannot be a member of the cluster: %s", error)
             return
         if not self._ending.is_set():
             self._told_node()
-            self._tell({"op": "joined"})
             self._serve(loop)
+            await self._gate.wait()
+            self._tell({"op": "joined"})
             await self._ending.wait()
         log.info("leaving the cluster")
         await asyncio.gather(*(one.leave(_FAREWELL) for one in (self._node, self._serf) if one is not None))
@@ -161,7 +166,9 @@ class Router:
             answerer=self._host_queries.answer,
         )
         self._replication.node = self._node
+        self._gate.begin(has_seeds=any(seed != address for seed in self._seeds))
         self._replication.begin()
+        self._start(self._gate.run())
         async with contextlib.AsyncExitStack() as undo:
             with listening(address[1], "another switch of this host perhaps: choose one with --gossip-port"):
                 await self._node.start()
@@ -172,8 +179,14 @@ class Router:
                     await self._serf.start(address[0], where.any)
                 undo.push_async_callback(self._serf.close)
             if self._must_join:
+                undo.push_async_callback(self._abandon_join)
                 await self.join(self._seeds)
             undo.pop_all()
+
+    async def _abandon_join(self) -> None:
+        """Leave no trace of a join that failed after the cluster had accepted this host."""
+        if self._replication.has_merged:
+            await self._node.leave(_FAREWELL)
 
     def _meta(self) -> bytes:
         serf = {PORT_TAG: str(self._serf.port)} if self._serf else {}
@@ -200,8 +213,10 @@ class Router:
 
     async def join(self, seeds: list[tuple[str, int]]) -> None:
         """Get into the cluster by one of these. Failure says why not."""
+        began = asyncio.get_running_loop().time()
         if await join(self._node, seeds, self._settings.name):
             self._replication.announce()
+            await self._gate.require(began)
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
         """Attend to the table, the host's addresses and the members from now on."""
@@ -231,8 +246,10 @@ class Router:
                     await self._node.join(self._seeds)
             except (GossipRefused, TimeoutError) as error:
                 log.warning("the cluster does not take us back: %s", error)
+            self._gate.seeds_tried()
             self._replication.announce()
             await asyncio.sleep(REJOIN)
+        self._gate.seeds_tried()
 
     def _others(self) -> list[Member]:
         own = self._settings.name

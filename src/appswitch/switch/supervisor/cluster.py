@@ -195,6 +195,7 @@ class Cluster:
                 "membership": self.membership.document(),
                 "seeds": self._join_seeds,
                 "join": self._must_join and self.pending,
+                "starting": self.pending,
             },
         )
 
@@ -234,7 +235,8 @@ class Cluster:
             seeds = tuple((str(address), int(port)) for address, port in message["addresses"])
             self.membership = replace(self.membership, seeds=seeds)
             self._join_seeds = list(seeds)
-            self._remember()
+            if not self.pending:
+                self._remember()
 
     def _place(self, address: str, bind: str) -> None:
         """This host is there, and has these keys."""

@@ -25,7 +25,7 @@ from appswitch.table.store import Table
 log = logging.getLogger("appswitch.policy")
 
 #: Seconds between two runs: in a large cluster every host tells of a new version. And after a run that failed.
-_PAUSE, _RETRY = 0.05, 10.0
+_PAUSE, _RETRY = 0.05, 3.0
 
 
 class PolicyUpdates:
@@ -36,6 +36,7 @@ class PolicyUpdates:
         self._cluster, self._view, self._path = cluster, view, history.path_beside(memory)
         self._wanted = self._running = False
         self._not_before = 0.0
+        self._retry_at: float | None = None
         self._founded: str | None = None
         cluster.founded = self._on_founded
 
@@ -60,12 +61,13 @@ class PolicyUpdates:
             return requests.answer(self._store(view, table), uid, message)
 
     def moments(self) -> list[float]:
-        return [self._not_before] if self._wanted and not self._running else []
+        moment = self._not_before if self._wanted else self._retry_at
+        return [] if moment is None or self._running else [moment]
 
     def due(self, now: float) -> None:
         if not any(moment <= now for moment in self.moments()):
             return
-        self._not_before = now + _RETRY  # should there be no process for it
+        self._not_before = self._retry_at = now + _RETRY  # should there be no process for it
         view = self._view()
         keep = [entry.fds["diags"][1] for entry in view.entries]
         pidfd = os.pidfd_open(self._forks.fork("appswitch-policy", partial(self._run, view), keep, signal.SIGTERM))
@@ -75,9 +77,10 @@ class PolicyUpdates:
     def _run(self, view: View) -> None:
         with closing(Table(self._run_dir.table)) as table:
             try:
-                self._store(view, table).catch_up()
+                if not self._store(view, table).catch_up():
+                    raise SystemExit(1)
             except (SwitchError, OSError) as error:
-                log.error("the policy of this host stays as it is: %s", error)
+                log.error("cannot update the policy of this host: %s", error)
                 raise SystemExit(isinstance(error, OSError)) from None  # only that may pass by itself
 
     def _store(self, view: View, table: Table) -> Store:
@@ -89,8 +92,8 @@ class PolicyUpdates:
         if ended is not None:
             self._loop.close_later([pidfd])
             self._running = False
-            self._wanted |= bool(ended.si_status)
-            self._not_before = time.monotonic() + (_RETRY if ended.si_status else _PAUSE)
+            self._not_before = time.monotonic() + _PAUSE
+            self._retry_at = time.monotonic() + _RETRY if ended.si_status else None
 
     def _on_change(self, watcher: Watcher, _: int) -> None:
         watcher.clear()

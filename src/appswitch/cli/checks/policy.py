@@ -1,0 +1,18 @@
+"""Checks that the policy is synced, saved and free of conflicts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from appswitch.cli.checks import OK, PROBLEM, Facts, Finding, of_sentence
+from appswitch.switch.policy import health
+
+
+def policy(facts: Facts) -> Iterator[Finding]:
+    summary = facts.status.get("policy")
+    if summary is None:  # no switch, or an older one
+        return
+    problems = [of_sentence(PROBLEM, sentence) for sentence in health.problems(summary)]
+    yield from problems
+    if summary["id"] and not problems:
+        yield Finding(OK, f"policy {summary['id']} is in force and saved")

@@ -1,0 +1,129 @@
+"""Keeps a host that joins or restarts out of cluster traffic until it enforces the cluster's policy.
+
+While the gate is closed, the mirror exchanges no services, gateways or relay addresses. Nobody can connect in either
+direction, and clients see what they would see if the host were still down: they fail over, or `--wait-for` waits.
+The state is a record in the table, so it survives a restart of the router.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+
+from appswitch.cluster.mirror import Mirror
+from appswitch.model.policy_versions import Peer, is_synced
+from appswitch.switch.policy import exchange
+from appswitch.switch.router.joining import Failure
+from appswitch.switch.router.replication import Replication
+from appswitch.table.policy import USERS
+from appswitch.table.store import Table
+
+log = logging.getLogger("appswitch.router")
+
+#: Seconds until `up` or `join` stops waiting for the policy. Below the supervisor's timeout.
+SYNC_TIMEOUT = 16.0
+#: Seconds that `up` waits for a first answer from the remembered members.
+CONTACT_TIMEOUT = 2.0
+_RETRY_INTERVAL = 1.0
+#: The kinds of records that pass a closed gate.
+_KINDS = frozenset({exchange.HEAD, exchange.PIECE, exchange.SYNCING, USERS})
+
+
+class PolicyGate:
+    """`cluster` is the cluster's label. `starting` is False if this router replaces one that ended."""
+
+    def __init__(self, table: Table, mirror: Mirror, replication: Replication, cluster: str, starting: bool) -> None:
+        self._table, self._mirror, self._replication, self._cluster = table, mirror, replication, cluster
+        self._deadline = asyncio.get_running_loop().time() + SYNC_TIMEOUT
+        self._changed, self._contacted, self._done = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        self._tried_all_seeds = self._is_founding = False
+        self._is_starting = starting
+        replication.on_written = self._changed.set
+
+    def begin(self, *, has_seeds: bool) -> None:
+        """Call before anything is gossiped."""
+        self._is_founding = self._is_starting and not has_seeds
+        if self._is_starting:
+            exchange.set_syncing(self._table, has_seeds)
+        if exchange.is_syncing(self._table):
+            self._mirror.restrict(_KINDS)
+        else:
+            self._contacted.set()
+
+    def seeds_tried(self) -> None:
+        """Every known member has answered or timed out once."""
+        self._tried_all_seeds = True
+        self._contacted.set()
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Open the gate when the policy is synced."""
+        loop, watcher = asyncio.get_running_loop(), self._table.records.watch(exchange.HEAD)
+
+        def on_head() -> None:
+            watcher.clear()
+            self._changed.set()
+
+        loop.add_reader(watcher.fd, on_head)
+        try:
+            while not self._is_ready():
+                await self._changed.wait()
+                self._changed.clear()
+        finally:
+            loop.remove_reader(watcher.fd)
+            watcher.close()
+        if exchange.is_syncing(self._table):
+            await self._open()
+        self._done.set()
+
+    async def _open(self) -> None:
+        while exchange.is_syncing(self._table):
+            try:
+                exchange.set_syncing(self._table, False)
+            except OSError:  # the run directory is full
+                await asyncio.sleep(_RETRY_INTERVAL)
+        log.info("the policy is synced: this host now carries cluster traffic")
+        self._changed.clear()
+        self._replication.unrestrict()
+        await self._changed.wait()
+
+    def _is_ready(self) -> bool:
+        own = exchange.head_of(self._table)
+        if not exchange.is_syncing(self._table):
+            # A founder's policy must be the cluster's before anybody can join.
+            return not self._is_founding or own.current is None or own.cluster == self._cluster
+        if not self._replication.has_merged:
+            return False
+        self._contacted.set()
+        if not self._mirror.is_written:
+            return False
+        heads = exchange.others(self._table, self._cluster)
+        peers = [
+            Peer(heads[host].current if host in heads else None, exchange.is_syncing(self._table, host))
+            for host in self._replication.known_hosts()
+        ]
+        current = own.current if own.cluster == self._cluster else None
+        return is_synced(current, peers, tried_all=self._tried_all_seeds)
+
+    async def wait(self) -> None:
+        """Return when the policy is synced, when no member answers, or after a timeout. The gate may stay closed."""
+        if not self._is_starting:
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CONTACT_TIMEOUT):
+                await self._contacted.wait()
+            if self._is_founding or self._replication.has_merged:
+                async with asyncio.timeout_at(self._deadline):
+                    await self._done.wait()
+
+    async def require(self, began: float) -> None:
+        """Wait until the policy is synced. Raises Failure `SYNC_TIMEOUT` after `began`, by the loop's clock."""
+        self.seeds_tried()
+        try:
+            async with asyncio.timeout_at(began + SYNC_TIMEOUT):
+                await self._done.wait()
+        except TimeoutError:
+            failure = exchange.head_of(self._table).failure
+            cause = failure.text if failure else "did not load it in time: see `appswitch logs`, and try again"
+            raise Failure(f"a member must enforce the cluster's policy, but this host {cause}") from None
