@@ -44,3 +44,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The cluster's key was not replaced in time. See `appswitch key --help`."
+      - alert: AppSwitchPolicy
+        expr: appswitch_policy_conflicts > 0 or appswitch_policy_error > 0 or appswitch_policy_synced == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The policy on {{ $labels.instance }} is overruled, unsaved or not synced. See `appswitch status`."

@@ -279,3 +279,41 @@ def test_records_come_and_go_with_their_host_and_wake_watchers(hosts):
     b.mirror.gone("a")
     b.write()
     assert b.table.records.of_kind("note") == []
+
+
+def test_a_restricted_mirror_exchanges_nothing_that_a_connection_needs(hosts):
+    a, b = hosts
+    a.mirror.restrict({"policy"})
+    for host in hosts:
+        host.table.put_service(row())
+        host.table.set_relay("", Place(("10.0.0.1", 9), b"12345678"))
+        for kind in ("policy", "gateway"):
+            host.table.records.put(kind, "", 1)
+
+    def exchanged():
+        a.hear(b.mirror.compare())
+        b.hear(a.mirror.compare())
+        return [
+            (bool(one.remote()), bool(one.table.relay(other.name)), len(one.table.records.of_host(other.name)))
+            for one, other in ((a, b), (b, a))
+        ]
+
+    assert exchanged() == [(False, False, 1)] * 2
+    a.mirror.unrestrict(["b"])
+    assert exchanged() == [(True, True, 2)] * 2
+
+
+def test_a_row_that_finds_no_room_is_written_later_and_holds_up_no_other(hosts, monkeypatch):
+    def no_room(*_):
+        raise OSError(28, "No space left on device")
+
+    a, b = hosts
+    b.table.put_service(row())
+    b.table.records.put("policy", "", 1)
+    with monkeypatch.context() as patch:
+        patch.setattr(a.table.records, "apply", no_room)
+        a.hear(b.mirror.compare())
+    assert (a.remote(), a.mirror.is_written) == ([("b", 1)], False)
+    a.mirror.retry()
+    a.write()
+    assert (a.table.records.get("policy", "", "b"), a.mirror.is_written) == (1, True)
