@@ -7,6 +7,7 @@ import json
 import os
 import shutil
 import socket
+from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass
 from itertools import product
 from pathlib import Path
@@ -15,14 +16,15 @@ from random import Random
 import pytest
 
 from policy.applying import apply, rule
+from policy.test_policy_fails_closed import slow_policy_load
 from service.acting import Actor
 from support.hosts import Host
 from support.program import wait_until
 
 TIERS, OUTSIDE_PORTS = "ab", range(1001, 1009)
 NO_POLICY = (0, "")
-#: Rules that match nothing. They make a host slow enough to load a policy for a gap to show.
-PADDING = "".join(rule("deny", "", f"port = {port}") for port in range(2000, 2400))
+#: Seconds for which a joining host cannot load a policy, as with a very large one.
+LOAD_DELAY = 1.5
 
 
 @dataclass(eq=False)
@@ -83,7 +85,7 @@ class Model:
     def apply(self):
         node = self.random.choice([node for node in self.members() if not node.obstacle.exists()])
         allowed = {pair for pair in self.pairs if self.random.random() < 0.5}
-        text = "default = 'deny'\n" + PADDING
+        text = "default = 'deny'\n"
         for tier, target in filter(allowed.__contains__, self.pairs):
             text += rule(
                 "allow", f"tag = 'tier={tier}'", f"{'port' if target in OUTSIDE_PORTS else 'name'} = {target!r}"
@@ -106,14 +108,22 @@ class Model:
     def join(self):
         node = next(node for node in self.nodes if not node.joined)
         seed = self.random.choice([other for other in self.members() if other is not self.isolated])
-        node.host.cli("join", seed.host.token(), "--node-name", node.name, "--timings", "local")
+        words = ["join", seed.host.token(), "--node-name", node.name, "--timings", "local"]
         node.joined, node.enforced = True, seed.enforced
+        with ThreadPoolExecutor() as pool, slow_policy_load(node.host):
+            join = pool.submit(node.host.cli, *words)
+            if wait([join], LOAD_DELAY).done:
+                self.check()
+        join.result()
 
     def restart(self):
-        """Cut the power of one host, or of all. A host that cannot write starts first."""
-        members = self.members()
-        order = sorted(self.random.sample(members, len(members)), key=lambda node: not node.obstacle.exists())
-        down = order[: self.random.choice([1, len(order)])]
+        self.cut_power([self.random.choice(self.members())])
+
+    def restart_all(self):
+        """A host that cannot write starts first, when no other can correct it."""
+        self.cut_power(sorted(self.members(), key=lambda node: (not node.obstacle.exists(), self.random.random())))
+
+    def cut_power(self, down):
         for node in down:
             node.host.kill()
             node.actor.close()
@@ -166,9 +176,9 @@ def test_no_connection_succeeds_that_an_acknowledged_policy_forbids(hosts, actor
         listener = model.outside.namespace.call(lambda port=port: socket.create_server(("", port), backlog=1024))
         request.addfinalizer(listener.close)
     # Partitions and full disks toggle, so an even number of them ends with a healthy cluster.
-    steps = ["apply"] * 6 + ["restart"] * 3 + ["tag", "partition", "full_disk"] * 2 + ["join"]
+    steps = ["apply", "restart", "tag", "partition apply", "full_disk apply restart_all"] * 2 + ["join"]
     model.random.shuffle(steps)
-    for step in ["apply", "join", *steps]:
+    for step in " ".join(["apply join", *steps]).split():
         print(step)
         getattr(model, step)()
         model.check()
