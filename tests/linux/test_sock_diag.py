@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from appswitch.linux import sock_diag
+from appswitch.linux import netlink_frames, sock_diag
 
 SO_COOKIE = 57
 MANY = 800
@@ -31,8 +31,7 @@ def begin(netlink: socket.socket) -> None:
     request = sock_diag._INET_REQUEST.pack(
         socket.AF_INET, socket.IPPROTO_TCP, 0, 0, sock_diag.LISTEN, bytes(40) + b"\xff" * 8
     )
-    header = sock_diag._HEADER.pack(sock_diag._HEADER.size + len(request), sock_diag._BY_FAMILY, sock_diag._DUMP, 1, 0)
-    netlink.send(header + request)
+    netlink.send(netlink_frames.pack(sock_diag._BY_FAMILY, netlink_frames.DUMP, request, 1))
 
 
 def test_all_are_told(listeners: set[int]) -> None:

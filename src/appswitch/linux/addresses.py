@@ -6,13 +6,13 @@ import socket
 import struct
 from typing import NamedTuple
 
-_REQUEST_DUMP = 0x1 | 0x300  # NLM_F_REQUEST | NLM_F_DUMP
-_NLMSG_ERROR, _NLMSG_DONE, _RTM_NEWADDR, _RTM_GETADDR = 2, 3, 20, 22
+from appswitch.linux import netlink
+from appswitch.linux import netlink_frames as frames
+
+_RTM_GETADDR = 22
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_FLAGS = 1, 2, 8
 _IFA_F_TEMPORARY, _IFA_F_DADFAILED, _IFA_F_DEPRECATED, _IFA_F_TENTATIVE = 0x01, 0x08, 0x20, 0x40
-_HEADER = struct.Struct("=IHHII")
 _MESSAGE = struct.Struct("=BBBBI")  # ifaddrmsg: family, prefix length, flags, scope, index
-_ATTRIBUTE = struct.Struct("=HH")
 _GROUPS = 0x10 | 0x100  # RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR
 _SCOPE_LINK = 253
 
@@ -28,42 +28,23 @@ class Assigned(NamedTuple):
 
 def assigned() -> list[Assigned]:
     """Every address that can be used now, in the kernel's order. OSError."""
-    with _open() as route:
-        body = _MESSAGE.pack(socket.AF_UNSPEC, 0, 0, 0, 0)
-        route.send(_HEADER.pack(_HEADER.size + len(body), _RTM_GETADDR, _REQUEST_DUMP, 1, 0) + body)
-        found: list[Assigned] = []
-        while True:
-            data, start = route.recv(1 << 17), 0
-            while start + _HEADER.size <= len(data):
-                length, kind, _, _, _ = _HEADER.unpack_from(data, start)
-                if kind in (_NLMSG_DONE, _NLMSG_ERROR):
-                    return found
-                if kind == _RTM_NEWADDR:
-                    found += _read(data[start + _HEADER.size : start + length])
-                start += max(length + 3 & ~3, _HEADER.size)
+    bodies = netlink.query(_RTM_GETADDR, frames.DUMP, _MESSAGE.pack(socket.AF_UNSPEC, 0, 0, 0, 0))
+    return [address for body in bodies for address in _read(body)]
 
 
 def watch() -> socket.socket:
     """A non-blocking socket that becomes readable when addresses come or go; what it says need not be read closely."""
-    route = _open()
+    route = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
     route.bind((0, _GROUPS))
     route.setblocking(False)
     return route
-
-
-def _open() -> socket.socket:
-    return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE)
 
 
 def _read(body: bytes) -> list[Assigned]:
     family, _, flags, scope, index = _MESSAGE.unpack_from(body)
     if family not in (socket.AF_INET, socket.AF_INET6):
         return []
-    values, start = {}, _MESSAGE.size
-    while start + _ATTRIBUTE.size <= len(body):
-        length, kind = _ATTRIBUTE.unpack_from(body, start)
-        values[kind] = body[start + _ATTRIBUTE.size : start + length]
-        start += max(length + 3 & ~3, _ATTRIBUTE.size)
+    values = frames.attributes(body, _MESSAGE.size)
     raw = values.get(_IFA_LOCAL, values.get(_IFA_ADDRESS, b""))
     flags = int.from_bytes(values[_IFA_FLAGS], "little") if _IFA_FLAGS in values else flags
     if flags & (_IFA_F_TENTATIVE | _IFA_F_DADFAILED) or len(raw) != (4 if family == socket.AF_INET else 16):

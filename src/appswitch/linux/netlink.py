@@ -9,10 +9,11 @@ from __future__ import annotations
 import os
 import socket
 import struct
+from collections.abc import Iterator
 
-_ACK = 0x1 | 0x4  # NLM_F_REQUEST | NLM_F_ACK
-_CREATE = _ACK | 0x400 | 0x200  # … | NLM_F_CREATE | NLM_F_EXCL
-_NLMSG_ERROR = 2
+from appswitch.linux import netlink_frames as frames
+from appswitch.linux.netlink_frames import ACK, CREATE, attribute
+
 _RTM_NEWLINK, _RTM_DELLINK, _RTM_NEWADDR, _RTM_NEWROUTE, _RTM_DELROUTE = 16, 17, 20, 24, 25
 
 _IFLA_ADDRESS, _IFLA_IFNAME, _IFLA_MTU, _IFLA_LINKINFO, _IFLA_AF_SPEC, _IFLA_NET_NS_FD = 1, 3, 4, 18, 26, 28
@@ -27,7 +28,6 @@ _RTN_UNICAST, _RTN_LOCAL, _RTN_MULTICAST, _RTN_THROW = 1, 2, 5, 9
 _IFF_UP, _IFF_NOARP, _IFF_MULTICAST = 0x1, 0x80, 0x1000
 _RUNNING = 0x40 | 0x10000  # IFF_RUNNING | IFF_LOWER_UP
 
-_HEADER = struct.Struct("=IHHII")  # nlmsghdr: length, type, flags, sequence, port
 _SOL_NETLINK, _NETLINK_CAP_ACK = 270, 10
 _RTMGRP_LINK = 1
 _PATIENCE = 20.0  # seconds for what the kernel does within milliseconds
@@ -41,11 +41,6 @@ def family_of(address: str) -> int:
     return socket.AF_INET6 if ":" in address else socket.AF_INET
 
 
-def attribute(kind: int, value: bytes) -> bytes:
-    """One rtattr, padded to 4 bytes."""
-    return struct.pack("=HH", len(value) + 4, kind) + value + b"\0" * (-len(value) % 4)
-
-
 def _link(flags: int, index: int, state: int, change: int, attributes: bytes) -> Message:
     return _RTM_NEWLINK, flags, struct.pack("=BxHiII", 0, 0, index, state, change) + attributes
 
@@ -54,24 +49,24 @@ def link_message(index: int, *, up: bool = False, arp: bool = True, multicast: b
     """Bring a device up, take ARP (IPv6's likewise) or multicast from it, set its MTU in bytes."""
     state = _IFF_UP * up | _IFF_NOARP * (not arp)
     change = state | _IFF_MULTICAST * (not multicast)
-    return _link(_ACK, index, state, change, attribute(_IFLA_MTU, struct.pack("=I", mtu)) if mtu else b"")
+    return _link(ACK, index, state, change, attribute(_IFLA_MTU, struct.pack("=I", mtu)) if mtu else b"")
 
 
 def large_packets_message(index: int, size: int) -> Message:
     """Have the kernel put together as many bytes of a TCP connection for one packet on a device."""
     kinds = (_IFLA_GSO_MAX_SIZE, _IFLA_GRO_MAX_SIZE, _IFLA_GSO_IPV4_MAX_SIZE, _IFLA_GRO_IPV4_MAX_SIZE)
-    return _link(_ACK, index, 0, 0, b"".join(attribute(kind, struct.pack("=I", size)) for kind in kinds))
+    return _link(ACK, index, 0, 0, b"".join(attribute(kind, struct.pack("=I", size)) for kind in kinds))
 
 
 def delete_link_message(index: int) -> Message:
     """Remove a device, and with it the other end of a pair."""
-    return _RTM_DELLINK, _ACK, struct.pack("=BxHiII", 0, 0, index, 0, 0)
+    return _RTM_DELLINK, ACK, struct.pack("=BxHiII", 0, 0, index, 0, 0)
 
 
 def no_link_local_message(index: int) -> Message:
     """Have IPv6 make no link-local address of its own on a device that is still down."""
     mode = attribute(_IFLA_INET6_ADDR_GEN_MODE, bytes([_ADDR_GEN_NONE]))
-    return _link(_ACK, index, 0, 0, attribute(_IFLA_AF_SPEC, attribute(socket.AF_INET6, mode)))
+    return _link(ACK, index, 0, 0, attribute(_IFLA_AF_SPEC, attribute(socket.AF_INET6, mode)))
 
 
 def veth_message(name: str, address: bytes, peer: str, peer_address: bytes, peer_namespace: int, mtu: int) -> Message:
@@ -93,7 +88,7 @@ def veth_message(name: str, address: bytes, peer: str, peer_address: bytes, peer
         + attribute(_IFLA_MTU, struct.pack("=I", mtu))
         + attribute(_IFLA_LINKINFO, info)
     )
-    return _link(_CREATE, 0, 0, 0, this)
+    return _link(CREATE, 0, 0, 0, this)
 
 
 def address_message(index: int, address: str, *, deprecated: bool = False) -> Message:
@@ -107,7 +102,7 @@ def address_message(index: int, address: str, *, deprecated: bool = False) -> Me
     body += attribute(_IFA_LOCAL, packed) + attribute(_IFA_ADDRESS, packed)
     if deprecated:
         body += attribute(_IFA_CACHEINFO, struct.pack("=IIII", 0, _FOREVER, 0, 0))  # preferred, valid
-    return _RTM_NEWADDR, _CREATE, body
+    return _RTM_NEWADDR, CREATE, body
 
 
 def local_route_message(index: int, address: str) -> Message:
@@ -118,7 +113,7 @@ def local_route_message(index: int, address: str) -> Message:
     packed = socket.inet_pton(socket.AF_INET6, address)
     body = struct.pack("=BBBBBBBBI", socket.AF_INET6, 128, 0, 0, _RT_TABLE_LOCAL, _RTPROT_BOOT, 0, _RTN_LOCAL, 0)
     body += attribute(_RTA_DST, packed) + attribute(_RTA_OIF, struct.pack("=I", index))
-    return _RTM_NEWROUTE, _CREATE, body
+    return _RTM_NEWROUTE, CREATE, body
 
 
 def default_route_message(index: int, family: int, source: str = "") -> Message:
@@ -128,20 +123,35 @@ def default_route_message(index: int, family: int, source: str = "") -> Message:
     body += attribute(_RTA_OIF, struct.pack("=I", index))
     if source:
         body += attribute(_RTA_PREFSRC, socket.inet_pton(family, source))
-    return _RTM_NEWROUTE, _CREATE, body
+    return _RTM_NEWROUTE, CREATE, body
 
 
 def no_route_message(family: int, network: str, bits: int) -> Message:
     """Have a network lead nowhere: what is sent there fails with ENETUNREACH, as without any route."""
     body = struct.pack("=BBBBBBBBI", family, bits, 0, 0, _RT_TABLE_MAIN, _RTPROT_BOOT, 0, _RTN_THROW, 0)
-    return _RTM_NEWROUTE, _CREATE, body + attribute(_RTA_DST, socket.inet_pton(family, network))
+    return _RTM_NEWROUTE, CREATE, body + attribute(_RTA_DST, socket.inet_pton(family, network))
 
 
 def no_multicast_message(index: int) -> Message:
     """Take away the route for multicast of IPv6 that the kernel gave a device."""
     body = struct.pack("=BBBBBBBBI", socket.AF_INET6, 8, 0, 0, _RT_TABLE_LOCAL, 0, 0, _RTN_MULTICAST, 0)
     body += attribute(_RTA_DST, b"\xff" + bytes(15)) + attribute(_RTA_OIF, struct.pack("=I", index))
-    return _RTM_DELROUTE, _ACK, body
+    return _RTM_DELROUTE, ACK, body
+
+
+def query(kind: int, flags: int, request: bytes) -> Iterator[bytes]:
+    """Send one REQUEST or DUMP on a new socket, and yield the body of each answer. Raises OSError."""
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as route:
+        route.send(frames.pack(kind, flags, request, 1))
+        while True:
+            for answer, _, body in frames.messages(route.recv(1 << 17)):
+                if answer == frames.DONE:
+                    return
+                if answer == frames.ERROR:
+                    raise OSError(number := frames.error_number(body), os.strerror(number))
+                yield body
+            if flags != frames.DUMP:
+                return
 
 
 class Route:
@@ -171,11 +181,7 @@ class Route:
 
     def ask(self, *messages: Message) -> None:
         """Send requests in order. OSError with the errno of the first refused; the others are still tried."""
-        packed = [
-            _HEADER.pack(_HEADER.size + len(body), kind, flags, number, 0) + body
-            for number, (kind, flags, body) in enumerate(messages)
-        ]
-        self._socket.send(b"".join(packed))
+        self._socket.send(b"".join(frames.pack(*message, number) for number, message in enumerate(messages)))
         left = set(range(len(messages)))
         failed = 0
         while left:
@@ -192,16 +198,13 @@ class Route:
 
     def _receive(self) -> list[tuple[int, int]]:
         """Take in one datagram: the answers in it, each the request's number and its errno or 0."""
-        data, start, answers = self._socket.recv(65536), 0, []
-        while start < len(data):
-            length, kind, _, number, _ = _HEADER.unpack_from(data, start)
-            body = start + _HEADER.size
-            if kind == _NLMSG_ERROR:
-                answers.append((number, -struct.unpack_from("=i", data, body)[0]))
+        answers = []
+        for kind, number, body in frames.messages(self._socket.recv(65536)):
+            if kind == frames.ERROR:
+                answers.append((number, frames.error_number(body)))
             elif kind == _RTM_NEWLINK:
-                index, flags = struct.unpack_from("=4xiI", data, body)
+                index, flags = struct.unpack_from("=4xiI", body)
                 # RUNNING alone is also said of a device whose state the kernel has not looked at yet.
                 if flags & _RUNNING == _RUNNING:
                     self._running.add(index)
-            start += max(length + 3 & ~3, _HEADER.size)
         return answers

@@ -12,7 +12,9 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
-from appswitch.linux.netlink import _ACK, _CREATE, _HEADER, Message, attribute
+from appswitch.linux import netlink_frames as frames
+from appswitch.linux.netlink import Message
+from appswitch.linux.netlink_frames import ACK, CREATE, attribute
 
 TABLE = 77
 _PREFERENCE, _LOCAL_FIRST, _LOCAL_LATER = 50, 0, 100
@@ -20,7 +22,6 @@ _RTM_NEWROUTE, _RTM_NEWRULE, _RTM_DELRULE = 24, 32, 33
 _FRA_DST, _FRA_IIFNAME, _FRA_PRIORITY, _FRA_IP_PROTO, _FRA_DPORT_RANGE = 1, 3, 6, 22, 24
 _RTA_DST, _RTA_OIF, _RTA_PREFSRC = 1, 4, 7
 _FR_ACT_TO_TBL, _RT_TABLE_LOCAL, _RTPROT_BOOT, _RT_SCOPE_LINK, _RTN_UNICAST = 1, 255, 3, 253, 1
-_NLMSG_ERROR = 2
 #: Requests in a datagram, whose answers the socket has room for.
 _AT_ONCE = 64
 #: Rules of one family that may have been left: more are somebody else's, who may set them as fast as they go.
@@ -50,7 +51,7 @@ def routes(index: int, addresses: Iterable[str]) -> list[Message]:
         scope = _RT_SCOPE_LINK if family == socket.AF_INET else 0
         body = struct.pack("=BBBBBBBBI", family, len(packed) * 8, 0, 0, TABLE, _RTPROT_BOOT, scope, _RTN_UNICAST, 0)
         body += attribute(_RTA_DST, packed) + attribute(_RTA_OIF, struct.pack("=I", index))
-        made.append((_RTM_NEWROUTE, _CREATE, body + attribute(_RTA_PREFSRC, packed)))
+        made.append((_RTM_NEWROUTE, CREATE, body + attribute(_RTA_PREFSRC, packed)))
     return made
 
 
@@ -59,7 +60,7 @@ def _message(
 ) -> Message:
     body = struct.pack("=BBBBBBBBI", family, bits, 0, 0, table, 0, 0, _FR_ACT_TO_TBL, 0)
     body += attribute(_FRA_PRIORITY, struct.pack("=I", preference)) + more
-    return (_RTM_DELRULE, _ACK, body) if delete else (_RTM_NEWRULE, _CREATE, body)
+    return (_RTM_DELRULE, ACK, body) if delete else (_RTM_NEWRULE, CREATE, body)
 
 
 def rule_message(rule: Rule, *, delete: bool = False) -> Message:
@@ -145,16 +146,13 @@ class Rules:
         for at, (kind, flags, body) in enumerate(messages):
             self._number = self._number % 0xFFFFFFF + 1
             numbers[self._number] = at
-            packed.append(_HEADER.pack(_HEADER.size + len(body), kind, flags, self._number, 0) + body)
+            packed.append(frames.pack(kind, flags, body, self._number))
         self._socket.send(b"".join(packed), socket.MSG_DONTWAIT)
         codes = [0] * len(messages)
         for _ in range(len(messages) + _STRANGE):
             if not numbers:
                 return codes
-            data, start = self._socket.recv(65536, socket.MSG_DONTWAIT), 0
-            while start + _HEADER.size + 4 <= len(data):
-                length, kind, _, number, _ = _HEADER.unpack_from(data, start)
-                if kind == _NLMSG_ERROR and number in numbers:
-                    codes[numbers.pop(number)] = -struct.unpack_from("=i", data, start + _HEADER.size)[0]
-                start += max(length + 3 & ~3, _HEADER.size)
+            for kind, number, body in frames.messages(self._socket.recv(65536, socket.MSG_DONTWAIT)):
+                if kind == frames.ERROR and number in numbers:
+                    codes[numbers.pop(number)] = frames.error_number(body)
         raise OSError(errno.EIO, "no answers among what was received")

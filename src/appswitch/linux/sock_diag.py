@@ -7,11 +7,10 @@ import os
 import socket
 import struct
 
+from appswitch.linux import netlink_frames as frames
+
 _NETLINK_SOCK_DIAG = 4
 _BY_FAMILY = 20
-_DUMP = 0x301  # NLM_F_REQUEST | NLM_F_DUMP
-_DONE, _ERROR = 3, 2
-_BUSY = struct.pack("=i", -errno.EBUSY)
 _MAPPED = bytes(10) + b"\xff\xff"
 _TRIES = 5
 _ALL = 0xFFFFFFFF
@@ -21,7 +20,6 @@ _RECEIVE_SHUT = 1
 _DIAG_SHUTDOWN = 6  # UNIX_DIAG_SHUTDOWN
 _SHOW_QUEUE = 0x10  # UDIAG_SHOW_RQLEN
 
-_HEADER = struct.Struct("=IHHII")
 _UNIX_REQUEST = struct.Struct("=BBHIII8s")
 _UNIX_ANSWER = struct.Struct("=BBBBI8s")
 _QUEUE = struct.Struct("=20xI")  # the first attribute of an answer
@@ -42,7 +40,7 @@ def unix_cookies(netlink: socket.socket, states: int = _ALL) -> set[int]:
 def unix_listeners(netlink: socket.socket) -> dict[int, bool]:
     """The listening Unix sockets by cookie; False for one that shutdown(2) has made refuse everybody."""
     request = _UNIX_REQUEST.pack(socket.AF_UNIX, 0, 0, LISTEN, 0, 0, b"\xff" * 8)
-    return {_cookie(body, 8): not _shut(body[_UNIX_ANSWER.size :]) for body in _dump(netlink, request)}
+    return {_cookie(body, 8): not _shut(body) for body in _dump(netlink, request)}
 
 
 def unix_queues(netlink: socket.socket) -> dict[int, int]:
@@ -52,15 +50,9 @@ def unix_queues(netlink: socket.socket) -> dict[int, int]:
     return {_cookie(body, 8): length for body, length in lengths if length}
 
 
-def _shut(attributes: bytes) -> bool:
-    """Whether the attributes that follow a struct unix_diag_msg tell of a shutdown for reading."""
-    at = 0
-    while at + 4 < len(attributes):
-        length, kind = struct.unpack_from("=HH", attributes, at)
-        if kind == _DIAG_SHUTDOWN:
-            return bool(attributes[at + 4] & _RECEIVE_SHUT)
-        at += max(4, (length + 3) & ~3)
-    return False
+def _shut(body: bytes) -> bool:
+    """Whether a unix_diag_msg reports a shutdown for reading."""
+    return bool(frames.attributes(body, _UNIX_ANSWER.size).get(_DIAG_SHUTDOWN, b"\0")[0] & _RECEIVE_SHUT)
 
 
 def tcp_cookies(netlink: socket.socket, states: int = _ALL) -> set[int]:
@@ -102,7 +94,7 @@ def _dump(netlink: socket.socket, request: bytes) -> list[bytes]:
     for _ in range(_TRIES):
         number = int.from_bytes(os.urandom(4))
         _read_all(netlink)  # what is left over; a dump that somebody began goes on to its end by that
-        netlink.send(_HEADER.pack(_HEADER.size + len(request), _BY_FAMILY, _DUMP, number, 0) + request)
+        netlink.send(frames.pack(_BY_FAMILY, frames.DUMP, request, number))
         answer = _answer(netlink, number)
         if answer is not None:
             return answer
@@ -118,18 +110,12 @@ def _answer(netlink: socket.socket, number: int) -> list[bytes] | None:
             data = netlink.recv(1 << 16, socket.MSG_DONTWAIT)
         except OSError:
             return None
-        at = 0
-        while at + _HEADER.size <= len(data):
-            length, kind, _, sequence, _ = _HEADER.unpack_from(data, at)
-            if length < _HEADER.size:
-                return None
-            body = data[at + _HEADER.size : at + length]
-            at += (length + 3) & ~3
+        for kind, sequence, body in frames.messages(data):
             if sequence != number:
                 continue
-            if kind == _ERROR and body[:4] == _BUSY:
+            if kind == frames.ERROR and frames.error_number(body) == errno.EBUSY:
                 return None
-            if kind in (_DONE, _ERROR):  # an error: a kernel that has none of these sockets
+            if kind in (frames.DONE, frames.ERROR):  # an error: a kernel that has none of these sockets
                 return found
             found.append(body)
 

@@ -11,14 +11,14 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
-_BY_FAMILY, _DONE, _ERROR = 20, 3, 2
-_REQUEST, _DUMP = 0x001, 0x301
+from appswitch.linux import netlink_frames as frames
+
+_BY_FAMILY = 20
 _ALL, _ESTABLISHED = 0xFFFFFFFF, 1  # all states; TCP_ESTABLISHED
 _V6ONLY = 11  # INET_DIAG_SKV6ONLY
 _SOL_NETLINK, _ADD_MEMBERSHIP = 270, 1
 _DESTROYED = (2, 4)  # SKNLGRP_INET_UDP_DESTROY, SKNLGRP_INET6_UDP_DESTROY
 
-_HEADER = struct.Struct("=IHHII")
 _QUESTION = struct.Struct("=BBBBI")
 _ID = struct.Struct("!HH16s16s4x")
 _ANY_COOKIE = b"\xff" * 8
@@ -53,20 +53,20 @@ class UdpDiag:
         question = _QUESTION.pack(family, socket.IPPROTO_UDP, 0, 0, _ALL)
         question += _ID.pack(source_port, port, source, destination) + _ANY_COOKIE
         # Without an answer the datagram itself must find out.
-        return all(kind != _ERROR for kind, _ in self._ask(_REQUEST, question))
+        return all(kind != frames.ERROR for kind, _ in self._ask(frames.REQUEST, question))
 
     def bound(self) -> list[UdpSocket]:
         """Those that have a port, of both families."""
         found = []
         for family in (socket.AF_INET, socket.AF_INET6):
             question = _QUESTION.pack(family, socket.IPPROTO_UDP, 0, 0, _ALL) + bytes(40) + _ANY_COOKIE
-            for kind, body in self._ask(_DUMP, question):
+            for kind, body in self._ask(frames.DUMP, question):
                 if kind != _BY_FAMILY:
                     continue
                 (port,) = struct.unpack_from("!H", body, _PORT_AT)
                 low, high = struct.unpack_from("=II", body, _COOKIE_AT)
                 address = body[_ADDRESS_AT : _ADDRESS_AT + (4 if family == socket.AF_INET else 16)]
-                dual = family == socket.AF_INET6 and _attribute(body[_ATTRIBUTES_AT:], _V6ONLY) == b"\0"
+                dual = family == socket.AF_INET6 and frames.attributes(body, _ATTRIBUTES_AT).get(_V6ONLY) == b"\0"
                 found.append(UdpSocket(low | high << 32, address, port, dual, body[1] == _ESTABLISHED))
         return found
 
@@ -94,7 +94,7 @@ class UdpDiag:
         """The answers, which are there as soon as the question was sent; what is told between them is noted."""
         self.hear()
         self._number = self._number % 0xFFFF + 1
-        self.socket.send(_HEADER.pack(_HEADER.size + len(question), _BY_FAMILY, flags, self._number, 0) + question)
+        self.socket.send(frames.pack(_BY_FAMILY, flags, question, self._number))
         while True:
             try:
                 data = self.socket.recv(1 << 16, socket.MSG_DONTWAIT)
@@ -103,25 +103,12 @@ class UdpDiag:
             except OSError:
                 self.ended()
                 continue
-            at = 0
-            while at + _HEADER.size <= len(data):
-                length, kind, _, number, _ = _HEADER.unpack_from(data, at)
+            for kind, number, body in frames.messages(data):
                 if number != self._number:
                     self.ended()
-                elif kind == _DONE:
+                elif kind == frames.DONE:
                     return
                 else:
-                    yield kind, data[at + _HEADER.size : at + length]
-                    if flags == _REQUEST:
+                    yield kind, body
+                    if flags == frames.REQUEST:
                         return
-                at += max(_HEADER.size, (length + 3) & ~3)
-
-
-def _attribute(attributes: bytes, wanted: int) -> bytes | None:
-    at = 0
-    while at + 4 <= len(attributes):
-        length, kind = struct.unpack_from("=HH", attributes, at)
-        if kind == wanted:
-            return attributes[at + 4 : at + length]
-        at += max(4, (length + 3) & ~3)
-    return None
