@@ -9,7 +9,7 @@ Each runs from the root of the sources; `--help` lists the options. A map:
     udp         `make bench-udp`, with sockperf
     scale       `make sim`: simulated clusters; scale_scenes: what happens in them
     page        the command line of the first three, and where figures and pages go
-    report      the pages, a file each · plot, scale_plot: their charts (all pure)
+    report      the pages, a file each · charts, plot, scale_plot: their charts (all pure)
     stats       figures and their medians · record: a run as it is kept (pure)
     lab         what the cases share: settings, compiled helpers, alternating runs
     procs       child processes that never outlive the run, and commands with a time limit

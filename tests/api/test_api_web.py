@@ -56,6 +56,12 @@ def test_what_is_no_request_is_refused(address: bytes) -> None:
     assert status(address, b"GET /" + b"x" * web.HEAD_LIMIT) == 431
 
 
+def test_targets_and_headers_are_parsed_as_rfc_9112_says(address: bytes) -> None:
+    request = web.parse(b"GET http://x:1/v1/policy?a=b HTTP/1.1\r\nHost: x\r\nORIGIN: a\r\nOrigin: b\r\n\r\n")
+    assert (request.path, request.query, request.headers["origin"]) == ("/v1/policy", "a=b", "a, b")
+    assert status(address, b"GET / HTTP/1.1\r\nHost : x\r\n\r\n") == 400
+
+
 def test_one_user_has_only_so_many_connections(address: bytes) -> None:
     with ExitStack() as stack:
         for _ in range(web.CONNECTIONS_OF_PEER):

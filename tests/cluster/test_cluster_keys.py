@@ -1,24 +1,14 @@
 """Keys from the cluster's secret."""
 
-import hmac
-
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.kdf.hkdf import HKDF
-from hypothesis import given
-from hypothesis import strategies as st
-
 from appswitch.cluster import keys
+from appswitch.header.keys import Key
 
 
-@given(st.binary(min_size=1, max_size=80), st.binary(max_size=40))
-def test_derivation_is_that_of_rfc_5869(secret, info):
-    assert keys.derive(secret, info) == HKDF(SHA256(), 32, None, info).derive(secret)
-
-
-@given(st.binary(max_size=40), st.integers(1, 200))
-def test_expansion_of_any_length(info, length):
-    whole = HKDF(SHA256(), length, None, info).derive(b"k")
-    assert keys.expand(hmac.digest(bytes(32), b"k", "sha256"), info, length) == whole
+def test_keys_and_macs_are_those_that_version_0_2_computes():
+    gossip, header = (keys.derive(bytes(range(32)), purpose) for purpose in (keys.GOSSIP, keys.HEADER))
+    assert gossip.hex() == "6d10ce1dd4b2d06f99e4ab44bb1b9961a7de5771618dca9e50f9f14210e16b0f"
+    assert header.hex() == "bf23ed362d5bece0c0592b13d1ece86e5ea2226601dc4d4e1873fa152377b8cd"
+    assert (Key(header).id.hex(), Key(header).mac(b"data").hex()) == ("1daa5a26", "9aafb4d74fb00e4e0b357c157382e536")
 
 
 def test_purposes_have_keys_of_their_own():

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
-import hmac
 import secrets
 
 #: Bytes of a new secret, and of each derived key.
@@ -21,13 +19,8 @@ def new_secret() -> bytes:
 
 def derive(secret: bytes, purpose: bytes) -> bytes:
     """The 32-byte key for one purpose."""
-    return expand(hmac.digest(bytes(hashlib.sha256().digest_size), secret, "sha256"), purpose, SIZE)
+    # Imported here: it takes 8 MB, and only members of a cluster need it.
+    from cryptography.hazmat.primitives.hashes import SHA256
+    from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-
-def expand(key: bytes, info: bytes, length: int) -> bytes:
-    """HKDF-Expand (RFC 5869, 2.3); `key` comes from HKDF-Extract."""
-    block, output = b"", b""
-    while len(output) < length:
-        block = hmac.digest(key, block + info + bytes([len(output) // hashlib.sha256().digest_size + 1]), "sha256")
-        output += block
-    return output[:length]
+    return HKDF(SHA256(), SIZE, None, purpose).derive(secret)

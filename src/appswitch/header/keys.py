@@ -4,35 +4,28 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Sequence
-from hashlib import sha256
 
 KEY_SIZE, ID_SIZE, MAC_SIZE = 32, 4, 16
-_BLOCK = 64
 
 
 def _expand(key: bytes, info: bytes) -> bytes:
-    """The first block of HKDF-Expand with SHA-256 (RFC 5869, 2.3)."""
+    """The first block of HKDF-Expand with SHA-256 (RFC 5869, 2.3): one HMAC, so workers need not load cryptography."""
     return hmac.digest(key, info + b"\1", "sha256")
 
 
 class Key:
     """HMAC-SHA256 (RFC 2104), truncated to 16 bytes (its section 5). `id` names the key in a header."""
 
-    __slots__ = ("_inner", "_outer", "id")
+    __slots__ = ("_hmac", "id")
 
     def __init__(self, key: bytes) -> None:
         self.id = _expand(key, b"id")[:ID_SIZE]
-        padded = _expand(key, b"mac").ljust(_BLOCK, b"\0")
-        # the two halves of HMAC with the key taken in already: twice as fast as hmac.digest
-        self._inner = sha256(bytes(byte ^ 0x36 for byte in padded))
-        self._outer = sha256(bytes(byte ^ 0x5C for byte in padded))
+        self._hmac = hmac.new(_expand(key, b"mac"), digestmod="sha256")
 
     def mac(self, data: bytes) -> bytes:
-        inner = self._inner.copy()
-        inner.update(data)
-        outer = self._outer.copy()
-        outer.update(inner.digest())
-        return outer.digest()[:MAC_SIZE]
+        state = self._hmac.copy()  # faster than taking the key in again
+        state.update(data)
+        return state.digest()[:MAC_SIZE]
 
 
 class KeyRing:

@@ -16,10 +16,10 @@ _LOOPBACK = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:[0-9]{1,5})?", re.IGN
 
 def check_site(request: Request) -> None:
     """Refused when the request names another host (DNS rebinding), or another site has made it."""
-    hosts = [str(host) for host in request.headers.get_all("Host", [])]
-    if len(hosts) != 1 or not _LOOPBACK.fullmatch(hosts[0]):
+    host = request.headers.get("host", "")
+    if not _LOOPBACK.fullmatch(host):
         raise Refused(HTTPStatus.FORBIDDEN, "this page answers only at 127.0.0.1 and localhost")
-    if any(origin != f"http://{hosts[0]}" for origin in request.headers.get_all("Origin", [])):
+    if request.headers.get("origin") not in (None, f"http://{host}"):
         raise Refused(HTTPStatus.FORBIDDEN, "this page does not answer other sites")
 
 
@@ -46,7 +46,7 @@ class Access:
 
     def check(self, request: Request) -> str:
         """What the request's path has after the page's own. Refused without the cookie."""
-        cookies = str(request.headers.get("Cookie", "")).split(";")
+        cookies = request.headers.get("cookie", "").split(";")
         if not any(_same(cookie.strip(), self._cookie) for cookie in cookies) or not request.path.startswith(self.path):
             raise Refused(HTTPStatus.FORBIDDEN, "open the last link that `appswitch ui` printed")
         return request.path.removeprefix(self.path)

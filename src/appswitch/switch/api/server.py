@@ -88,7 +88,7 @@ def _ask(run_dir: RunDir, caller: int, message: wire.Message) -> Any:
 
 
 def _metrics(request: Request, families: list[metrics.Family]) -> Response:
-    media_type = metrics.media_type(str(request.headers.get("Accept", "")))
+    media_type = metrics.media_type(request.headers.get("accept", ""))
     return Response(metrics.text(families, media_type).encode(), media_type)
 
 

@@ -1,8 +1,7 @@
-"""An HTTP server with limits, on the standard library's: a thread for each connection, one request on each."""
+"""An HTTP server with limits, on h11's parser: a thread for each connection, one request on each."""
 
 from __future__ import annotations
 
-import io
 import json
 import logging
 import re
@@ -14,9 +13,9 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from email.message import Message
 from http import HTTPStatus
-from http.server import BaseHTTPRequestHandler
+
+import h11
 
 from appswitch.switch import wire
 
@@ -30,16 +29,20 @@ PATIENCE = 10.0
 #: Connections at a time: to one listener, and of one user or address.
 CONNECTIONS, CONNECTIONS_OF_PEER = 256, 32
 _END_OF_HEAD = re.compile(rb"\n\r?\n")
+_ORIGIN = re.compile(r"^https?://[^/?]*", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """`path` and `query` are still percent-encoded. `uid`: who called, on a Unix socket."""
+    """`path` and `query` are still percent-encoded. `uid`: who called, on a Unix socket.
+
+    `headers` has lower-case names. The values of a repeated header are joined by commas.
+    """
 
     method: str
     path: str
     query: str
-    headers: Message
+    headers: Mapping[str, str]
     uid: int | None = None
 
 
@@ -149,26 +152,24 @@ def _receive_head(sock: socket.socket) -> bytes:
     return data
 
 
-class _Parser(BaseHTTPRequestHandler):
-    """The standard library's parser of requests, without a socket."""
-
-    def __init__(self, head: bytes) -> None:
-        self.rfile = io.BytesIO(head)
-        self.raw_requestline = self.rfile.readline()
-
-    def send_error(self, code: int, message: str | None = None, explain: str | None = None) -> None:
-        """`parse_request` returns False after it."""
-
-
 def parse(head: bytes, uid: int | None = None) -> Request:
     """The request that begins with these bytes. Refused."""
     if len(head) > HEAD_LIMIT:
         raise Refused(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, f"a request may have {HEAD_LIMIT} bytes at most")
-    parser = _Parser(head)
-    if not parser.parse_request():
-        raise Refused(HTTPStatus.BAD_REQUEST, "this is no request of HTTP/1.1")
-    path, _, query = parser.path.partition("?")
-    return Request(parser.command, path, query, parser.headers, uid)
+    if b"\nhost:" not in head.lower():  # h11 would refuse it, but scripts that write requests by hand omit it
+        head = head.replace(b" HTTP/1.1", b" HTTP/1.0", 1)
+    parser, request = h11.Connection(h11.SERVER), None
+    parser.receive_data(head)
+    with suppress(h11.ProtocolError, ValueError):
+        request = parser.next_event()
+    if not isinstance(request, h11.Request):
+        raise Refused(HTTPStatus.BAD_REQUEST, "malformed HTTP request")
+    headers: dict[str, str] = {}
+    for raw_name, raw_value in request.headers:
+        name, value = raw_name.decode(), raw_value.decode("latin-1")
+        headers[name] = f"{headers[name]}, {value}" if name in headers else value
+    path, _, query = _ORIGIN.sub("", request.target.decode()).partition("?")
+    return Request(request.method.decode(), "/" + path.lstrip("/"), query, headers, uid)
 
 
 def _send(sock: socket.socket, response: Response, *, head_only: bool = False) -> None:
