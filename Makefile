@@ -1,7 +1,7 @@
 # Every target works from a bare clone: it does its own set-up first.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help venv dev core lock another demo demo-cluster test test-no-core oldest compat differential soak pictures suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway bench-policy bench-health bench-flows test-new-docker sim packages test-packages kernels pythons clean
+.PHONY: help venv dev core lock another demo demo-cluster test test-slow test-all test-no-core oldest compat differential soak pictures suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway bench-policy bench-health bench-flows test-new-docker sim packages test-packages kernels pythons clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -71,14 +71,20 @@ demo-cluster: venv ## Show one application over three hosts (as root)
 	@tools/debian-packages.sh curl iproute2 redis-server >/dev/null
 	@$(VENV_PYTHON) tools/demo_cluster.py
 
-# Most of a test is waiting: five processes keep two cores busy.
-test: core ## Run every test; installs the programs they need from Debian when it may
-	@left_out="$$(tools/debian-packages.sh --for-tests)" && \
-	  APPSWITCH_LEFT_OUT="$$left_out" $(VENV_PYTHON) -m pytest -n "$${APPSWITCH_TEST_JOBS:-$$(($$(nproc) * 5 / 2))}" --dist loadfile $(PYTEST_ARGS)
+# $(call pytest,PACKAGES,ARGUMENTS). Most of a test is waiting: six processes keep two cores busy.
+pytest = left_out="$$(tools/debian-packages.sh $(1))" && APPSWITCH_LEFT_OUT="$$left_out" \
+  $(VENV_PYTHON) -m pytest -n "$${APPSWITCH_TEST_JOBS:-$$(($$(nproc) * 3))}" --dist loadfile $(2) $(PYTEST_ARGS)
 
-test-no-core: ## The tests of trapped calls again, with Python alone
-	@APPSWITCH_WITHOUT=core $(MAKE) --no-print-directory test \
-	  PYTEST_ARGS="--one-mode tests/trap tests/service tests/hostile tests/security $(PYTEST_ARGS)"
+test: core ## The quick tests; installs up to eight small Debian packages when it may
+	@$(call pytest,--for-quick-tests,-m 'not slow')
+
+test-slow: core ## All other tests; installs Docker, Chromium and servers (2.5 GB), but starts no service
+	@$(call pytest,--for-tests,-m slow)
+
+test-no-core: core ## The tests of trapped calls, with Python alone
+	@export APPSWITCH_WITHOUT=core && $(call pytest,--for-tests,--one-mode tests/trap tests/hostile tests/security)
+
+test-all: test test-slow test-no-core ## Every test
 
 test-new-docker: dev ## Docker's tests with Debian 13's Docker 26, or with the programs in DOCKER_DIR (as root)
 	@tools/debian-packages.sh --for-tests >/dev/null

@@ -6,7 +6,6 @@ import shutil
 import signal
 import tempfile
 import zlib
-from collections import Counter
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 
@@ -20,7 +19,7 @@ from support.native import Native
 from support.program import wait_until
 from support.switch import Switch, open_switches
 
-pytest_plugins = ["support.flaky"]
+pytest_plugins = ["support.flaky", "support.tiers"]
 
 _HOST_FILES = ("/etc/resolv.conf", "/etc/nsswitch.conf", "/etc/hosts")
 
@@ -28,7 +27,7 @@ _HOST_FILES = ("/etc/resolv.conf", "/etc/nsswitch.conf", "/etc/hosts")
 def pytest_configure(config: pytest.Config) -> None:
     """Make the suite depend neither on how it was started nor on how fast the machine is."""
     if hasattr(config.option, "loadscopereorder"):
-        config.option.loadscopereorder = False  # by the number of tests alone: pytest_collection_modifyitems does more
+        config.option.loadscopereorder = False  # by the number of tests alone: support/tiers.py does more
     # Programs inherit ignored signals, which a shell sets for jobs in the background (`nohup`, `&`): begin anew.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     for number in (signal.SIGHUP, signal.SIGQUIT):
@@ -45,71 +44,32 @@ def pytest_configure(config: pytest.Config) -> None:
     hypothesis.settings.load_profile("suite")
 
 
-#: Files of few tests that take long, the longest first. Begun last they would leave the other processes without work.
-_LONG = (
-    "compat/test_quick.py",
-    "containers/test_docker_network.py",
-    "containers/test_docker.py",
-    "containers/test_docker_rights.py",
-    "containers/test_podman.py",
-    "core/test_core_build.py",
-    "hosts/test_hosts_serf.py",
-    "hosts/test_hosts_join.py",
-    "hosts/test_hosts_keys.py",
-    "hosts/test_cluster_joining.py",
-    "hosts/test_hosts_released.py",
-    "gossip/test_gossip_serf.py",
-    "service/test_service_released.py",
-    "hosts/test_hosts_apart.py",
-    "hosts/test_hosts_streams.py",
-    "hosts/test_hosts_table.py",
-    "hosts/test_cluster_claims.py",
-    "hosts/test_hosts_figure1.py",
-    "gossip/test_gossip_scale.py",
-    "service/test_service_upgrade.py",
-    "hosts/test_hosts_upgrade.py",
-    "hosts/test_hosts_adversity.py",
-    "hosts/test_hosts_range.py",
-    "gossip/test_gossip_alertmanager.py",
-    "service/test_service_kills.py",
-)
-
-
-#: Here it matters who owns what: these run in every mode.
+#: Here it matters who owns what: the slow tier runs these in their other modes too.
 _OWNERSHIP = ("security", "cli", "switch", "hostile")
 
 
-def _in_one_mode(items: list[pytest.Item]) -> tuple[list[pytest.Item], list[pytest.Item]]:
-    """(those to run, the others): of a test that has several modes one, which another test has not."""
-    found: dict[tuple[str, ...], list[pytest.Item]] = {}
+def _in_other_modes(items: list[pytest.Item]) -> list[pytest.Item]:
+    """All variants but one of each test that runs in several modes. Which one stays differs from test to test."""
+    variants: dict[tuple[str, ...], list[pytest.Item]] = {}
     for item in items:
         parameters = item.callspec.params if isinstance(item, pytest.Function) and hasattr(item, "callspec") else {}
-        chosen = next((value for value in parameters.values() if isinstance(value, Mode)), None)
-        if chosen is None or item.path.parent.name in _OWNERSHIP:
-            found[(item.nodeid,)] = [item]
-        else:
-            rest = [word for word in item.nodeid.replace("[", "-").rstrip("]").split(f"-{chosen}") if word]
-            found.setdefault(tuple(rest), []).append(item)
-    run = [same[zlib.crc32(repr(test).encode()) % len(same)] for test, same in found.items()]
-    kept = {id(item) for item in run}
-    return [item for item in items if id(item) in kept], [item for item in items if id(item) not in kept]
+        if mode := next((value for value in parameters.values() if isinstance(value, Mode)), None):
+            rest = [word for word in item.nodeid.replace("[", "-").rstrip("]").split(f"-{mode}") if word]
+            variants.setdefault(tuple(rest), []).append(item)
+    for test, same in variants.items():
+        del same[zlib.crc32(repr(test).encode()) % len(same)]
+    return [item for same in variants.values() for item in same]
 
 
+@pytest.hookimpl(tryfirst=True)  # before -m selects by marker
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """In a process of several: the long files first, then those of the most tests."""
     if config.option.one_mode:
-        items[:], left_out = _in_one_mode(items)
-        config.hook.pytest_deselected(items=left_out)
-    if "PYTEST_XDIST_WORKER" not in os.environ:
-        return
-    counts = Counter(item.path for item in items)
-
-    def place(item: pytest.Item) -> tuple[int, int, str]:
-        path = item.path.as_posix()
-        long = next((place for place, name in enumerate(_LONG) if path.endswith("/" + name)), len(_LONG))
-        return long, -counts[item.path], path
-
-    items.sort(key=place)
+        others = _in_other_modes(items)
+        for item in others:
+            item.add_marker("slow")
+        left_out = {item for item in others if item.path.parent.name not in _OWNERSHIP}
+        items[:] = [item for item in items if item not in left_out]
+        config.hook.pytest_deselected(items=list(left_out))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -132,9 +92,6 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     not_run = ", ".join(map(str, modes.impossible()))
     if not_run:
         terminalreporter.write_line(f"Not run, because they need root: modes {not_run}", yellow=True)
-    left_out = ", ".join(sorted(needs.left_out()))
-    if left_out:
-        terminalreporter.write_line(f"Not run, because they could not be installed: tests with {left_out}", yellow=True)
 
 
 @pytest.hookimpl(wrapper=True)

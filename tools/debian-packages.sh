@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Install the Debian packages named on the command line, or with --for-tests those the test suite needs.
+# Install the Debian packages named on the command line, or those of `make test` (--for-quick-tests) or of all
+# tests (--for-tests).
 #
 # Only what is missing is installed, and only by root or through a sudo that asks no password.  What stays missing is
 # named on standard output, one line; everything said to a person goes to standard error.  Services that come with a
@@ -35,7 +36,6 @@ openssh-server  sshd
 openssh-client  ssh
 vsftpd          vsftpd
 serf            serf
-prometheus-alertmanager  prometheus-alertmanager
 libpython3.11-testsuite  -
 docker.io       dockerd
 containerd      containerd
@@ -52,9 +52,9 @@ zsh             zsh
 fish            fish
 groff-base      groff
 '
-services='nginx redis-server iperf3 serf prometheus-alertmanager postgresql haproxy apache2 apache-htcacheclean mariadb
+services='nginx redis-server iperf3 serf postgresql haproxy apache2 apache-htcacheclean mariadb
   memcached nats-server ssh rsync vsftpd named inetutils-inetd epmd docker containerd podman podman-restart podman-auto-update
-  cni-dhcp prometheus'
+  cni-dhcp prometheus nftables'
 
 say() { printf '%s\n' "$*" >&2; }
 
@@ -137,6 +137,8 @@ fi
 
 if [[ ${1:-} == --for-tests ]]; then
   mapfile -t wanted < <(awk 'NF { print $1 }' <<<"$for_tests")
+elif [[ ${1:-} == --for-quick-tests ]]; then
+  wanted=(gcc libc6-dev python3-dev curl iproute2 nftables procps busybox-static)
 else
   wanted=("$@")
 fi
@@ -163,6 +165,6 @@ elif [[ $EUID -eq 0 ]] || sudo -n true 2>/dev/null; then
   [[ ${#missing[@]} -eq 0 ]] || echo "${missing[*]}"
 else
   say "Left out, because installing needs root: ${missing[*]}"
-  say "To have them: sudo apt-get install ${missing[*]}"
+  say "To install them without starting their services: sudo $0 ${missing[*]}"
   echo "${missing[*]}"
 fi

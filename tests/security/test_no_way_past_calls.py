@@ -149,7 +149,7 @@ def test_call_tables_of_i386_and_x32(shared: Switch, c_program: Callable[..., Pa
         assert canary.connections() == list(native.seen.values()).count("done")
 
 
-@pytest.mark.skipif(os.uname().machine != "x86_64", reason="x86-64's")
+@pytest.mark.x86_64
 def test_a_program_built_for_i386_does_not_even_get_to_its_end(shared: Switch, public: Path, tmp_path: Path) -> None:
     source, target = tmp_path / "i386.c", public / "i386"
     source.write_text(_EXIT_WITH_7)

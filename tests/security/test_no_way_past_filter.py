@@ -40,7 +40,7 @@ def test_a_foreign_call_table_is_not_there() -> None:
         assert run(number, 2, 1, arch=arch) == ERRNO | errno.ENOSYS
 
 
-@pytest.mark.skipif(MACHINE != "x86_64", reason="x32 is x86-64's")
+@pytest.mark.x86_64
 def test_x32_is_not_there() -> None:
     for number in (*range(600), 0x3FFFFFFF, 0x7FFFFFFF, 0xBFFFFFFF):
         assert run(0x40000000 | number, 2, 1) == ERRNO | errno.ENOSYS

@@ -44,24 +44,27 @@ _PACKAGES = {
     "zsh": "zsh",
     "fish": "fish",
     "groff": "groff-base",
-    "prometheus-alertmanager": "prometheus-alertmanager",
 }
 
+#: What `make test` installs (tools/debian-packages.sh), or every Debian system has.
+_QUICK_PACKAGES = {"gcc", "curl", "iproute2", "nftables", "busybox-static", "util-linux"}
+#: Whether the running test belongs to `make test`.
+quick_only = False
 
 #: The commit of each released version. Today's code must work with all of them.
 RELEASES = {"0.1.0": "32d0972", "0.2.0": "e2056b1"}
-_NO_RELEASED = f"the released version (this copy's history lacks {RELEASES['0.1.0']})"
+NO_RELEASED = f"the released version (this copy's history lacks {RELEASES['0.1.0']})"
 
 
 def left_out() -> set[str]:
     """What `make test` could not install, or the history does not have: tests that need it are left out."""
-    return set(os.environ.get("APPSWITCH_LEFT_OUT", "").split()) | (set() if _has_released() else {_NO_RELEASED})
+    return set(os.environ.get("APPSWITCH_LEFT_OUT", "").split()) | (set() if _has_released() else {NO_RELEASED})
 
 
 def released(place: Path, version: str = "0.1.0") -> None:
     """Put src/ of a released version there; skips the test when this copy of the repository does not have it."""
     if not _has_released():
-        pytest.skip(f"there is not {_NO_RELEASED}")
+        pytest.skip(f"there is not {NO_RELEASED}")
     place.mkdir()
     archive = subprocess.run([*_GIT, "archive", RELEASES[version], "src"], stdout=subprocess.PIPE, check=True)
     subprocess.run(["tar", "-x", "-C", place], input=archive.stdout, check=True)
@@ -85,13 +88,15 @@ def find(program: str) -> str | None:
 
     Any other absence fails the test: a missing package must not look like a passed test.
     """
+    if quick_only and _PACKAGES.get(program, "util-linux") not in _QUICK_PACKAGES:
+        pytest.fail(f"`make test` does not install {program}: mark this test as slow", pytrace=False)
     path = shutil.which(program, path=_PATH)
     if path is not None:
         return path
     package = _PACKAGES[program]
     if package in left_out():
         return None
-    pytest.fail(f"{program} is not installed: run `make test`, or apt-get install {package}", pytrace=False)
+    pytest.fail(f"{program} is not installed: run `make test-all`, or apt-get install {package}", pytrace=False)
 
 
 def need(program: str) -> str:

@@ -1,0 +1,97 @@
+"""Sorts tests into the tiers of tests/tiers.toml, and accounts for every test that is skipped."""
+
+import os
+import subprocess
+import sys
+import tomllib
+from collections import Counter
+from collections.abc import Generator
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+import pytest
+
+from . import needs
+
+TIERS: dict[str, list[str]] = tomllib.loads((Path(__file__).parents[1] / "tiers.toml").read_text())
+
+# It tries the kernel, not a switch: a bug in the switch must fail tests instead of skipping them.
+_PROBE = """
+import os
+from appswitch.linux import features, namespace, probe
+for name, reason in probe.missing().items():
+    if features.FEATURES[name].needed:
+        print(reason)
+try:
+    namespace.enter(user=os.geteuid() != 0)
+except namespace.NamespaceError as error:
+    print(error)
+"""
+
+
+def rank(test: str, tier: str) -> int | None:
+    """The position of the first pattern that matches a test's id."""
+    name = test.removeprefix("tests/")
+    return next((place for place, pattern in enumerate(TIERS[tier]) if fnmatchcase(name, f"{pattern}*")), None)
+
+
+def why_appswitch_cannot_run() -> str:
+    return subprocess.check_output([sys.executable, "-c", _PROBE], text=True).partition("\n")[0]
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--no-skips", action="store_true", help="fail every test that would be skipped")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, None, None]:
+    for item in items:
+        if rank(item.nodeid, "slow") is not None and rank(item.nodeid, "quick") is None:
+            item.add_marker("slow")
+    if os.uname().machine != "x86_64":
+        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("x86_64")])
+        items[:] = [item for item in items if not item.get_closest_marker("x86_64")]
+    yield
+    impure = [item for item in items if rank(item.nodeid, "pure") is None]
+    if impure and (reason := why_appswitch_cannot_run()):
+        for item in impure:
+            item.add_marker(pytest.mark.skip(f"AppSwitch cannot run on this machine: {reason}"))
+    if "PYTEST_XDIST_WORKER" in os.environ:
+        _start_long_files_first(items)
+
+
+def _start_long_files_first(items: list[pytest.Item]) -> None:
+    """Started last, they would leave the other processes without work."""
+    counts = Counter(item.path for item in items)
+
+    def place(item: pytest.Item) -> tuple[int, int, Path]:
+        listed = rank(item.nodeid.partition("::")[0], "slow")
+        return len(TIERS["slow"]) if listed is None else listed, -counts[item.path], item.path
+
+    items.sort(key=place)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    needs.quick_only = item.get_closest_marker("slow") is None
+
+
+def _reason(report: pytest.TestReport) -> str:
+    return report.longrepr[2].removeprefix("Skipped: ") if isinstance(report.longrepr, tuple) else report.longreprtext
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    # A source archive or a shallow clone cannot have the released versions, on any machine.
+    if report.skipped and item.config.option.no_skips and needs.NO_RELEASED not in _reason(report):
+        report.outcome, report.longrepr = "failed", f"--no-skips, but this test was skipped: {_reason(report)}"
+    return report
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    folders: dict[str, Counter[str]] = {}
+    for report in terminalreporter.stats.get("skipped", []):
+        folders.setdefault(_reason(report), Counter())[Path(report.fspath).parent.name] += 1
+    for reason, counts in sorted(folders.items()):
+        terminalreporter.write_line(f"Skipped {counts.total()} in {', '.join(sorted(counts))}: {reason}", yellow=True)
