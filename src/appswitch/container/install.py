@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 import re
 import stat
-import tempfile
 from pathlib import Path
 
+from appswitch.linux import storage
 from appswitch.model.identity import Refusal
 
 RUNTIME = "appswitch-runc"
@@ -41,23 +41,12 @@ def _check_private(folder: Path) -> None:
 
 def write(contents: dict[Path, bytes]) -> None:
     """Replace these files when all of them could be written. One that exists keeps its owner and mode. OSError."""
-    staged: dict[Path, Path] = {}
-    try:
-        for path, data in contents.items():
-            path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-            fd, name = tempfile.mkstemp(dir=path.parent, prefix=".appswitch-")
-            staged[path] = Path(name)
-            with open(fd, "wb") as file:
-                file.write(data)
-                file.flush()
-                os.fchmod(fd, 0o755 if path.name in PROGRAMS else 0o644)
-                if path.exists():
-                    old = path.stat()
-                    os.fchown(fd, old.st_uid, old.st_gid)
-                    os.fchmod(fd, stat.S_IMODE(old.st_mode))
-                os.fsync(fd)
-        for path, new in staged.items():
-            new.replace(path)
-    finally:
-        for new in staged.values():
-            new.unlink(missing_ok=True)
+    # Not ".new": that may be the administrator's own copy of an engine's settings.
+    storage.write_all([_file(path, data) for path, data in contents.items()], 0o755, f".appswitch-{os.getpid()}")
+
+
+def _file(path: Path, data: bytes) -> storage.File:
+    if not path.exists():
+        return storage.File(str(path), data, 0o755 if path.name in PROGRAMS else 0o644)
+    old = path.stat()
+    return storage.File(str(path), data, stat.S_IMODE(old.st_mode), (old.st_uid, old.st_gid))
