@@ -3,4 +3,4 @@
 ARCHITECTURE.md is the map; each package's docstring says what lives there.
 """
 
-__version__ = "0.1.0"
+__version__ = "0.3.0"

@@ -70,6 +70,12 @@ def _runtime_files(values: Values, folder: Path) -> dict[Path, bytes]:
         raise SwitchError("runc is not found: install it, or give its path with --runc")
     run_dir = client.home(values.one("--run-dir"), os.environ, 0)
     paths.check_path(run_dir)
+    try:
+        client.require(run_dir, {"containers": "containers"})
+    except client.Unsupported:
+        raise
+    except SwitchError:
+        pass  # the runtime may be installed before a switch is up
     return install.files(folder, run_dir.control, os.path.abspath(runc), wait)
 
 

@@ -13,7 +13,7 @@ from appswitch.cli.main import complain, leave_out_features, warn
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.launch import confine
 from appswitch.launch.namespace_setup import Plan
-from appswitch.switch import client, wire
+from appswitch.switch import capabilities, client, wire
 from appswitch.switch.client import Connection
 from appswitch.switch.paths import SwitchError
 
@@ -116,6 +116,7 @@ def _register(run_dir: str | None, request: wire.Message, user: User | None) -> 
         switch = _switch(run_dir, request)
         try:
             _check_master(switch, user)
+            client.require(switch.run_dir, capabilities.needed_to_run(request))
             return switch, switch.request(request)
         except client.Ended as error:
             switch.close()

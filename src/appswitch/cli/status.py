@@ -7,7 +7,7 @@ from typing import Any
 from appswitch.cli.ask import ask
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, Values
 from appswitch.cli.output import age, report
-from appswitch.switch import listings
+from appswitch.switch import capabilities, listings
 from appswitch.switch.unserved_programs import REMEDY
 from appswitch.table import counters
 from appswitch.trap import core
@@ -27,7 +27,7 @@ _DETAILS = {
 def main(values: Values) -> int:
     found, everything = listings.status(ask(values, {"op": "status"})), values.flag("--all")
     rows: list[tuple[str, object]] = [
-        ("version", found["version"]),
+        ("version", capabilities.release(found)),
         *([("core", core.in_words(found["core"]["reason"]))] if "core" in found else []),
         ("run dir", found["run_dir"]),
         ("log", found.get("log", f"{found['run_dir']}/switch.log") or "standard error, for it is in the foreground"),
@@ -100,7 +100,7 @@ restarts, processes: [{role, pid}], counters: {name: number}, core: {compiled, r
 cluster: {label, name, address, key: {name, worn (from 0 to 1)}, serf: {port, encrypted} or null} or null,
 missing: [{feature (of the kernel), since (when there is such), without (what follows)}],
 unserved (they have outlived their switch and must be started again): [{pid, uid, name, command}],
-problems (what else is wrong): [text], gateway: {roles, addresses, ports, problems} or null,
+capabilities: [text], problems (what else is wrong): [text], gateway: {roles, addresses, ports, problems} or null,
 fenced: [{program (id), name, pid, uid, reason}]}; traps, denied and strangers are the counters of that name. Fenced
 is a program that made a worker wait: it is served by one of its own. range: where names get their addresses.""",
 )

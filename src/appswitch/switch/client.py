@@ -5,15 +5,19 @@ Pure standard library: `appswitch run` imports it.
 
 from __future__ import annotations
 
+import os
 import socket
 import struct
 from collections.abc import Mapping, Sequence
 
-from appswitch.switch import paths, wire
+from appswitch.switch import capabilities, paths, wire
 from appswitch.switch.paths import RunDir, SwitchError
 
 #: Seconds that any one answer may take.
 TIMEOUT = 20.0
+#: How every version begins its reply to an unknown operation.
+_UNKNOWN_OPERATION = "the switch does not know this request"
+_UPGRADE = "run `appswitch up --upgrade` as the switch's owner (programs keep running), then try again"
 
 
 class Ended(SwitchError):
@@ -22,6 +26,10 @@ class Ended(SwitchError):
 
 class Refused(SwitchError):
     """The switch has answered that it does not do this."""
+
+
+class Unsupported(Refused):
+    """The switch is too old for this request."""
 
 
 class Connection:
@@ -81,6 +89,8 @@ class Connection:
 
     def _granted(self, reply: wire.Message) -> wire.Message:
         if not reply.get("ok"):
+            if str(reply.get("error")).startswith(_UNKNOWN_OPERATION):
+                raise Unsupported(f"the switch in {self.run_dir} is too old for this command: {_UPGRADE}")
             raise Refused(str(reply.get("error") or "the switch refused without giving a reason"))
         return reply
 
@@ -136,6 +146,30 @@ def connect(run_dir: RunDir, *, uid: int) -> Connection | None:
             "for whoever runs a switch sees all that its programs do"
         )
     return connection
+
+
+def request(run_dir: RunDir, message: wire.Message) -> wire.Message:
+    """Send one request on a new connection to a switch that is known to be up. Raises SwitchError."""
+    connection = connect(run_dir, uid=os.geteuid())
+    if connection is None:
+        raise Ended(f"the switch in {run_dir} has just ended: try again")
+    with connection:
+        return connection.request(message)
+
+
+def require(run_dir: RunDir, needed: Mapping[str, str]) -> None:
+    """Raises Unsupported if the switch lacks a capability. `needed` maps each option to the capability it needs."""
+    if not needed:
+        return
+    try:
+        status = request(run_dir, {"op": "capabilities"})["result"]  # cheaper than `status`, which forks
+    except Unsupported:
+        status = request(run_dir, {"op": "status"})["result"]
+    if options := [option for option, capability in needed.items() if capability not in capabilities.of(status)]:
+        raise Unsupported(
+            f"the switch in {run_dir} is version {capabilities.release(status)}, "
+            f"which does not support {', '.join(options)}: {_UPGRADE}"
+        )
 
 
 def find(option: str | None, environ: Mapping[str, str], uid: int) -> Connection | None:

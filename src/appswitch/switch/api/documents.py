@@ -43,6 +43,7 @@ class Status(TypedDict):
     strangers: int
     workers: int
     restarts: int
+    capabilities: Annotated[list[str], "What this version of the switch supports."]
     processes: list[Process]
     problems: list[str]
     policy: Annotated[dict[str, Any], "Its id, whether it is synced, overruled versions, and errors in saving it."]

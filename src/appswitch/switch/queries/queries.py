@@ -17,7 +17,7 @@ from appswitch.model.address import unpack
 from appswitch.model.identity import Tags
 from appswitch.model.service import PROTOCOLS, TCP, UDP, Service
 from appswitch.model.states import UP
-from appswitch.switch import logfile, member_list, other_hosts, published_ports, unserved_programs
+from appswitch.switch import capabilities, logfile, member_list, other_hosts, published_ports, unserved_programs
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.policy import exchange
 from appswitch.switch.policy import health as policy_health
@@ -49,6 +49,7 @@ def status(view: View, table: Table) -> Row:
     rows = live_services(table)
     found = {
         "version": __version__,
+        "capabilities": list(capabilities.CURRENT),
         "core": core.document(),
         "run_dir": view.run_dir.path,
         "range": str(view.network),

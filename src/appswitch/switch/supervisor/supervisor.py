@@ -21,7 +21,7 @@ from functools import partial
 from appswitch import __version__
 from appswitch.model.identity import DOMAIN
 from appswitch.relay.resolver_file import ResolverFile
-from appswitch.switch import paths, wire
+from appswitch.switch import capabilities, paths, wire
 from appswitch.switch.kept import Kept, Line
 from appswitch.switch.loop import Loop
 from appswitch.switch.paths import SwitchError
@@ -283,6 +283,9 @@ class Supervisor:
         descriptors.close_all(fds)
         if operation == "register":
             self._programs.register(client, message)
+        elif operation == "capabilities":
+            result = {"version": __version__, "capabilities": capabilities.CURRENT}
+            self._control.reply(client, {"ok": True, "result": result})
         elif operation == "container":
             self._serve_runtime(client, message)
         elif operation == "drain":

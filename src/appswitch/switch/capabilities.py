@@ -1,0 +1,37 @@
+"""What a running switch can do. It may be older than the command, and it ignores options that it does not know.
+
+A switch announces its capabilities in `status`. Add one for each new request field that an older switch would ignore.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+_ADDED_IN_0_2 = ("api", "balancing", "containers", "drain", "flows", "gateways", "health", "hostname", "policy")
+CURRENT = (*_ADDED_IN_0_2, "settings")
+
+
+def release(status: Mapping[str, Any]) -> str:
+    """The switch's real version. 0.2.0 calls itself 0.1.0, but reports its gateway role."""
+    return "0.2.0" if "capabilities" not in status and "gateway" in status else str(status["version"])
+
+
+def of(status: Mapping[str, Any]) -> set[str]:
+    return set(status.get("capabilities", _ADDED_IN_0_2 if release(status) == "0.2.0" else ()))
+
+
+def needed_to_run(request: Mapping[str, Any]) -> dict[str, str]:
+    """The options in a `register` request that not every switch supports, each with the capability that it needs."""
+    options = request["options"]
+    needed = {f"--{name.replace('_', '-')}": "health" for name in options if name.startswith("health")}
+    for used, option, capability in (
+        (request["hostname"] is not None, "--hostname", "hostname"),
+        ("weight" in options, "--weight", "balancing"),
+        (options.get("balance") in ("least-connections", "hash"), f"--balance {options.get('balance')}", "balancing"),
+        (options["at"], "--at", "gateways"),
+        (options.get("egress") == "gateway", "--egress gateway", "gateways"),
+    ):
+        if used:
+            needed[option] = capability
+    return needed
