@@ -16,7 +16,7 @@ from appswitch.cluster import keys, serf, underlay
 from appswitch.cluster.ring import Ring, name_of
 from appswitch.cluster.serf import SerfSettings
 from appswitch.cluster.token import ADDRESSES, Token, TokenError, decode, encode, new_label
-from appswitch.linux import addresses
+from appswitch.linux import addresses, storage
 from appswitch.model.number import span, whole
 from appswitch.switch import paths
 from appswitch.switch.paths import RunDir, SwitchError
@@ -26,6 +26,7 @@ LAN, WAN, LOCAL = "lan", "wan", "local"
 TIMINGS = (LAN, WAN, LOCAL)
 _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?")
 _STATE = "/var/lib/appswitch"
+MAX_SEEDS = 16
 
 Address = tuple[str, int]
 
@@ -49,12 +50,33 @@ class Wish:
         return any(value is not None for value in asdict(self).values())
 
 
+class SavedOption(NamedTuple):
+    """An option of `up` as it was given.
+
+    `file`: the settings file that had it, if any. `overrides`: digests of the values that it took precedence over.
+    """
+
+    values: tuple[str, ...]
+    file: str = ""
+    overrides: tuple[str, ...] = ()
+
+
+def saved_options(document: Any) -> dict[str, SavedOption]:
+    """Parse their JSON form. Raises TypeError or ValueError if it is malformed."""
+    return {
+        str(name): SavedOption(tuple(map(str, values)), str(file), tuple(map(str, overrides)))
+        for name, (values, file, overrides) in dict(document).items()
+    }
+
+
 @dataclass(frozen=True, slots=True)
 class Membership:
     """A member's settings. `interface` "": the address is that from which `seeds` are reached.
 
     `advertise` "": the address is told to others as it is. `seeds`: where other members listen for gossip.
     `serf`: None unless this host is a member of a Serf cluster, too. `wear`: see `cluster.wear`.
+    `token_key`: the name of the key in the last token used. `drained` and `options` (see `cli.saved_settings`) are
+    restored when the host rejoins.
     """
 
     name: str
@@ -68,6 +90,17 @@ class Membership:
     seeds: tuple[Address, ...] = ()
     serf: SerfSettings | None = None
     wear: Mapping[str, int] = field(default_factory=dict)
+    token_key: str = field(default="", compare=False)
+    drained: bool = False
+    options: Mapping[str, SavedOption] = field(default_factory=dict)
+
+    def with_seeds(self, live: Sequence[Address]) -> Membership:
+        """Keep earlier members behind the live ones: the last host to shut down may be the one that never returns."""
+        return replace(self, seeds=tuple(dict.fromkeys([*live, *self.seeds]))[:MAX_SEEDS])
+
+    def continues(self, earlier: Membership | None) -> bool:
+        """Whether the cluster has already admitted this host, under this name and with these keys."""
+        return earlier is not None and (self.label, self.name, self.ring) == (earlier.label, earlier.name, earlier.ring)
 
     def token(self, own: Address, others: Sequence[Address]) -> str:
         """The token that lets others join: this host's address first."""
@@ -95,6 +128,9 @@ class Membership:
             tuple((str(address), int(port)) for address, port in document["seeds"]),
             SerfSettings.of(document["serf"]) if document.get("serf") else None,
             {str(name): int(count) for name, count in dict(document.get("wear", {})).items()},
+            str(document.get("token_key", "")),
+            bool(document.get("drained")),
+            saved_options(document.get("options", {})),
         )
 
 
@@ -115,7 +151,8 @@ def resolve(
     if remembered is None:
         label, secret = (token.label, token.secret) if token is not None else (new_label(network), keys.new_secret())
         remembered = Membership("", label, Ring.founded(secret))
-    elif token is not None and not remembered.ring.has(name_of(token.secret)):
+    elif token is not None and name_of(token.secret) not in (*remembered.ring.known, remembered.token_key):
+        # Only a key that is new to this host: a token in a settings file outlives the removal of its key.
         remembered = replace(remembered, ring=Ring.founded(token.secret))  # the key was changed meanwhile
     found = replace(
         remembered,
@@ -127,6 +164,7 @@ def resolve(
         timings=wish.timings if wish.timings is not None else remembered.timings,
         seeds=tuple(dict.fromkeys([*(token.addresses if token is not None else ()), *remembered.seeds])),
         serf=_serf(wish, remembered.serf),
+        token_key=name_of(token.secret) if token is not None else remembered.token_key,
     )
     if wish.timings is not None and wish.timings not in TIMINGS:
         raise SwitchError(f"--timings takes {', '.join(TIMINGS[:-1])} or {TIMINGS[-1]}, not {wish.timings!r}")
@@ -235,39 +273,30 @@ def memory_path(run_dir: RunDir, environ: Mapping[str, str], uid: int) -> str:
 
 def recall(path: str) -> Membership | None:
     """What is remembered; None when nothing is. SwitchError when it cannot be read, or is another user's."""
+    remedy = "restore it from a backup, or remove it, and join again with `appswitch up --join TOKEN` and its options"
     try:
-        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
-    except FileNotFoundError:
+        with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), encoding="utf-8") as file:
+            if os.fstat(file.fileno()).st_uid != os.geteuid():
+                raise SwitchError(f"{path}, which has the cluster's key, belongs to another user: remove it")
+            return Membership.of(json.load(file))
+    except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as error:
-        raise SwitchError(f"cannot read {path}, which has the cluster's key: {error.strerror}") from None
-    with open(fd, encoding="utf-8") as file:
-        if os.fstat(fd).st_uid != os.geteuid():
-            raise SwitchError(f"{path}, which has the cluster's key, belongs to another user: remove it")
-        try:
-            return Membership.of(json.load(file))
-        except (ValueError, KeyError, TypeError, IndexError):
-            raise SwitchError(f"{path} does not hold a cluster's key any more: remove it, and join again") from None
+        raise SwitchError(f"cannot read {path}, which has the cluster's key ({error.strerror}): {remedy}") from None
+    except (ValueError, LookupError, TypeError, OverflowError, RecursionError):
+        raise SwitchError(f"{path}, which has the cluster's key, is damaged: {remedy}") from None
 
 
 def remember(path: str, membership: Membership) -> None:
-    """Keep it, readable by this user alone. OSError."""
-    os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
-    new = f"{path}.new"
-    try:
-        os.unlink(new)
-    except FileNotFoundError:
-        pass
-    fd = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-    with open(fd, "w", encoding="utf-8") as file:
-        json.dump(membership.document(), file)
-    os.replace(new, path)
+    """Save it, readable by this user alone. Raises OSError."""
+    storage.write_atomically(path, json.dumps(membership.document()).encode())
 
 
 def forget(path: str) -> bool:
-    """Whether there was anything to forget."""
+    """Whether there was anything to forget. Raises SwitchError if the file stays."""
     try:
-        os.unlink(path)
-    except FileNotFoundError:
-        return False
-    return True
+        return storage.remove_durably(path)
+    except OSError as error:
+        raise SwitchError(
+            f"cannot remove {path} ({error.strerror}), so this host stays a member: fix that, then try again"
+        ) from None

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import ipaddress
-from dataclasses import dataclass, field
+import os
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from appswitch.model.gateway import GatewaySettings
@@ -20,7 +22,8 @@ class Settings:
     `cluster`: of which it is to be a member from the start, with `must_join` only if one of the seeds takes it;
     `memory`: the file that keeps the membership. `missing`: features that this kernel lacks, and what follows.
     `per_user`: programs that a user may have at a time. `egress`: of programs that do not choose.
-    `metrics`: the address and port for them, if any.
+    `metrics`: the address and port for them, if any. `rejoining`: it was a member before, so the seeds may be down.
+    `options`: those of `up` as they were given.
     """
 
     run_dir: RunDir
@@ -38,6 +41,34 @@ class Settings:
     egress: str = ALLOW
     gateway: GatewaySettings = field(default_factory=GatewaySettings)
     metrics: str = ""
+    rejoining: bool = False
+    options: Mapping[str, membership.SavedOption] = field(default_factory=dict)
+
+    def by_option(self, log_level: str) -> dict[str, list[str]]:
+        """The effective value of each switch option of `up`, in a form that can be compared and given again."""
+        values: dict[str, Iterable[object]] = {
+            "range": [self.network],
+            "per-user": [self.per_user],
+            "workers": [self.workers],
+            "socket-mode": [f"{self.socket_mode:04o}"],
+            "socket-group": [os.getegid() if self.socket_gid is None else self.socket_gid],
+            "share": sorted(set(self.shared)),
+            "resolver": self.upstreams,
+            "egress": [self.egress],
+            "egress-gateway": [str(self.gateway.egress).lower()],
+            "gateway": sorted(set(self.gateway.ingress)),
+            "gateway-allow": sorted({f"{uid}:{names}" for uid, names in self.gateway.publishers}),
+            "gateway-connections": [self.gateway.connections],
+            "proxy-protocol": sorted(set(self.gateway.balancers)),
+            "metrics": [self.metrics] if self.metrics else [],
+            "log-level": [log_level],
+        }
+        return {name: list(map(str, each)) for name, each in values.items()}
+
+    def with_actual_socket(self) -> Settings:
+        """With the mode and group that the running switch's control socket has. Raises OSError."""
+        found = os.stat(self.run_dir.control)
+        return replace(self, socket_mode=found.st_mode & 0o777, socket_gid=found.st_gid)
 
     def document(self) -> dict[str, Any]:
         """For the supervisors after the first, of whatever version; the cluster is told them apart from it."""
@@ -52,6 +83,7 @@ class Settings:
             "per_user": self.per_user,
             "egress": self.egress,
             "gateway": self.gateway._asdict(),
+            "options": self.options,
         }
 
     @classmethod

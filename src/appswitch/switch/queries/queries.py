@@ -87,7 +87,7 @@ def status(view: View, table: Table) -> Row:
             if entry.fenced
         ],
     }
-    return found | {"problems": problems(view, table, rows, found)}
+    return found | {"problems": [*view.cluster_problems, *problems(view, table, rows, found)]}
 
 
 def summed(counts: Iterable[dict[str, int]]) -> dict[str, int]:

@@ -35,6 +35,7 @@ class View:
     missing: tuple[tuple[str, str], ...] = ()
     #: The user who asks.
     asker: int = -1
+    cluster_problems: tuple[str, ...] = ()
 
     @property
     def host(self) -> str | None:

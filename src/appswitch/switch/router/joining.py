@@ -5,17 +5,30 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-from collections.abc import Iterator
+import logging
+import random
+import time
+from collections.abc import Callable, Iterator
 
 from appswitch.gossip.node import Node
 from appswitch.gossip.refused import GossipRefused, NameTaken, TooLarge
 
+log = logging.getLogger("appswitch.router")
+
 #: Seconds for a join that somebody waits for.
 JOIN = 8.0
+#: Seconds between attempts to reach former members: while this host is alone, and at most once it is not.
+RETRY_INTERVAL, MAX_RETRY_INTERVAL = 5.0, 60.0
+#: Seconds after which a host that is not alone gives up on the rest.
+RECONNECT_TIMEOUT = 24 * 3600.0
 
 
 class Failure(Exception):
     """The cluster cannot be joined; one sentence."""
+
+
+class Unreachable(Failure):
+    """No member has answered."""
 
 
 async def join(node: Node, seeds: list[tuple[str, int]], name: str) -> bool:
@@ -43,13 +56,37 @@ async def join(node: Node, seeds: list[tuple[str, int]], name: str) -> bool:
             "have a new token printed there by `appswitch token`"
         ) from None
     except TimeoutError:
-        answered = 0
+        answered = not is_alone(node)  # a silent seed outlasts the timeout, even if the others have answered
     if not answered:
-        raise Failure(
+        raise Unreachable(
             f"no member of the cluster can be reached at {where}: see that a switch of it is up there, and that "
             "TCP and UDP to that port are let through"
         )
     return True
+
+
+def is_alone(node: Node) -> bool:
+    return not any(member.reachable and member.name != node.local.name for member in node.members())
+
+
+async def reconnect(node: Node, seeds: list[tuple[str, int]], attempted: Callable[[], None]) -> None:
+    """Contact former members until gossip knows them all. Stopping at the first could leave the cluster in parts."""
+    interval, deadline = RETRY_INTERVAL, time.monotonic() + RECONNECT_TIMEOUT
+    while is_alone(node) or time.monotonic() < deadline:
+        known = [node.local] if is_alone(node) else node.members()
+        seeds = list(set(seeds) - {(member.address, member.port) for member in known})
+        if not seeds:
+            return
+        random.shuffle(seeds)  # only some are tried at a time, and silent ones use up the timeout
+        try:
+            async with asyncio.timeout(JOIN):
+                await node.join(seeds)
+        except (GossipRefused, TimeoutError) as error:
+            if is_alone(node):
+                log.warning("the cluster does not take us back: %s", str(error) or "no member answers")
+        attempted()
+        await asyncio.sleep(interval)
+        interval = RETRY_INTERVAL if is_alone(node) else min(2 * interval, MAX_RETRY_INTERVAL)
 
 
 @contextlib.contextmanager

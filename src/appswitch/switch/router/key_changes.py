@@ -7,7 +7,7 @@ told that they go by it: so a key seals only after every host opens it. Hosts th
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -78,7 +78,9 @@ class KeyChanges:
                     self._news.clear()
                     await self._news.wait()
         except TimeoutError:
-            pass  # the rows name those that did not hear
+            return self.rows(
+                self._without(lambda ring: ring.merge(wanted) == ring, alive=True) if action != "add" else ()
+            )
         return self.rows()
 
     async def renew(self) -> None:
@@ -96,12 +98,17 @@ class KeyChanges:
             more = f" and {len(late) - 5} more" if len(late) > 5 else ""
             raise KeyRefused(f"hosts {what}: {names}{more}; have them back first, or leave them out with --force")
 
-    def rows(self) -> list[dict[str, Any]]:
-        """Each key: its name, whether it is the primary, how worn, how many hosts have it, and which of them do not."""
+    def rows(self, unconfirmed: Sequence[Member] = ()) -> list[dict[str, Any]]:
+        """Each key: its name, whether it is the primary, how worn, how many hosts have it, and which of them do not.
+
+        Hosts that have not confirmed a `use` or a `remove` count as missing the primary.
+        """
         hosts = sum(member.state != State.LEFT for member in self._members())
         rows = []
         for name in self.ring.names:
             missing = self._without(partial(Ring.has, name=name))
+            if name == self.ring.primary:
+                missing += [member for member in unconfirmed if member not in missing]
             rows.append(
                 {
                     "key": name,

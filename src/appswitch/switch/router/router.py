@@ -10,7 +10,7 @@ host's address, {"op": "members", "addresses"} at each change of those, and {"op
 cluster's keys; the supervisor says the same back when all of this host goes by them. {"op": "serf", "keys"} tells that
 Serf's members have changed theirs, {"op": "wear", "wear"} how worn the cluster's are. Questions about keys are {"op":
 "key", "number", "action", "key", "force"}, answered by {"op": "key", "number", "reply"}. The end of the control socket,
-and SIGTERM, make it leave the cluster.
+and SIGTERM, make it leave the cluster. With "rejoin", a join that nobody answers is "joined", too.
 """
 
 from __future__ import annotations
@@ -35,7 +35,6 @@ from appswitch.cluster.wear import Wear
 from appswitch.gossip import queries, sync_messages, tags
 from appswitch.gossip.member import Event, Member, State
 from appswitch.gossip.node import Node
-from appswitch.gossip.refused import GossipRefused
 from appswitch.gossip.settings import LAN, LOCAL, WAN, NodeSettings
 from appswitch.model.event import of_keys
 from appswitch.model.number import whole
@@ -44,7 +43,7 @@ from appswitch.switch.member_list import SERF, VERSION, MemberList
 from appswitch.switch.membership import Membership
 from appswitch.switch.paths import RunDir, SwitchError
 from appswitch.switch.router.host_queries import HostQueries
-from appswitch.switch.router.joining import JOIN, Failure, join, listening
+from appswitch.switch.router.joining import Failure, Unreachable, is_alone, join, listening, reconnect
 from appswitch.switch.router.key_changes import KeyChanges
 from appswitch.switch.router.key_renewal import KeyRenewal
 from appswitch.switch.router.own_address import OwnAddress
@@ -58,8 +57,6 @@ from appswitch.table.store import Table
 log = logging.getLogger("appswitch.router")
 
 _TIMINGS = {membership.LAN: LAN, membership.WAN: WAN, membership.LOCAL: LOCAL}
-#: Seconds between tries to reach a cluster that this host was in.
-REJOIN = 5.0
 #: Seconds to tell the others that we go; the supervisor waits a little longer.
 _FAREWELL = 2.0
 #: Seconds until the rows of hosts that this router has never heard of go: another's before it wrote them.
@@ -81,6 +78,7 @@ class Router:
         self._settings = Membership.of(message["membership"])
         self._seeds = [(str(address), int(port)) for address, port in message["seeds"]]
         self._must_join = bool(message["join"])
+        self._rejoining = bool(message["rejoin"])
         self._run_dir = RunDir(run_dir)
         self._table = Table(self._run_dir.table)
         self._path = f"{run_dir}/{poke.NAME}"
@@ -180,7 +178,7 @@ class Router:
                 undo.push_async_callback(self._serf.close)
             if self._must_join:
                 undo.push_async_callback(self._abandon_join)
-                await self.join(self._seeds)
+                await self.join(self._seeds, rejoin=self._rejoining)
             undo.pop_all()
 
     async def _abandon_join(self) -> None:
@@ -211,12 +209,19 @@ class Router:
         found = ((member, whole(tags.unpack(member.meta).get(PORT_TAG, ""), 1, 65535)) for member in self._others())
         return [(member.address, port) for member, port in found if port is not None]
 
-    async def join(self, seeds: list[tuple[str, int]]) -> None:
-        """Get into the cluster by one of these. Failure says why not."""
+    async def join(self, seeds: list[tuple[str, int]], *, rejoin: bool) -> None:
+        """Get into the cluster by one of these. Failure says why not. With `rejoin`, all of them may be down."""
         began = asyncio.get_running_loop().time()
-        if await join(self._node, seeds, self._settings.name):
-            self._replication.announce()
-            await self._gate.require(began)
+        try:
+            if await join(self._node, seeds, self._settings.name):
+                self._replication.announce()
+                await self._gate.require(began)
+        except Unreachable:
+            if not rejoin:
+                raise
+            if new := [seed for seed in seeds if seed not in self._seeds]:
+                self._seeds = [*self._seeds, *new]
+                self._start(reconnect(self._node, new, self._replication.announce))
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
         """Attend to the table, the host's addresses and the members from now on."""
@@ -240,15 +245,13 @@ class Router:
 
     async def _keep_trying(self) -> None:
         """Reach the cluster that we were in; from then on the gossip sees to it."""
-        while not self._must_join and self._seeds and not any(self._others()):
-            try:
-                async with asyncio.timeout(JOIN):
-                    await self._node.join(self._seeds)
-            except (GossipRefused, TimeoutError) as error:
-                log.warning("the cluster does not take us back: %s", error)
+
+        def attempted() -> None:
             self._gate.seeds_tried()
             self._replication.announce()
-            await asyncio.sleep(REJOIN)
+
+        if self._rejoining or not self._must_join:
+            await reconnect(self._node, self._seeds, attempted)
         self._gate.seeds_tried()
 
     def _others(self) -> list[Member]:
@@ -304,15 +307,16 @@ class Router:
             return
         message = json.loads(data)
         if message["op"] == "join":
-            self._start(self._join_more([(str(address), int(port)) for address, port in message["seeds"]]))
+            seeds = [(str(address), int(port)) for address, port in message["seeds"]]
+            self._start(self._join_more(seeds, rejoin=message["rejoin"]))
         elif message["op"] == "ring":
             self._in_use(Ring.of(message["ring"]))
         elif message["op"] == "key":
             self._start(self._answer_about_keys(message))
 
-    async def _join_more(self, seeds: list[tuple[str, int]]) -> None:
+    async def _join_more(self, seeds: list[tuple[str, int]], *, rejoin: bool) -> None:
         try:
-            await self.join(seeds)
+            await self.join(seeds, rejoin=rejoin)
             self._tell({"op": "joined"})
         except Failure as error:
             self._tell({"op": "failed", "reason": str(error)})

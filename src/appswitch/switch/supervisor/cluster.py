@@ -8,6 +8,7 @@ import os
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping
+from contextlib import closing
 from dataclasses import fields, replace
 from functools import partial
 from ipaddress import IPv4Network
@@ -16,6 +17,7 @@ from typing import Any
 from appswitch.cluster import keys
 from appswitch.cluster.ring import KeyRefused, Ring, parse
 from appswitch.cluster.wear import worn
+from appswitch.model import draining, states
 from appswitch.model.node import Node
 from appswitch.switch import address_range, membership, wire
 from appswitch.switch.membership import Membership, Wish
@@ -23,6 +25,7 @@ from appswitch.switch.paths import SwitchError
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
+from appswitch.switch.supervisor.membership_file import MembershipFile
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
@@ -41,7 +44,7 @@ class Cluster:
     """The router runs while this switch is a member. `memory`: the file that keeps the membership over its end."""
 
     def __init__(self, context: Context, memory: str) -> None:
-        self._run_dir, self._memory = context.run_dir, memory
+        self._run_dir, self._file = context.run_dir, MembershipFile(memory)
         self._keeper, self._children, self._control = context.keeper, context.children, context.control
         self.router, self._workers, self._relay = context.roles.router, context.roles.workers, context.roles.relay
         self._gateway = context.roles.gateway
@@ -50,6 +53,9 @@ class Cluster:
         self.membership: Membership | None = None
         self._node = Node()
         self._must_join = False
+        #: The pending join succeeds even if no member answers; it fails if it cannot be saved.
+        self._rejoining = self._must_save = False
+        #: The members that were last known to be alive.
         self._join_seeds: list[membership.Address] = []
         self._leaving = False
         #: Until when the router may take for what somebody waits for; None: nobody waits.
@@ -77,8 +83,14 @@ class Cluster:
 
     # turning it on and off -------------------------------------------------------------------------------
 
-    def begin(self, settings: Membership, *, must_join: bool) -> None:
-        """Become a member: start the router. `must_join`: one of the seeds must take us."""
+    def begin(self, settings: Membership, *, must_join: bool, rejoining: bool = False) -> None:
+        """Become a member: start the router. `must_join`: a seed must take us, or with `rejoining` none refuse us."""
+        if settings.drained:
+            with closing(Table(self._run_dir.table)) as table:
+                table.marks.put([states.HOST], states.DRAIN, draining.Request(draining.DRAIN).mark(0))
+        settings = self._with_host_state(settings)
+        self._file.load()
+        self._rejoining, self._must_save = rejoining, not self._file.restores(settings)
         self.membership, self._must_join, self.failure, self._leaving = settings, must_join, None, False
         self._join_seeds = list(settings.seeds)
         if not settings.seeds:
@@ -90,11 +102,35 @@ class Cluster:
         """Be the member that a supervisor before this one was, if it was."""
         item = self._keeper.kept.get("cluster")
         if item is not None:
-            self.membership = Membership.of(item.document["membership"])
+            self.membership = self._with_host_state(Membership.of(item.document["membership"]))
             self._node = Node.of(item.document["node"])
             self._join_seeds = list(self.membership.seeds)
+            self._file.load()
+            if not self._file.restores(self.membership):
+                self._remember()
             self._tell_workers()
             self._children.start(self.router)
+
+    def save_host_state(self) -> None:
+        """Save the host's drain and options with its membership, if it has one. Raises SwitchError if that fails."""
+        if self.membership is None or self._leaving:
+            return
+        before, self.membership = self.membership, self._with_host_state(self.membership)
+        if self._must_save or (before == self.membership and self._file.restores(before)):
+            return
+        self._remember()
+        if not self._file.restores(self.membership):
+            raise SwitchError(f"this is in effect now, but a restart would undo it; {self._file.error}")
+
+    def _with_host_state(self, member: Membership) -> Membership:
+        with closing(Table(self._run_dir.table)) as table:
+            drained = states.DRAIN in table.marks.of(states.HOST)
+        options = self._keeper.kept["settings"].document.get("options", {})
+        return replace(member, drained=drained, options=membership.saved_options(options))
+
+    def problems(self) -> tuple[str, ...]:
+        """For `status`."""
+        return (f"a restart would lose recent changes; {self._file.error}",) if self._file.error else ()
 
     def handle(self, client: Client, message: wire.Message) -> None:
         """`join`, `leave`, `token` or `key`, of root or the switch's user. SwitchError."""
@@ -113,16 +149,16 @@ class Cluster:
             self._asked[self._ask_about_keys(message)] = client
         else:
             if operation == "join":
-                self._join(_wish(message))
+                self._join(_wish(message), rejoin=message.get("rejoin") is True)
             else:
                 self._leave()
             self._waiting.append(client)
         self._control.release(client)  # it may take longer than clients are given
         client.busy = True
 
-    def _join(self, wish: Wish) -> None:
+    def _join(self, wish: Wish, *, rejoin: bool) -> None:
         if self.membership is None:
-            remembered = membership.recall(self._memory)
+            remembered = membership.recall(self._file.path)
             name = partial(membership.default_name, self._run_dir)
             settings = membership.resolve(wish, remembered, name, self._network)
             self.begin(settings, must_join=wish.token is not None)
@@ -137,17 +173,25 @@ class Cluster:
             )
         if replace(settings, seeds=()) != replace(self.membership, seeds=()):
             raise SwitchError(
-                "this switch is a member with other settings: take it out with `appswitch leave`, then join again"
+                "this switch is a member with other settings: to change them, run `appswitch down`, then "
+                "`appswitch up` with the new ones"
             )
         self.failure, self.deadline = None, time.monotonic() + _PATIENCE
         seeds = settings.seeds if wish.token is not None else ()
-        self._children.tell(self.router, 0, {"op": "join", "seeds": seeds})
+        self._children.tell(self.router, 0, {"op": "join", "seeds": seeds, "rejoin": rejoin})
 
     def _leave(self) -> None:
         if self.membership is None:
-            if membership.forget(self._memory):
+            if membership.forget(self._file.path):
                 raise SwitchError("this switch is in no cluster; the one that it was in before is forgotten")
             raise SwitchError("this switch is in no cluster")
+        membership.forget(self._file.path)
+        self._begin_leaving(None)
+
+    def _begin_leaving(self, failure: str | None) -> None:
+        """`failure` is reported once the host is out."""
+        self._file.cancel_retry()
+        self.failure = failure
         self._leaving, self.deadline = True, time.monotonic() + (_PATIENCE if self.router.alive else 0.0)
         self.stop()
 
@@ -160,7 +204,7 @@ class Cluster:
             raise SwitchError(_NOT_IN_A_CLUSTER)
         if not self._node.address:
             raise SwitchError("this host has no address at which others reach it just now: see to its network")
-        return self.membership.token((self._node.address, self.membership.gossip_port), self.membership.seeds)
+        return self.membership.token((self._node.address, self.membership.gossip_port), self._join_seeds)
 
     def _ask_about_keys(self, message: wire.Message) -> int:
         """Have the router see to it; the number of the question. SwitchError."""
@@ -176,6 +220,10 @@ class Cluster:
                 key = (parse(key) if key is not None else keys.new_secret()).hex()
             except KeyRefused as error:
                 raise SwitchError(str(error)) from None
+        if action != "list":
+            self._remember()
+            if self._file.error:
+                raise SwitchError(f"the keys are unchanged; {self._file.error}")
         number = next(self._number)
         force = message.get("force") is True
         question = {"op": "key", "number": number, "action": action, "key": key or "", "force": force}
@@ -193,9 +241,10 @@ class Cluster:
             {
                 "op": "cluster",
                 "membership": self.membership.document(),
-                "seeds": self._join_seeds,
+                "seeds": self.membership.seeds,
                 "join": self._must_join and self.pending,
                 "starting": self.pending,
+                "rejoin": self._rejoining,
             },
         )
 
@@ -204,8 +253,7 @@ class Cluster:
         operation = message.get("op")
         if operation == "joined":
             if self.pending and not self._leaving:
-                self._remember()
-                self._settle(None)
+                self._complete_join()
         elif operation == "failed":
             log.error("the cluster: %s", message["reason"])
             if self.pending:
@@ -232,11 +280,18 @@ class Cluster:
         elif operation == "key":
             self._answer(int(message["number"]), message["reply"])
         elif operation == "members" and self.membership is not None:
-            seeds = tuple((str(address), int(port)) for address, port in message["addresses"])
-            self.membership = replace(self.membership, seeds=seeds)
-            self._join_seeds = list(seeds)
+            self._join_seeds = [(str(address), int(port)) for address, port in message["addresses"]]
+            self.membership = self.membership.with_seeds(self._join_seeds)
             if not self.pending:
                 self._remember()
+
+    def _complete_join(self) -> None:
+        self._remember()
+        if self._file.error and self._must_save:
+            self._begin_leaving(f"this host has not joined, because a restart would undo it; {self._file.error}")
+        else:
+            self._confirm()
+            self._settle(None)
 
     def _place(self, address: str, bind: str) -> None:
         """This host is there, and has these keys."""
@@ -275,8 +330,8 @@ class Cluster:
         self._confirm()
 
     def _confirm(self) -> None:
-        """Tell the router once the cluster's keys are in use all over this host."""
-        if self.membership is not None and not any(self._unanswered.values()):
+        """Tell the router once the cluster's keys are saved, and in use all over this host."""
+        if self.membership and self._file.has_keys_of(self.membership) and not any(self._unanswered.values()):
             self._children.tell(self.router, 0, {"op": "ring", "ring": self.membership.ring.document()})
 
     def _answer(self, number: int, reply: wire.Message) -> None:
@@ -294,8 +349,14 @@ class Cluster:
             self._fail("the router ended: see the switch's log")
         return self.on
 
+    def moments(self) -> list[float]:
+        return [moment for moment in (self.deadline, self._file.retry_at) if moment is not None]
+
     def due(self, now: float) -> None:
         """Do what is due."""
+        if self._file.retry_at is not None and self._file.retry_at <= now:
+            self._remember()
+            self._confirm()
         if self.deadline is not None and self.deadline <= now:
             if not self._leaving:
                 self._fail("the router does not answer: see the switch's log")
@@ -309,7 +370,11 @@ class Cluster:
         first = not self._node.host  # else it was a member already
         if first:
             self.membership = None
+            self._file.cancel_retry()
             self.stop()
+        elif not self._leaving:
+            self._remember()  # what has changed while the join was pending
+            self._confirm()
         self._settle(reason)
 
     def _left(self) -> None:
@@ -320,11 +385,10 @@ class Cluster:
             table.forget_cluster()
         finally:
             table.close()
-        membership.forget(self._memory)
         self._node = Node()
         self._tell_workers()
         log.info("this switch is in no cluster any more")
-        self._settle(None)
+        self._settle(self.failure)
 
     def _put(self) -> None:
         assert self.membership is not None
@@ -334,14 +398,11 @@ class Cluster:
     def _remember(self) -> None:
         assert self.membership is not None
         self._put()
-        try:
-            membership.remember(self._memory, self.membership)
-        except OSError as error:
-            log.warning("the cluster will be forgotten when the switch ends, for %s: %s", self._memory, error.strerror)
+        self._file.save(self.membership)
 
     def _settle(self, failure: str | None) -> None:
         """What was waited for has happened, or failed."""
-        self.failure, self.deadline = failure, None
+        self.failure, self.deadline, self._must_save = failure, None, False
         waiting, self._waiting = self._waiting, []
         for client in waiting:
             if failure is not None:

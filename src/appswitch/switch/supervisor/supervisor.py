@@ -29,7 +29,7 @@ from appswitch.switch.queries import queries
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Registry
 from appswitch.switch.settings import Settings
-from appswitch.switch.supervisor import cluster, containers, control, descriptors, run_dir_watch
+from appswitch.switch.supervisor import cluster, containers, control, descriptors, run_dir_watch, settings_request
 from appswitch.switch.supervisor.api_sockets import ApiSockets
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.children import Children
@@ -89,6 +89,7 @@ class Supervisor:
         memory = settings.memory or f"{settings.run_dir}.cluster"
         self._cluster = Cluster(context, memory)
         self._policy = PolicyUpdates(context, self._cluster, self._view, memory)
+        self._serve_settings = partial(settings_request.handle, context, self._cluster)
         self._gateway = GatewayLink(context)
         self._isolation = Isolation(self._workers, self._add_worker, self._registry, self._children)
         self._programs = Programs(context, self._cluster, self._isolation, self._shutdown)
@@ -203,7 +204,7 @@ class Supervisor:
         wanted = self._settings.cluster
         if wanted is None:
             return
-        self._cluster.begin(wanted, must_join=self._settings.must_join)
+        self._cluster.begin(wanted, must_join=self._settings.must_join, rejoining=self._settings.rejoining)
         while self._cluster.pending and not self._shutdown.begun:
             self._turn()
         failure = self._cluster.failure
@@ -259,8 +260,7 @@ class Supervisor:
         """Seconds until something is due; None when nothing is."""
         moments = [*self._children.moments(), *self._control.moments(), *self._keeper.moments()]
         moments += [*self._programs.moments(), *self._shutdown.moments(), *self._policy.moments()]
-        if self._cluster.deadline is not None:
-            moments.append(self._cluster.deadline)
+        moments += self._cluster.moments()
         return max(0.0, min(moments) - time.monotonic()) if moments else None
 
     def _on_signal(self, _: int) -> None:
@@ -296,6 +296,8 @@ class Supervisor:
             self._programs.tagging.handle(client, message)
         elif operation == "metrics":
             self._api.add_metrics(client, message)
+        elif operation == "settings":
+            self._serve_settings(client, message)
         elif operation == "down":
             self._shutdown.down(client, message)
         elif operation == "upgrade":
@@ -400,4 +402,5 @@ class Supervisor:
             self._cluster.summary(),
             self._settings.network,
             self._settings.missing,
+            cluster_problems=self._cluster.problems(),
         )

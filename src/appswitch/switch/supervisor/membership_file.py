@@ -1,0 +1,59 @@
+"""The membership on disk: what is saved, why a write has failed, and when to retry."""
+
+from __future__ import annotations
+
+import logging
+import time
+from dataclasses import replace
+
+from appswitch.switch import membership
+from appswitch.switch.membership import Membership
+from appswitch.switch.paths import SwitchError
+
+log = logging.getLogger("appswitch.supervisor")
+
+RETRY_INTERVAL = 2.0
+
+
+class MembershipFile:
+    def __init__(self, path: str) -> None:
+        self.path = path
+        self._saved: Membership | None = None
+        #: Both are set while the file is out of date.
+        self.error: str | None = None
+        self.retry_at: float | None = None
+
+    def load(self) -> None:
+        try:
+            self._saved = membership.recall(self.path)
+        except SwitchError:
+            self._saved = None  # the next save replaces it
+
+    def has_keys_of(self, member: Membership) -> bool:
+        return self._saved is not None and self._saved.ring == member.ring
+
+    def restores(self, member: Membership) -> bool:
+        """Whether the next start would bring this member back as it is, even if nothing more can be saved."""
+        return self._saved is not None and _essentials(self._saved) == _essentials(member)
+
+    def save(self, member: Membership) -> None:
+        """Sets `error` instead of raising."""
+        try:
+            membership.remember(self.path, member)
+        except OSError as error:
+            text = f"cannot save {self.path} ({error.strerror}): free some space there, or make it writable"
+            if text != self.error:
+                log.error("%s", text)
+            self.error, self.retry_at = text, time.monotonic() + RETRY_INTERVAL
+        else:
+            self._saved = member
+            self.cancel_retry()
+
+    def cancel_retry(self) -> None:
+        self.error = self.retry_at = None
+
+
+def _essentials(member: Membership) -> Membership:
+    """Without what gossip and the settings file supply again."""
+    options = {name: option for name, option in member.options.items() if not option.file}
+    return replace(member, seeds=(), wear={}, options=options)
