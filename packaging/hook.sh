@@ -10,7 +10,8 @@ case $1 in
     getent group appswitch >/dev/null || groupadd --system appswitch
     if has_systemd; then systemctl daemon-reload || true; fi
     if is_up; then
-      appswitch up --upgrade || echo 'The old switch goes on. Mend the above, then run: appswitch up --upgrade' >&2
+      appswitch up --upgrade --keep-settings ||
+        echo 'The old switch goes on. Mend the above, then run: appswitch up --upgrade' >&2
     fi
     ;;
   removing)

@@ -104,8 +104,8 @@ def test_up_twice_is_one_switch_and_down_leaves_nothing(new_switch: NewSwitch) -
     again = switch.control("up", status=0).stdout
     assert "already up" in again
     assert "--workers" not in again
-    again = switch.control("up", "--workers", "2", status=0).stdout
-    assert "keeps the settings that it was started with: --workers would" in again
+    again = switch.control("up", "--workers", "9", status=1).stderr
+    assert "requested --workers 9, but it has --workers" in again
     assert roles(switch) == before
     assert switch.control("down", status=0).stdout == "The switch is down.\n"
     last = [before.pop(role) for role in ("supervisor", "keeper")]

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import re
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from appswitch.cli import plan, settings_file
+from appswitch.cli import plan, saved_settings, settings_file
 from appswitch.cli.main import OTHER_VARIABLES, VARIABLES, warn
 from appswitch.cli.meanings import MEANINGS, YES_OR_NO, Meaning, one_of
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, suggestion
@@ -17,7 +18,7 @@ from appswitch.cluster.serf import OFF, PLAIN
 from appswitch.cluster.serf import PORT as SERF_PORT
 from appswitch.model.gateway import CONNECTIONS
 from appswitch.model.identity import DEFAULT_RANGE
-from appswitch.switch import client
+from appswitch.switch import client, membership
 from appswitch.switch.membership import GOSSIP_PORT, LAN, LOCAL, TIMINGS, WAN, Wish
 from appswitch.switch.paths import SwitchError
 from appswitch.trap.options import EGRESS
@@ -75,18 +76,41 @@ _SECRET = "(a secret)"
 
 
 class Setting(NamedTuple):
-    """Values, none when nothing is set, and where they come from; `place`: the same as errors name it."""
+    """Values, none when nothing is set, and where they come from; `place`: the same as errors name it.
+
+    `layers`: a digest of what the flag, the environment and the file each say, for those that say anything.
+    """
 
     values: tuple[str, ...]
     source: str
     place: str = ""
+    layers: tuple[str, ...] = ()
 
 
 class Settings:
-    """By their names, which are those of the flags."""
+    """By their names, which are those of the flags. `file` is the settings file, which need not exist."""
 
-    def __init__(self, found: dict[str, Setting]) -> None:
-        self.found = found
+    def __init__(self, found: dict[str, Setting], file: str = "") -> None:
+        self.found, self.file = found, file
+
+    def switch_options(self) -> list[str]:
+        """The names of all settings but those of the membership."""
+        return [name for name in self.found if _NAMES[name] in SWITCH_OPTIONS]
+
+    def is_set(self, name: str) -> bool:
+        return self.found[name].source != _DEFAULT
+
+    def is_from_file(self, name: str) -> bool:
+        return self.found[name].source == f"file {self.file}"
+
+    def with_saved(self, name: str, words: Iterable[str]) -> Settings:
+        """A copy with a value from the last start. Raises SwitchError if that is no longer valid."""
+        place = f"the saved --{name} (`appswitch up --reset {name}` drops it)"
+        try:
+            setting = Setting(tuple(_read(name, word) for word in words), "saved", place)
+        except ValueError as error:
+            raise SwitchError(f"{place}{error}") from None
+        return Settings(self.found | {name: setting}, self.file)
 
     def one(self, name: str) -> str | None:
         values = self.found[name].values
@@ -146,8 +170,16 @@ def collect(values: Values, environ: Mapping[str, str], uid: int) -> Settings:
         except ValueError as error:
             misused = UsageError if setting.place == f"--{name}" else Misused
             raise (misused if name in _MISUSED else SwitchError)(f"{setting.place}{error}") from None
-        found[name] = setting._replace(values=texts) if texts else setting
-    return Settings(found)
+        layers = {
+            "flag": values.all(f"--{name}") or None,
+            "env": environ.get(_variable(name)),
+            "file": file.values.get(name),
+        }
+        digests = tuple(
+            hashlib.sha256(ascii(one).encode()).hexdigest()[:16] for one in layers.items() if one[1] is not None
+        )
+        found[name] = setting._replace(values=texts or setting.values, layers=digests)
+    return Settings(found, file.path)
 
 
 def _given(name: str, values: Values, environ: Mapping[str, str], file: File) -> tuple[Setting, list[object]]:
@@ -239,6 +271,12 @@ def main(values: Values) -> int:
     uid = os.geteuid()
     collected = collect(values, os.environ, uid)
     run_dir = client.home(values.one("--run-dir"), os.environ, uid)
+    try:
+        last = plan.last_membership(collected, membership.memory_path(run_dir, os.environ, uid))
+    except SwitchError as error:
+        warn(str(error))
+    else:
+        collected = saved_settings.merge(collected, last.options if last else {}).settings
     plan.check_here(collected)
     source = "flag --run-dir" if values.one("--run-dir") else "environment APPSWITCH_RUN_DIR"
     if not values.one("--run-dir") and not os.environ.get("APPSWITCH_RUN_DIR"):
@@ -278,7 +316,8 @@ that before the defaults. The file has the names of the flags, as in
 
 and is the one named by --config or $APPSWITCH_CONFIG, else {_SYSTEM} for root and
 $XDG_CONFIG_HOME/appswitch/appswitch.toml (~/.config/…) for others. A token or Serf's key in it is a secret: mode 0600.
-What `up` would refuse is refused, with the place where it stands.
+What `up` would refuse is refused, with the place where it stands. FROM is `saved` for what a member of a cluster
+restores from its last start: see `appswitch up --help`.
 
 JSON: [{{name, value (a text, a list for what may be repeated, or null), from}}].""",
     words=True,

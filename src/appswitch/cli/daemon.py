@@ -15,7 +15,7 @@ from appswitch.cli import config
 from appswitch.cli.main import warn
 from appswitch.cli.options import RUN_DIR, Command, Values
 from appswitch.cli.starting import own_command
-from appswitch.linux import journal
+from appswitch.linux import journal, storage
 from appswitch.switch import client, logfile, paths
 from appswitch.switch.paths import RunDir, SwitchError
 
@@ -56,12 +56,15 @@ def _start(values: Values, run_dir: RunDir) -> str:
     digest, note = hashlib.sha256(repr(given).encode()).hexdigest(), Path(run_dir.state, "settings-digest")
     same = note.exists() and note.read_text() == digest  # a switch that somebody else has started has no note
     outdated = not same and not _end_if_unused(run_dir)
-    if _call(run_dir, "up", "--upgrade") != 0:
+    if _call(run_dir, "up", "--upgrade", "--keep-settings") != 0:
         raise SwitchError("the switch did not start: the line before says why")
     if outdated:
         warn(_OLD_SETTINGS)
         return _OLD_SETTINGS
-    note.write_text(digest)
+    try:
+        storage.write_atomically(str(note), digest.encode())
+    except OSError as error:
+        warn(f"cannot write {note} ({error.strerror}): the next restart will assume that the settings have changed")
     return f"up in {run_dir}"
 
 

@@ -8,14 +8,14 @@ from ipaddress import IPv4Network
 from typing import TYPE_CHECKING
 
 from appswitch.cli.meanings import group_id
-from appswitch.cluster import underlay
+from appswitch.cluster import token, underlay
 from appswitch.cluster.serf import OFF
 from appswitch.linux import addresses
 from appswitch.model.exposure import ANY4, ANY6
 from appswitch.model.gateway import CONNECTIONS, GatewaySettings
 from appswitch.model.identity import DEFAULT_RANGE
 from appswitch.switch import address_range, membership
-from appswitch.switch.membership import Wish
+from appswitch.switch.membership import Membership, Wish
 from appswitch.switch.paths import RunDir
 from appswitch.switch.registry import PER_USER
 from appswitch.switch.settings import Settings
@@ -61,7 +61,16 @@ def member(switch: Settings, given: Given) -> Settings:
     found = membership.resolve(wish, remembered, lambda: membership.default_name(switch.run_dir), network)
     if not has_range(given):
         network = address_range.of(found.label)
-    return replace(switch, cluster=found, must_join=wish.token is not None, network=network)
+    rejoining = found.continues(remembered)
+    # A token in the settings file has done its job after the first join, and must not delay or stop a boot.
+    must_join = wish.token is not None and not (rejoining and given.is_from_file("join"))
+    return replace(switch, cluster=found, must_join=must_join, rejoining=rejoining, network=network)
+
+
+def last_membership(given: Given, path: str) -> Membership | None:
+    """The saved membership, unless a token names another cluster. Raises SwitchError if the file is damaged."""
+    last, text = membership.recall(path), given.one("join")
+    return None if last and text and token.decode(text).label != last.label else last
 
 
 def has_range(given: Given) -> bool:

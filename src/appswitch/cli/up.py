@@ -4,28 +4,28 @@ from __future__ import annotations
 
 import logging
 import os
-import sys
 import time
-from dataclasses import asdict, replace
-from importlib import import_module
+from dataclasses import replace
 
-import appswitch
-from appswitch import __version__
-from appswitch.cli import config, plan, starting
+from appswitch.cli import already_up, config, plan, saved_settings, starting
 from appswitch.cli.main import leave_out_features, tell
-from appswitch.cli.options import RUN_DIR, Command, Option, Values
+from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.launch import confine
 from appswitch.linux import features, probe
 from appswitch.linux.features import FEATURES
-from appswitch.switch import address_range, client, daemon, paths, unserved_programs
-from appswitch.switch.kept import EARLIER, FORMAT
+from appswitch.switch import address_range, client, daemon, membership, paths, unserved_programs
 from appswitch.switch.paths import RunDir, SwitchError
 
 #: Seconds that another switch, on its way up or down, is waited for.
 _PATIENCE = 15.0
 _POLL = 0.02
-#: What a switch consists of: an upgrade must not find out too late that one of these cannot be imported.
-_NEEDED = ("switch.daemon", "switch.router.router", "relay.relay", "trap.loop")
+_RESET = Option(
+    "--reset",
+    "NAME",
+    "do not restore this option of the last start, such as gateway; or all",
+    (*(option.name.removeprefix("--") for option in config.SWITCH_OPTIONS), saved_settings.ALL),
+    many=True,
+)
 
 
 def main(values: Values) -> int:
@@ -33,20 +33,26 @@ def main(values: Values) -> int:
     leave_out_features()
     run_dir = client.home(values.one("--run-dir"), os.environ, uid)
     settings = config.collect(values, os.environ, uid)
-    switch = plan.switch(settings, run_dir, uid)
+    _check_usage(values)
     lock = _lock_or_none(run_dir, uid)
-    if lock is None and values.flag("--upgrade"):
-        return _upgrade(run_dir, uid)
     if lock is None:
-        return _already_up(run_dir, settings, uid)
+        return already_up.main(values, run_dir, settings)
     line = f"The switch is up in {run_dir}."
     try:
-        switch = replace(plan.member(switch, settings), missing=_missing(uid))
+        daemon.check_address_space()
+        last = plan.last_membership(settings, membership.memory_path(run_dir, os.environ, uid))
+        merged = saved_settings.merge(settings, last.options if last else {}, values.all("--reset"))
+        settings = merged.settings
+        switch = plan.member(plan.switch(settings, run_dir, uid), settings)
+        switch = replace(switch, missing=_missing(uid), options=merged.options)
     except BaseException:
         paths.remove(run_dir, lock)
         raise
     if switch.cluster is not None:
         line += f" This host is {switch.cluster.name} in the cluster {switch.cluster.label}."
+    line = " ".join([line, *saved_settings.summary(merged)])
+    if last is not None and last.drained:
+        line += " This host is still drained: `appswitch undrain --host .` ends that."
     if switch.cluster is not None and switch.cluster.serf is not None and not switch.cluster.serf.keys:
         line += f" Serf's members are listed unencrypted: whoever reaches port {switch.cluster.serf.port} gets in."
     if guards := [name for name, _ in switch.missing if FEATURES[name].guard]:
@@ -62,6 +68,8 @@ def main(values: Values) -> int:
     level = getattr(logging, (settings.one("log-level") or "info").upper())
     if not values.flag("--foreground"):
         daemon.serve_in_background(switch, lock, level)
+        if switch.rejoining and switch.must_join:
+            already_up.warn_if_isolated(run_dir, settings)
         return tell(line)
 
     def ready() -> None:
@@ -73,6 +81,12 @@ def main(values: Values) -> int:
         paths.remove(run_dir, lock)
         raise
     return 0
+
+
+def _check_usage(values: Values) -> None:
+    for option in (*config.SETTINGS, _RESET):
+        if values.flag("--keep-settings") and values.flag(option.name):
+            raise UsageError(f"--keep-settings and {option.name} exclude each other")
 
 
 def _missing(uid: int) -> tuple[tuple[str, str], ...]:
@@ -93,57 +107,6 @@ def _missing(uid: int) -> tuple[tuple[str, str], ...]:
             raise SwitchError(refusal)
         found[features.USER_NAMESPACES] = f"{FEATURES[features.USER_NAMESPACES].without}: {refusal}"
     return tuple(found.items())
-
-
-def _already_up(run_dir: RunDir, settings: config.Settings, uid: int) -> int:
-    line, wish = f"The switch in {run_dir} is already up.", settings.wish()
-    flags = [option.name for option in config.SWITCH_OPTIONS if option.name != "--metrics"]
-    if given := [flag for flag in flags if settings.found[flag.removeprefix("--")].source == f"flag {flag}"]:
-        line += f" It keeps the settings that it was started with: {', '.join(given)} would be for a new one."
-    if settings.found["metrics"].source == "flag --metrics":
-        with _connect(run_dir, uid) as connection:
-            connection.request({"op": "metrics", "address": settings.one("metrics")})
-        line += f" Its metrics are at http://{settings.one('metrics')}/metrics."
-    if plan.is_for_a_cluster(wish):
-        with _connect(run_dir, uid) as connection:
-            found = connection.request({"op": "join", "cluster": asdict(wish)})["result"]
-        line += f" This host is {found['name']} in the cluster {found['label']}."
-        line += f" {found['remark']}" if "remark" in found else ""
-    return tell(line)
-
-
-def _upgrade(run_dir: RunDir, uid: int) -> int:
-    """Have this version replace the one that is up."""
-    try:
-        for name in _NEEDED:
-            import_module(f"..{name}", __package__)
-    except Exception as error:
-        raise SwitchError(
-            f"version {__version__} does not work here ({error!r}): the switch in {run_dir} goes on as it is"
-        ) from None
-    request = {
-        "op": "upgrade",
-        "python": sys.executable,
-        "path": os.path.dirname(os.path.dirname(os.path.abspath(appswitch.__file__))),
-        "formats": [FORMAT, *EARLIER],
-        "version": __version__,
-    }
-    with _connect(run_dir, uid) as connection:
-        connection.request(request)
-        try:
-            connection.wait_end()
-        except TimeoutError:
-            raise SwitchError(f"the switch does not end for the new version: see {run_dir.log}") from None
-    with _connect(run_dir, uid) as connection:
-        found = connection.request({"op": "status"})["result"]["version"]
-    return tell(f"The switch in {run_dir} goes on with version {found}.")
-
-
-def _connect(run_dir: RunDir, uid: int) -> client.Connection:
-    connection = client.connect(run_dir, uid=uid)
-    if connection is None:
-        raise SwitchError(f"the switch in {run_dir} has just ended: try again")
-    return connection
 
 
 def _lock_or_none(run_dir: RunDir, uid: int) -> int | None:
@@ -167,10 +130,12 @@ def _lock_or_none(run_dir: RunDir, uid: int) -> int | None:
 COMMAND = Command(
     "up",
     "[OPTIONS]",
-    "Start the switch in the background; returns when it serves. Nothing happens when it is up already.",
+    "Start the switch in the background; returns when it serves. If it is up already, check its settings.",
     (
         Option("--foreground", "", "stay in the foreground and log to standard error"),
         Option("--upgrade", "", "have this version replace the one that is up; programs do not notice"),
+        Option("--keep-settings", "", "if a switch is up, do not compare it with the file and the environment"),
+        _RESET,
         *config.NODE_OPTIONS,
         config.JOIN,
         *config.SWITCH_OPTIONS,
@@ -183,9 +148,12 @@ With --node-interface, --advertise or --join the switch is a member of a cluster
 hosts find each other. The first host's `up` makes the cluster and its key, `appswitch token` prints what the others
 need, and --join returns when this host is a member, or says why it is not (exit code 1; nothing stays). The key and
 the token are secrets; the switch keeps the key in a file of mode 0600, and the next `up` comes back to the cluster.
+It then restores the host's drain and the options of the last start; give a new value or --reset NAME to change one.
 With --serf it is a member of a Serf cluster, too, whose agents see it live and die; `appswitch members` shows them.
 They get to know nothing else of the cluster, and nothing that they say is believed in it.
 --upgrade keeps the running switch's settings, its programs and their connections; when the new version cannot take
 over, the switch goes on as before (exit code 1). With no switch up, one is started.
+A running switch can join a cluster and add --metrics. Any other setting that differs from its own is an error (exit
+code 1), also with --upgrade: `appswitch down`, then `up`, applies it.
 Settings may stand in the environment or a file: see `appswitch config --help`.""",
 )

@@ -48,8 +48,8 @@ def difference(network: ipaddress.IPv4Network, label: str) -> str:
         return ""
     return (
         f"Names here get addresses in {network}, and the cluster was begun with {of(label)}: programs find each other, "
-        "but --wait-for may not. Unless all hosts were changed since, `appswitch down`, then `appswitch up`, makes "
-        "them alike."
+        "but --wait-for may not. Unless all hosts were changed since, `appswitch down`, then `appswitch up` "
+        "with --reset range, makes them alike."
     )
 
 

@@ -21,8 +21,22 @@ from appswitch.switch.processes import close_others
 from appswitch.switch.registry import Registry
 from appswitch.switch.settings import Settings
 from appswitch.switch.supervisor.supervisor import Supervisor
+from appswitch.table.store import MAP_SIZE
 
 log = logging.getLogger("appswitch.supervisor")
+
+#: Each process maps the whole service table; the largest needs about 60 MiB more when idle.
+MIN_ADDRESS_SPACE = MAP_SIZE + (128 << 20)
+
+
+def check_address_space() -> None:
+    """Raises SwitchError if a switch cannot run under this process's RLIMIT_AS."""
+    limit, _ = resource.getrlimit(resource.RLIMIT_AS)
+    if 0 <= limit < MIN_ADDRESS_SPACE:
+        raise SwitchError(
+            f"virtual memory is limited to {limit >> 10} KiB, and the switch needs {MIN_ADDRESS_SPACE >> 10} KiB to "
+            "map its service table: raise `ulimit -v` (systemd's LimitAS=), or limit real memory with MemoryMax="
+        )
 
 
 def occupy(run_dir: RunDir, uid: int) -> int | None:

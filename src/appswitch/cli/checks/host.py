@@ -10,7 +10,7 @@ from appswitch import __version__
 from appswitch.cli import starting, which_switch
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Facts, Finding, of_sentence
 from appswitch.linux import features, probe
-from appswitch.switch import capabilities, membership
+from appswitch.switch import capabilities, daemon, membership
 from appswitch.trap import core
 
 _MIB = 1 << 20
@@ -49,6 +49,11 @@ def switch(facts: Facts) -> Iterator[Finding]:
         yield of_sentence(NOTE, f"connecting is slower without the compiled core; {reason}")
     if not status:
         yield Finding(NOTE, f"none answers in {facts.run_dir}", "`appswitch up`, or the first `run`, starts one")
+        try:
+            daemon.check_address_space()
+            membership.recall(membership.memory_path(facts.run_dir, os.environ, facts.uid))
+        except SwitchError as error:
+            yield of_sentence(PROBLEM, error)
     elif (lacking := set(capabilities.CURRENT) - capabilities.of(status)) or status["version"] != __version__:
         text = f"{capabilities.release(status)} is up, {__version__} is installed"
         text += f"; missing capabilities: {', '.join(sorted(lacking))}" if lacking else ""

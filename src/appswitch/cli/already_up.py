@@ -1,0 +1,145 @@
+"""`appswitch up` when a switch is running: upgrade it, apply what can change while it runs, and refuse the rest."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator
+from dataclasses import asdict, replace
+from importlib import import_module
+
+import appswitch
+from appswitch import __version__
+from appswitch.cli import plan, running_settings
+from appswitch.cli.config import Settings
+from appswitch.cli.main import tell, warn
+from appswitch.cli.options import Values
+from appswitch.cli.running_settings import Comparison, Running
+from appswitch.cli.saved_settings import shown
+from appswitch.cluster import token
+from appswitch.switch import client
+from appswitch.switch.kept import EARLIER, FORMAT
+from appswitch.switch.membership import SavedOption
+from appswitch.switch.paths import RunDir, SwitchError
+
+#: What a switch consists of: an upgrade must not find out too late that one of these cannot be imported.
+_NEEDED = ("switch.daemon", "switch.router.router", "relay.relay", "trap.loop")
+
+
+def main(values: Values, run_dir: RunDir, given: Settings) -> int:
+    done: list[str] = []
+    try:
+        done.extend(_steps(values, run_dir, given))
+    except SwitchError:
+        if done:
+            tell(" ".join(done))
+        raise
+    return tell(" ".join(done if values.flag("--upgrade") else [f"The switch in {run_dir} is already up.", *done]))
+
+
+def _steps(values: Values, run_dir: RunDir, given: Settings) -> Iterator[str]:
+    """Yields a sentence for each change. All that can be checked is checked before the first."""
+    running, keep = running_settings.read(run_dir, given), values.flag("--keep-settings")
+    if not keep:
+        comparison = _check(values, running, given)
+        if running.cluster and (node := replace(given.wish(), token=None)):
+            client.request(run_dir, {"op": "join", "cluster": asdict(node)})  # a member only compares them
+    if values.flag("--upgrade"):
+        yield _upgrade(run_dir)
+        running = running_settings.read(run_dir, given)
+        _save(run_dir, running.options)
+        if not keep:
+            comparison = _check(values, running, given)
+    if keep:
+        return
+    if "metrics" in (*comparison.different, *comparison.unknown) and given.one("metrics"):
+        client.request(run_dir, {"op": "metrics", "address": given.one("metrics")})
+    if given.one("metrics"):
+        yield f"Its metrics are at http://{comparison.options['metrics'].values[0]}/metrics."
+    is_owner = os.geteuid() in (0, os.stat(run_dir.path).st_uid)
+    if is_owner and not running.old_release and comparison.options != running.options:
+        _save(run_dir, comparison.options)
+    if plan.is_for_a_cluster(given.wish()):
+        yield _join(running, given)
+
+
+def _check(values: Values, running: Running, given: Settings) -> Comparison:
+    """Raises SwitchError if a setting is not in effect, and cannot be applied without a restart."""
+    found = running_settings.compare(running, given, values.all("--reset"))
+    applicable = {"metrics"} if given.one("metrics") and not running.values.get("metrics") else set()
+    differences = [
+        f"{shown(name, wanted)}{_origin(name, given)}, but it has {shown(name, running.values[name])}"
+        for name, wanted in found.different.items()
+        if name not in applicable
+    ]
+    if differences:
+        other = "; with --keep-settings it only upgrades" if values.flag("--upgrade") else ""
+        raise SwitchError(
+            f"the running switch cannot change these settings (requested {'; '.join(differences)}): "
+            f"stop its programs, run `appswitch down`, then repeat this `appswitch up`{other}"
+        )
+    unknown = [name for name in found.unknown if name not in applicable]
+    if unknown and not values.flag("--upgrade"):
+        problem = (
+            f"the running switch is version {running.old_release}, which cannot confirm "
+            f"{', '.join(f'--{name}' for name in unknown)}: repeat this as `appswitch up --upgrade`"
+        )
+        # A plain repeated `up` succeeds: the switch has read the same file.
+        plain = not values.flag("--config") and all(map(given.is_from_file, unknown))
+        if not plain or os.stat(given.file).st_ctime > running.started:
+            raise SwitchError(problem)
+        warn(problem)
+    return found
+
+
+def _origin(name: str, given: Settings) -> str:
+    source = given.found[name].source
+    return "" if source.startswith("flag") else f" by {source}"
+
+
+def _save(run_dir: RunDir, options: dict[str, SavedOption]) -> None:
+    client.request(run_dir, {"op": "settings", "options": options})
+
+
+def _join(running: Running, given: Settings) -> str:
+    wish, found = given.wish(), running.cluster
+    is_member = found is not None and (wish.token is None or token.decode(wish.token).label == found["label"])
+    # Old switches fail if no member answers, which a token in the settings file must not cause.
+    if found is None or not is_member or (wish.token and not (running.old_release and given.is_from_file("join"))):
+        found = client.request(running.run_dir, {"op": "join", "cluster": asdict(wish), "rejoin": True})["result"]
+        warn_if_isolated(running.run_dir, given)
+    return f"This host is {found['name']} in the cluster {found['label']}. {found.get('remark', '')}".rstrip()
+
+
+def warn_if_isolated(run_dir: RunDir, given: Settings) -> None:
+    if running_settings.read(run_dir, given).isolated:
+        warn("no other member has answered yet; this host keeps trying: see `appswitch members`")
+
+
+def _upgrade(run_dir: RunDir) -> str:
+    """Have this version replace the one that is up."""
+    try:
+        for name in _NEEDED:
+            import_module(f"..{name}", __package__)
+    except Exception as error:
+        raise SwitchError(
+            f"version {__version__} does not work here ({error!r}): the switch in {run_dir} goes on as it is"
+        ) from None
+    request = {
+        "op": "upgrade",
+        "python": sys.executable,
+        "path": os.path.dirname(os.path.dirname(os.path.abspath(appswitch.__file__))),
+        "formats": [FORMAT, *EARLIER],
+        "version": __version__,
+    }
+    connection = client.connect(run_dir, uid=os.geteuid())
+    if connection is None:
+        raise SwitchError(f"the switch in {run_dir} has just ended: try again")
+    with connection:
+        connection.request(request)
+        try:
+            connection.wait_end()
+        except TimeoutError:
+            raise SwitchError(f"the switch does not end for the new version: see {run_dir.log}") from None
+    found = client.request(run_dir, {"op": "status"})["result"]["version"]
+    return f"The switch in {run_dir} goes on with version {found}."
