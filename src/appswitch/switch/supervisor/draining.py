@@ -28,10 +28,10 @@ log = logging.getLogger("appswitch.supervisor")
 
 
 class Draining:
-    """`view` shows the supervisor's state."""
+    """`view` shows the supervisor's state. `save_host` makes the host's drain survive a reboot."""
 
-    def __init__(self, context: Context, view: Callable[[], View]) -> None:
-        self._context, self._view = context, view
+    def __init__(self, context: Context, view: Callable[[], View], save_host: Callable[[], None]) -> None:
+        self._context, self._view, self._save_host = context, view, save_host
         #: Programs that a process of `stopping` attends to.
         self._attended: set[int] = set()
 
@@ -49,6 +49,8 @@ class Draining:
             raise SwitchError(str(refusal)) from None
         except OSError as error:
             raise SwitchError(f"the switch cannot write it down ({error}): make room in {context.run_dir}") from None
+        if request.of_host:
+            self._save_host()
         if any(row["waiting"] and row["program"] not in self._attended for row in result):
             self.attend()
         context.control.reply(client, {"ok": True, "result": result})

@@ -96,7 +96,7 @@ class Supervisor:
         self._watchdog = Watchdog(self._loop, self._children, self._pending_of, self._programs.held_up)
         self._host_files = HostFiles(self._run_dir, self._registry, self._loop, self._forks)
         self._queries = QueryProcesses(self._loop, self._control, self._view, self._forks)
-        self._draining = Draining(context, self._view)
+        self._draining = Draining(context, self._view, self._cluster.save_host_state)
         self._wake_r, self._wake_w = socket.socketpair()
         for sock in (self._wake_r, self._wake_w):
             sock.setblocking(False)
