@@ -103,6 +103,12 @@ class Settings:
     def is_from_file(self, name: str) -> bool:
         return self.found[name].source == f"file {self.file}"
 
+    def origin(self, name: str) -> str:
+        """As in `membership.SavedOption`."""
+        if self.is_from_file(name):
+            return self.file
+        return membership.ENVIRONMENT if self.found[name].place == _variable(name) else membership.FLAG
+
     def with_saved(self, name: str, words: Iterable[str]) -> Settings:
         """A copy with a value from the last start. Raises SwitchError if that is no longer valid."""
         place = f"the saved --{name} (`appswitch up --reset {name}` drops it)"

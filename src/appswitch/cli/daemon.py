@@ -16,7 +16,7 @@ from appswitch.cli.main import warn
 from appswitch.cli.options import RUN_DIR, Command, Values
 from appswitch.cli.starting import own_command
 from appswitch.linux import journal, storage
-from appswitch.switch import client, logfile, paths
+from appswitch.switch import client, logfile, membership, paths
 from appswitch.switch.paths import RunDir, SwitchError
 
 _RESTART = signal.SIGUSR2
@@ -56,7 +56,7 @@ def _start(values: Values, run_dir: RunDir) -> str:
     digest, note = hashlib.sha256(repr(given).encode()).hexdigest(), Path(run_dir.state, "settings-digest")
     same = note.exists() and note.read_text() == digest  # a switch that somebody else has started has no note
     outdated = not same and not _end_if_unused(run_dir)
-    if _call(run_dir, "up", "--upgrade", "--keep-settings") != 0:
+    if _call(run_dir, "up", "--upgrade", *_up_options(settings, run_dir)) != 0:
         raise SwitchError("the switch did not start: the line before says why")
     if outdated:
         warn(_OLD_SETTINGS)
@@ -66,6 +66,20 @@ def _start(values: Values, run_dir: RunDir) -> str:
     except OSError as error:
         warn(f"cannot write {note} ({error.strerror}): the next restart will assume that the settings have changed")
     return f"up in {run_dir}"
+
+
+def _up_options(settings: config.Settings, run_dir: RunDir) -> list[str]:
+    if (connection := client.connect(run_dir, uid=os.geteuid())) is not None:
+        connection.close()
+        return ["--keep-settings"]
+    # A unit has its environment at every start, so a variable that is absent was removed on purpose.
+    last = membership.recall(membership.memory_path(run_dir, os.environ, os.geteuid()))
+    saved = last.options if last else {}
+    return [
+        f"--reset={name}"
+        for name in settings.switch_options()
+        if name in saved and saved[name].origin == membership.ENVIRONMENT
+    ]
 
 
 def _end_if_unused(run_dir: RunDir) -> bool:

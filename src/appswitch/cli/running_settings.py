@@ -82,10 +82,7 @@ def _inferred(running: Running, given: Given) -> dict[str, SavedOption]:
     names = {name for name, default in _effective(unset, running).items() if running.values[name] != default}
     if names & {"socket-mode", "socket-group"}:
         names |= {"socket-mode", "socket-group"}  # each changes the other's default
-    return {
-        name: SavedOption(tuple(running.values[name]), given.file if given.is_from_file(name) else "")
-        for name in sorted(names)
-    }
+    return {name: SavedOption(tuple(running.values[name]), given.origin(name)) for name in sorted(names)}
 
 
 def _from_status(run_dir: RunDir, status: dict[str, Any]) -> Running:

@@ -29,7 +29,7 @@ def merge(given: Settings, saved: Mapping[str, SavedOption], reset: Collection[s
     """Raises SwitchError if a saved value is no longer valid."""
     names = given.switch_options()
     options = {
-        name: SavedOption(one.values, given.file if given.is_from_file(name) else "", one.layers[1:])
+        name: SavedOption(one.values, given.origin(name), one.layers[1:])
         for name in names
         if given.is_set(name) and (one := given.found[name])
     }
@@ -52,7 +52,7 @@ def merge(given: Settings, saved: Mapping[str, SavedOption], reset: Collection[s
 def _holds(name: str, option: SavedOption, given: Settings) -> bool:
     if layers := given.found[name].layers:
         return layers[0] in option.overrides  # a flag goes on overriding a line that has not changed since
-    return option.file != given.file
+    return option.origin != given.file
 
 
 def _values(options: Mapping[str, SavedOption], name: str) -> tuple[str, ...]:
@@ -66,12 +66,16 @@ def shown(name: str, values: Sequence[str]) -> str:
     return f"--{name} {','.join(values)}" if values else f"no --{name}"
 
 
-def summary(merged: Merged) -> list[str]:
+def summary(merged: Merged, saved: Mapping[str, SavedOption]) -> list[str]:
     """Sentences for the output of `up`."""
     sentences = []
     if merged.restored:
         options = " ".join(shown(name, merged.options[name].values) for name in merged.restored)
         sentences.append(f"Restored from the last start: {options} (`up --reset NAME` starts without one).")
+    if changed := [
+        shown(name, new.values) for name, new in merged.options.items() if saved.get(name, new).values != new.values
+    ]:
+        sentences.append(f"Changed to: {' '.join(changed)}.")
     if merged.dropped:
         sentences.append(f"No longer set: {', '.join(f'--{name}' for name in merged.dropped)}.")
     return sentences

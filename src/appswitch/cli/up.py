@@ -41,7 +41,8 @@ def main(values: Values) -> int:
     try:
         daemon.check_address_space()
         last = plan.last_membership(settings, membership.memory_path(run_dir, os.environ, uid))
-        merged = saved_settings.merge(settings, last.options if last else {}, values.all("--reset"))
+        saved = last.options if last else {}
+        merged = saved_settings.merge(settings, saved, values.all("--reset"))
         settings = merged.settings
         switch = plan.member(plan.switch(settings, run_dir, uid), settings)
         switch = replace(switch, missing=_missing(uid), options=merged.options)
@@ -50,7 +51,7 @@ def main(values: Values) -> int:
         raise
     if switch.cluster is not None:
         line += f" This host is {switch.cluster.name} in the cluster {switch.cluster.label}."
-    line = " ".join([line, *saved_settings.summary(merged)])
+    line = " ".join([line, *saved_settings.summary(merged, saved)])
     if last is not None and last.drained:
         line += " This host is still drained: `appswitch undrain --host .` ends that."
     if switch.cluster is not None and switch.cluster.serf is not None and not switch.cluster.serf.keys:

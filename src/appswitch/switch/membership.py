@@ -27,6 +27,7 @@ TIMINGS = (LAN, WAN, LOCAL)
 _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?")
 _STATE = "/var/lib/appswitch"
 MAX_SEEDS = 16
+FLAG, ENVIRONMENT = "flag", "environment"
 
 Address = tuple[str, int]
 
@@ -53,19 +54,20 @@ class Wish:
 class SavedOption(NamedTuple):
     """An option of `up` as it was given.
 
-    `file`: the settings file that had it, if any. `overrides`: digests of the values that it took precedence over.
+    `origin`: FLAG, ENVIRONMENT or the path of a settings file.
+    `overrides`: digests of the values that it took precedence over.
     """
 
     values: tuple[str, ...]
-    file: str = ""
+    origin: str = FLAG
     overrides: tuple[str, ...] = ()
 
 
 def saved_options(document: Any) -> dict[str, SavedOption]:
     """Parse their JSON form. Raises TypeError or ValueError if it is malformed."""
     return {
-        str(name): SavedOption(tuple(map(str, values)), str(file), tuple(map(str, overrides)))
-        for name, (values, file, overrides) in dict(document).items()
+        str(name): SavedOption(tuple(map(str, values)), str(origin), tuple(map(str, overrides)))
+        for name, (values, origin, overrides) in dict(document).items()
     }
 
 

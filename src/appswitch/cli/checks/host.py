@@ -11,6 +11,7 @@ from appswitch.cli import starting, which_switch
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Facts, Finding, of_sentence
 from appswitch.linux import features, probe
 from appswitch.switch import capabilities, daemon, membership
+from appswitch.switch.paths import SwitchError
 from appswitch.trap import core
 
 _MIB = 1 << 20

@@ -155,6 +155,8 @@ class Cluster:
             self._waiting.append(client)
         self._control.release(client)  # it may take longer than clients are given
         client.busy = True
+        if operation == "join" and not self.pending:
+            self._settle(None)
 
     def _join(self, wish: Wish, *, rejoin: bool) -> None:
         if self.membership is None:
@@ -176,9 +178,9 @@ class Cluster:
                 "this switch is a member with other settings: to change them, run `appswitch down`, then "
                 "`appswitch up` with the new ones"
             )
-        self.failure, self.deadline = None, time.monotonic() + _PATIENCE
-        seeds = settings.seeds if wish.token is not None else ()
-        self._children.tell(self.router, 0, {"op": "join", "seeds": seeds, "rejoin": rejoin})
+        if wish.token is not None:
+            self.failure, self.deadline = None, time.monotonic() + _PATIENCE
+            self._children.tell(self.router, 0, {"op": "join", "seeds": settings.seeds, "rejoin": rejoin})
 
     def _leave(self) -> None:
         if self.membership is None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 import time
 from dataclasses import replace
 
@@ -55,5 +56,5 @@ class MembershipFile:
 
 def _essentials(member: Membership) -> Membership:
     """Without what gossip and the settings file supply again."""
-    options = {name: option for name, option in member.options.items() if not option.file}
+    options = {name: option for name, option in member.options.items() if not os.path.isabs(option.origin)}
     return replace(member, seeds=(), wear={}, options=options)
