@@ -107,13 +107,13 @@ def _join(running: Running, given: Settings) -> str:
     # Old switches fail if no member answers, which a token in the settings file must not cause.
     if found is None or not is_member or (wish.token and not (running.old_release and given.is_from_file("join"))):
         found = client.request(running.run_dir, {"op": "join", "cluster": asdict(wish), "rejoin": True})["result"]
-        warn_if_isolated(running.run_dir, given)
+        warn_if_isolated(running.run_dir)
     return f"This host is {found['name']} in the cluster {found['label']}. {found.get('remark', '')}".rstrip()
 
 
-def warn_if_isolated(run_dir: RunDir, given: Settings) -> None:
-    if running_settings.read(run_dir, given).isolated:
-        warn("no other member has answered yet; this host keeps trying: see `appswitch members`")
+def warn_if_isolated(run_dir: RunDir) -> None:
+    if not client.request(run_dir, {"op": "status"})["result"].get("policy", {}).get("synced", True):
+        warn("this host carries no cluster traffic until it has synced with another member: see `appswitch status`")
 
 
 def _upgrade(run_dir: RunDir) -> str:

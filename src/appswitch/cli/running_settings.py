@@ -27,7 +27,6 @@ class Running(NamedTuple):
     values: dict[str, list[str]]
     options: dict[str, SavedOption]
     cluster: dict[str, Any] | None
-    isolated: bool = False
     old_release: str = ""
     started: float = 0.0
 
@@ -47,7 +46,7 @@ def read(run_dir: RunDir, given: Given) -> Running:
     except client.Unsupported:
         return _from_status(run_dir, client.request(run_dir, {"op": "status"})["result"])
     options = membership.saved_options(found["options"] or {})
-    running = Running(run_dir, found["values"], options, found["cluster"], found["isolated"])
+    running = Running(run_dir, found["values"], options, found["cluster"])
     return running if found["options"] is not None else running._replace(options=_inferred(running, given))
 
 

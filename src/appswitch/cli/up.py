@@ -69,8 +69,8 @@ def main(values: Values) -> int:
     level = getattr(logging, (settings.one("log-level") or "info").upper())
     if not values.flag("--foreground"):
         daemon.serve_in_background(switch, lock, level)
-        if switch.rejoining and switch.must_join:
-            already_up.warn_if_isolated(run_dir, settings)
+        if switch.rejoining:
+            already_up.warn_if_isolated(run_dir)
         return tell(line)
 
     def ready() -> None:

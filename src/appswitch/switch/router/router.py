@@ -43,7 +43,7 @@ from appswitch.switch.member_list import SERF, VERSION, MemberList
 from appswitch.switch.membership import Membership
 from appswitch.switch.paths import RunDir, SwitchError
 from appswitch.switch.router.host_queries import HostQueries
-from appswitch.switch.router.joining import Failure, Unreachable, is_alone, join, listening, reconnect
+from appswitch.switch.router.joining import Failure, Unreachable, join, listening, reconnect
 from appswitch.switch.router.key_changes import KeyChanges
 from appswitch.switch.router.key_renewal import KeyRenewal
 from appswitch.switch.router.own_address import OwnAddress
