@@ -96,3 +96,14 @@ def test_nobody_takes_the_name_of_roots_service(switch: Switch, python: str) -> 
     switch.check(["true"], name="web", user=ORDINARY, status=0)
     own.stop()
     joined.stop()
+
+
+@only("user-root")
+def test_only_the_owner_changes_the_options_of_the_next_start(switch: Switch, python: str) -> None:
+    before = switch.ask("settings")
+    for person, options, error in ((ORDINARY, {}, "only the switch's owner"), (MYSELF, {"share": 1}, "malformed")):
+        request = json.dumps({"op": "settings", "options": options})
+        asked = switch.start([python, "-c", _ASK, str(switch.run_dir / "control.sock"), request], "ask", person)
+        assert asked.wait() == 0, asked
+        assert error in asked.output()
+    assert switch.ask("settings") == before

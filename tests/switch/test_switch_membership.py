@@ -1,10 +1,12 @@
 """What is remembered of a cluster."""
 
+import asyncio
 import json
 import os
 from dataclasses import replace
 from ipaddress import IPv4Network
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -13,6 +15,7 @@ from appswitch.cluster.serf import SerfSettings
 from appswitch.switch import address_range, membership
 from appswitch.switch.membership import Membership
 from appswitch.switch.paths import SwitchError
+from appswitch.switch.router import joining
 
 SERF = SerfSettings(bytes(16), (bytes(32), bytes(16)), 7947, (("10.0.0.9", 7946),))
 NEW = Membership("a", "c1", Ring.founded(bytes(32)).add(bytes(16)), port_range=(1, 2), seeds=(("10.0.0.1", 7942),))
@@ -68,3 +71,33 @@ def test_what_was_remembered_before_there_was_serf() -> None:
     document = NEW.document()
     del document["serf"]
     assert Membership.of(document) == replace(NEW, serf=None)
+
+
+@pytest.mark.parametrize("damage", [{"gossip_port": 1e999}, {"options": {"egress": 1}}, {"serf": [1]}, {"ring": None}])
+def test_a_damaged_file_says_how_to_recover(tmp_path: Path, damage: dict) -> None:
+    path = tmp_path / "cluster.json"
+    for text in (json.dumps(NEW.document() | damage), "\0" * 99, "[" * 100_000):
+        path.write_text(text)
+        with pytest.raises(SwitchError, match="is damaged: restore it"):
+            membership.recall(str(path))
+
+
+def test_the_token_of_the_first_join_never_replaces_later_keys() -> None:
+    request = membership.Wish(NEW.token(("127.0.0.1", 7942), []), "127.0.0.1")
+    rotated = replace(membership.resolve(request, None, lambda: "a"), ring=Ring.founded(b"k" * 32))
+    assert membership.resolve(request, rotated, str).continues(rotated)
+    assert not membership.resolve(request, replace(rotated, token_key=""), str).continues(rotated)
+
+
+def test_reconnecting_goes_on_after_the_first_member_has_answered(monkeypatch: pytest.MonkeyPatch) -> None:
+    own, *waiting = (SimpleNamespace(name=name, address=name, port=1, reachable=True) for name in "abc")
+    members, attempts = [own], []
+
+    async def join(seeds: list) -> None:
+        attempts.append(sorted(address for address, _ in seeds))
+        members.append(waiting.pop(0))
+
+    monkeypatch.setattr(joining, "RETRY_INTERVAL", 0)
+    node = SimpleNamespace(local=own, members=lambda: members, join=join)
+    asyncio.run(joining.reconnect(node, [(name, 1) for name in "abc"], lambda: None))
+    assert attempts == [["b", "c"], ["c"]]

@@ -1,0 +1,63 @@
+"""Which options of an earlier `up` hold, and which differ from a running switch's."""
+
+from pathlib import Path
+
+import pytest
+
+from appswitch.cli import config, options, plan, running_settings, saved_settings, up
+from appswitch.switch.paths import RunDir
+
+
+def given(folder: Path, text: str) -> config.Settings:
+    """`text` has flags, VARIABLE=value, and setting=value for the file, or other:setting=value for another file."""
+    flags = [word for word in text.split() if word.startswith("--")]
+    pairs = dict(word.removeprefix("other:").split("=") for word in text.split() if word not in flags)
+    file = folder / ("other" if "other:" in text else "usual")
+    file.write_text("".join(f'{name} = "{value}"\n' for name, value in pairs.items() if name.islower()))
+    environ = {f"APPSWITCH_{name}": value for name, value in pairs.items() if name.isupper()}
+    return config.collect(options.read(up.COMMAND, [f"--config={file}", *flags]), environ, 1000)
+
+
+@pytest.mark.parametrize(
+    ("before", "now", "expected"),
+    [
+        ("--egress=deny", "", {"egress": "deny"}),
+        ("EGRESS=deny", "", {"egress": "deny"}),
+        ("other:egress=deny", "", {"egress": "deny"}),
+        ("egress=deny", "", {}),
+        ("--egress=deny", "EGRESS=", {}),
+        ("--egress=deny", "egress=allow", {"egress": "allow"}),
+        ("--egress=deny egress=allow", "egress=allow", {"egress": "deny"}),
+        ("--egress=deny egress=allow", "egress=gateway", {"egress": "gateway"}),
+        ("--egress=deny egress=allow", "--egress=allow egress=allow", {"egress": "allow"}),
+        ("gateway=lo --proxy-protocol=192.0.2.0/24", "", {}),
+        ("--socket-mode=0666", "--socket-group=7", {"socket-group": "7"}),
+    ],
+)
+def test_what_holds_at_later_starts(tmp_path: Path, before: str, now: str, expected: dict[str, str]) -> None:
+    saved = saved_settings.merge(given(tmp_path, before), {}).options
+    for _ in range(2):
+        settings, saved, *_ = saved_settings.merge(given(tmp_path, now), saved)
+        assert {name: settings.one(name) for name in settings.found if settings.is_set(name)} == expected
+
+
+def test_every_option_is_restored_and_compared(tmp_path: Path) -> None:
+    everything = (
+        "--range=10.9.0.0/16 --per-user=3 --workers=9 --socket-mode=0666 --socket-group=7 --share=b,a --egress=deny "
+        "--resolver=127.0.0.9 --egress-gateway --gateway=lo --gateway-allow=7 --gateway-connections=3 --metrics=9742 "
+        "--proxy-protocol=192.0.2.0/24 --log-level=debug"
+    )
+    run_dir, names = RunDir(str(tmp_path)), {option.name[2:] for option in config.SWITCH_OPTIONS}
+
+    def start(text: str, saved: dict) -> running_settings.Running:
+        settings, saved, *_ = saved_settings.merge(given(tmp_path, text), saved)
+        values = plan.switch(settings, run_dir, 1000).by_option(settings.one("log-level"))
+        return running_settings.Running(run_dir, values, saved, None)
+
+    def different(first: str, second: str, *reset: str) -> set[str]:
+        return set(running_settings.compare(start(first, {}), given(tmp_path, second), reset).different)
+
+    assert start("", start(everything, {}).options) == start(everything, {})
+    assert different("", everything) == different(everything, "", "all") == names
+    assert different(everything, everything.replace("b,a", "a,b")) == different(everything, "") == set()
+    assert different("egress=deny", "") == different("", "EGRESS=deny") == {"egress"}
