@@ -79,7 +79,7 @@ def test_an_upgrade_from_the_released_version_brings_both(
     port = free_port()
     own.up("--metrics", str(port))
     assert fetch(port, "/metrics")[0].status == 200
-    assert f"at 127.0.0.1:{port}" in own.control("up", "--metrics", str(free_port()), status=1).stderr
+    assert f"has --metrics 127.0.0.1:{port}" in own.control("up", "--metrics", str(free_port()), status=1).stderr
 
 
 def test_a_taken_port_leaves_no_switch(own: Switch) -> None:
