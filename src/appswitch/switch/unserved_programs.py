@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
-from appswitch.linux import procfs
+from appswitch.linux import procfs, storage
 from appswitch.switch.paths import RunDir
 
 Row = dict[str, Any]
@@ -155,15 +155,11 @@ def _read(run_dir: RunDir) -> list[Row]:
 
 def _write(run_dir: RunDir, rows: list[Row]) -> None:
     """OSError when nothing can be written there."""
-    path, new = run_dir.unserved, f"{run_dir.unserved}.new"
+    path = run_dir.unserved
     if not rows:
         with suppress(OSError):
             os.unlink(path)
         return
-    with suppress(FileNotFoundError):
-        os.unlink(new)
     with open(_BOOT, encoding="ascii") as boot:
         document = {"boot": boot.read(), "programs": rows}
-    with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "w", encoding="utf-8") as file:
-        json.dump(document, file)
-    os.replace(new, path)
+    storage.write_atomically(path, json.dumps(document).encode())
