@@ -5,6 +5,7 @@ import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+from appswitch.cluster import token as tokens
 from support.hosts import Host, Hosts
 from support.program import wait_until
 
@@ -61,11 +62,15 @@ def test_a_cluster_restarts_without_its_founder_and_with_an_outdated_token(hosts
     assert [three.address, 7942] in saved(two)["seeds"]
     for _ in range(2):
         assert "no cluster traffic until" in three.control("up", "--join", token, status=0).stderr
-    three.cli("down")
     two.up("--config", str(config))
-    one.namespace.drop("tcp dport 7942")  # from now on a connection to the founder outlasts the join
-    assert three.control("up", "--join", token, status=0).stderr == ""
     lab.await_members([two, three])
+    # A first join succeeds although one address in its token is silent for longer than the join may take.
+    one.namespace.drop("tcp dport 7942")
+    fresh = tokens.decode(two.token())
+    three.cli("leave")
+    three.cli(
+        "join", tokens.encode(tokens.Token(fresh.label, fresh.secret, ((one.address, 7942), (two.address, 7942))))
+    )
     assert [row["key"] for row in two.cli("key", "list", "-o", "json")] == [new]
 
 
