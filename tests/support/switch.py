@@ -124,13 +124,18 @@ class Switch:
     # Programs.
 
     def environment(self) -> dict[str, str]:
-        """The whole environment of everything that is started here; of the caller's own only APPSWITCH_WITHOUT."""
+        """The whole environment of everything that is started here.
+
+        Of the caller's own it has only APPSWITCH_WITHOUT and APPSWITCH_WORKERS.
+        """
         found = {
             "PATH": PATH,
             "HOME": str(self.work),
             "LANG": "C.UTF-8",
             "APPSWITCH_RUN_DIR": str(self.run_dir),
         } | self._extra_env
+        if workers := os.environ.get("APPSWITCH_WORKERS"):
+            found.setdefault("APPSWITCH_WORKERS", workers)
         without = ",".join(filter(None, (os.environ.get(WITHOUT), found.get(WITHOUT))))
         return found | {WITHOUT: without} if without else found
 
