@@ -27,12 +27,24 @@ static Object inherit(Object listener, int end, enum kind kind)
     return options;
 }
 
+/* As AcceptedSockets.add(), which creates the program's epoll. */
+static void track(Object program, int end, Object cookie)
+{
+    int epoll = (int)GET_INT(program, accepted);
+    if (epoll < 0)
+        METHOD(GET(core.worker, accepted), add, program, integer(end), cookie);
+    else
+        epoll_ctl(epoll, EPOLL_CTL_ADD, end, &(struct epoll_event){EPOLLONESHOT, {.u64 = as_unsigned(cookie)}});
+}
+
 /* Answer the call with the end; `waiter`: the call was parked. False when the end is still to be accepted. */
 static bool give(const struct call *call, Object waiter, Object listener, int end, const struct note *note)
 {
     int flags = flags_of(call), family = (int)GET_INT(listener, family);
     Object cookie = cookie_of(end);
     end_add(call->program, cookie, family, true, note, inherit(listener, end, note->kind));
+    if (note->kind == TCP)
+        track(call->program, end, cookie);
     if (waiter)
         waiter_leave(listener, waiter);
     int error = ARGUMENT(call, 1) ? caller_write_name(call, family, note->client) : 0;

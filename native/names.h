@@ -4,7 +4,7 @@
 #define NAMES(X) \
     /* Worker */ X(alone) X(backlog_waiters) X(buffers) X(connecting) X(counters) X(decide) X(decisions) X(ends) \
         X(events) X(failed) X(held) X(hosts) X(last_reference) X(listeners) X(option_oracle) X(peers) X(pending) \
-        X(receiver) X(remote_connects) X(source_ports) X(table) X(table_waiters) \
+        X(receiver) X(remote_connects) X(source_ports) X(table) X(table_waiters) X(accepted) \
     /* Events */ X(_at_rest) X(_begin) X(_callbacks) X(_epoll) X(_nothing) X(_serve_timers) X(_timers) X(guard) \
     /* Program */ X(_fdinfo) X(_groups) X(_namespace) X(_pidfds) X(acceptors) X(copy) X(description) X(epolls) \
         X(group) X(identity) X(listener) X(number) X(options) X(refused) X(touch) X(touched) X(acting_uid) \

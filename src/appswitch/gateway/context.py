@@ -36,7 +36,7 @@ class Context:
         self.splices = Splices(self.loop, counters)
         self.hosts = Hosts()
         self.beginning = 0
-        self.connections = OpenConnections(sock_diag.open_socket(), {}, lambda: glob("state/ends-*"))
+        self.connections = OpenConnections(sock_diag.open_socket(), set, lambda: glob("state/ends-*"))
         descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
         resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
         # Two for each connection, and one for each program's UDP socket that goes out here.

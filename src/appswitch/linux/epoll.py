@@ -128,6 +128,12 @@ def items(tid: int, epoll_number: int, inode: int) -> tuple[list[Item], int]:
     return found, len(data)
 
 
+def data_of(fdinfo: str) -> set[int]:
+    """The data of all registrations in an epoll, given the path of its fdinfo file."""
+    with open(fdinfo, "rb") as file:
+        return {int(line.split()[5], 16) for line in file if line.startswith(b"tfd:")}
+
+
 def put(epoll: int, item: Item, new: int) -> None:
     """Register our `new` in a program's epoll, of which `epoll` is our copy, as if the program had it at its number."""
     _as_if_at(epoll, item.number, (new, _CTL_ADD, item.events, item.data))

@@ -26,9 +26,10 @@ from typing import Any, NamedTuple
 #: in listeners' queues. A new version of AppSwitch that changes one of them so that the one before it could not have
 #: written it takes the next number. 2: a byte of ours may lie in a connection that waits (trap.handoff.Note).
 #: 3: programs have health checks and publish at gateways; the table has records, marks and a policy.
-FORMAT = 3
+#: 4: workers have an epoll kept for each server (trap.accepted_sockets).
+FORMAT = 4
 #: Others that this version can take over.
-EARLIER = (1, 2)
+EARLIER = (1, 2, 3)
 
 
 @dataclass(slots=True)

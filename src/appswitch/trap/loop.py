@@ -28,7 +28,7 @@ from appswitch.model.exposure import Place
 from appswitch.model.identity import Identity
 from appswitch.model.node import Node
 from appswitch.table.counters import Counters
-from appswitch.trap import core, core_support, sockets, waiting_calls
+from appswitch.trap import accepted_sockets, core, core_support, sockets, waiting_calls
 from appswitch.trap.calls import HANDLERS
 from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.health.monitor import Monitor
@@ -72,6 +72,11 @@ class Loop:
         #: Programs that have ended and have yet to go.
         self._ended: deque[Program] = deque()
         self._kept: dict[int, dict[str, list[int]]] = {}
+        #: The cookies of local TCP connections that a predecessor accepted, by program.
+        self._accepted_before: dict[int, list[int]] = {}
+        for end in self._worker.ends:
+            if end.server and end.kind == sockets.TCP:
+                self._accepted_before.setdefault(end.program, []).append(end.cookie)
         self._events.watch(control.fileno(), self._on_message)
         self._supervisor.tell({"op": "alarm"}, [self._events.alarm])
 
@@ -187,12 +192,21 @@ class Loop:
     def _recover(self, program: Program) -> None:
         """After a predecessor's death: its listeners from the table, and its unanswered calls made again."""
         kept = self._kept.pop(program.number, {})
+        self._recover_ends(program, kept)
         self._worker.listeners.recover(program, kept)
         retag(self._worker, program, program.identity.tags)  # it may have died before it heard of new ones
         self._make_again(self._worker.pending.left_over())
         if seccomp.any_received(program.listener):
             # one that could not even be listed any more
             self._make_again(program.threads())
+
+    def _recover_ends(self, program: Program, kept: dict[str, list[int]]) -> None:
+        worker = self._worker
+        if fds := kept.pop(accepted_sockets.key_of(program.number), None):
+            worker.accepted.resume(program, *fds)
+        else:
+            worker.untracked.update(self._accepted_before.get(program.number, ()))
+        self._accepted_before.pop(program.number, None)
 
     def _make_again(self, tids: list[int]) -> None:
         """Have threads make their trapped calls again; one may have been answered, and be at something else."""

@@ -8,13 +8,12 @@ from __future__ import annotations
 import socket
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 from appswitch.linux import sock_diag
 from appswitch.model.address import pack
 from appswitch.model.service import TCP, Service
-from appswitch.trap.program import Program
 from appswitch.trap.sockets import REMOTE, read_ends_among
 
 #: Seconds that a sample holds at least; the part of its time that a worker may spend on samples.
@@ -22,14 +21,14 @@ _FRESH, _SHARE = 0.005, 0.1
 
 
 class OpenConnections:
-    """`files` gives all workers' files of ends."""
+    """`local_tcp` gives the cookies of servers' open local TCP sockets; `files` gives all workers' files of ends."""
 
     def __init__(
-        self, diag: socket.socket, programs: Mapping[int, Program], files: Callable[[], Iterable[str]]
+        self, diag: socket.socket, local_tcp: Callable[[], set[int]], files: Callable[[], Iterable[str]]
     ) -> None:
-        self._diag, self._programs, self._files = diag, programs, files
-        #: Programs that have asked, for a TCP connection on this host is in its client's namespace. 0: the host's.
-        self._clients: set[int] = set()
+        self._diag, self._local_tcp, self._files = diag, local_tcp, files
+        #: Whether TCP sockets of the host count: those to other hosts, and those of published ports.
+        self._of_host = False
         self._until = 0.0
         self._accepted: Counter[tuple[int, int]] = Counter()
         self._queued: dict[int, int] = {}
@@ -40,9 +39,8 @@ class OpenConnections:
         """`client`: the program that asks; 0 for a published port."""
         if row.proto != TCP:
             return 0
-        if row.remote and 0 not in self._clients:
-            self._until = 0.0  # the last sample has left other hosts out
-        self._clients.add(0 if row.remote else client)
+        if (row.remote or not client) and not self._of_host:
+            self._of_host, self._until = True, 0.0  # the last sample has left them out
         if (now := time.monotonic()) >= self._until:
             with suppress(OSError):  # the last one must do
                 self._sample()
@@ -57,11 +55,8 @@ class OpenConnections:
             self._added[row.host, row.instance] += 1
 
     def _sample(self) -> None:
-        self._clients &= {0, *self._programs}
-        peers = sock_diag.tcp_peers(self._diag) if 0 in self._clients else {}
-        live = sock_diag.unix_cookies(self._diag).union(peers)
-        for number in self._clients - {0}:
-            live |= self._programs[number].tcp_cookies() or set()
+        peers = sock_diag.tcp_peers(self._diag) if self._of_host else {}
+        live = sock_diag.unix_cookies(self._diag).union(peers, self._local_tcp())
         ends = (end for path in self._files() for end in read_ends_among(path, live))
         self._accepted = Counter((end.program, end.local[1]) for end in ends if end.server and end.kind != REMOTE)
         self._queued, self._remote = sock_diag.unix_queues(self._diag), Counter(peers.values())

@@ -70,8 +70,8 @@ class Program:
     """
 
     # Those that the compiled core reads at each call.
-    __slots__ = ("__dict__", "_fdinfo", "_groups", "_namespace", "_pidfds", "acceptors", "epolls", "identity",
-                 "listener", "number", "options", "refused", "touched")  # fmt: skip
+    __slots__ = ("__dict__", "_fdinfo", "_groups", "_namespace", "_pidfds", "accepted", "acceptors", "epolls",
+                 "identity", "listener", "number", "options", "refused", "touched")  # fmt: skip
 
     def __init__(
         self,
@@ -107,6 +107,8 @@ class Program:
         #: Connections accepted in namespaces of the program's own making for a call that was interrupted, and whose
         #: they are, by the listener's cookie.
         self.untaken: dict[int, tuple[int, bytes]] = {}
+        #: Its epoll in `accepted_sockets`, which closes it; -1 until it is needed.
+        self.accepted = -1
         self._port_range = -1
         self._pidfds: OrderedDict[int, int] = OrderedDict()
         self._groups: dict[int, int] = {}

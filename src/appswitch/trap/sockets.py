@@ -227,8 +227,8 @@ class Ends:
             _COOKIE.pack_into(self._map, slot * size, 0)
         self._free.extend(slots)
 
-    def forget_program(self, program: int) -> None:
-        self.forget(*[end.cookie for end in self._by_cookie.values() if end.program == program])
+    def __iter__(self) -> Iterator[End]:
+        return iter(self._by_cookie.values())
 
     def __len__(self) -> int:
         return len(self._by_cookie)

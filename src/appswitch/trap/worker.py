@@ -27,6 +27,7 @@ from appswitch.table.counters import Counters
 from appswitch.table.flows import Recorder
 from appswitch.table.store import Table
 from appswitch.trap import engine_network, handoff
+from appswitch.trap.accepted_sockets import AcceptedSockets
 from appswitch.trap.backlog_waiters import BacklogWaiters
 from appswitch.trap.balancer import Balancer
 from appswitch.trap.decisions import Decisions
@@ -99,6 +100,9 @@ class Worker:
         self.hosts: Final = Hosts()
         self.egress_gateways = EgressGateways(self.table)
         self.ends: Final = Ends(settings.ends, self._live_ends)
+        self.accepted: Final = AcceptedSockets(f"{settings.run_dir}/state", supervisor)
+        #: Ends that a version without `accepted` has accepted. Nothing shows when they close, so no sweep takes them.
+        self.untracked: set[int] = set()
         self._others = settings.others_ends
         self.alone = not self._others
         self.relay = RelayClient(self.events)
@@ -126,7 +130,7 @@ class Worker:
         self.random = random.Random()
         self.decisions: Final = Decisions(self.table)
         self.decide = self.decisions.decide
-        connections = OpenConnections(self.diag, self.programs, lambda: [settings.ends, *self._others])
+        connections = OpenConnections(self.diag, self.accepted.all_cookies, lambda: [settings.ends, *self._others])
         self.balancer: Final = Balancer(self.hosts, connections)
         self.source_ports = SourcePorts(settings.index, settings.workers)
         #: Ephemeral ports that were bound to lately, by virtual IP, in order.
@@ -195,11 +199,11 @@ class Worker:
         return instance_number(program.number, next(self._instances))
 
     def forget_program(self, program: Program) -> None:
-        """Its last process has ended."""
+        """Its last process has ended. Its ends are left to the sweep: it may have passed them to other programs."""
         del self.programs[program.number]
         self.listeners.drop_program(program)
         self.pending.forget_program(program)
-        self.ends.forget_program(program.number)
+        self.accepted.forget_program(program.number)
         self.source_ports.forget(program.identity.vip)
 
     # ends of connections ----------------------------------------------------------------------------
@@ -223,18 +227,24 @@ class Worker:
             return False  # not TCP
 
     def _live_ends(self) -> set[int]:
-        kinds = {end.kind for end in self.ends._by_cookie.values()}
-        live: set[int] = set()
+        """The cookies of the ends that may still be open."""
+        owners = {(end.kind, end.program) for end in self.ends}
+        kinds = {kind for kind, _ in owners}
+        live = set(self.untracked)
+        # Not attached yet after a restart, or moved to another worker.
+        unsure = {number for kind, number in owners if kind != UNIX} - self.programs.keys()
+        unsure = {number for number in unsure if self.table.program(number) is not None}
         if UNIX in kinds:
             live |= sock_diag.unix_cookies(self.diag)
-        if TCP in kinds:
-            unsure = self.table.programs().keys() - self.programs.keys()  # after a restart they come one by one
-            for number, program in self.programs.items():
-                cookies = program.tcp_cookies()
+        for number in (number for kind, number in owners if kind == TCP):
+            live |= self.accepted.cookies(number)
+            if number in self.programs:
+                cookies = self.programs[number].tcp_cookies()
                 if cookies is None:
                     unsure.add(number)
                 else:
                     live |= cookies
+        if unsure:
             live |= self.ends.newest(unsure)
         if kinds.intersection(OF_HOST):
             live |= sock_diag.tcp_cookies(self.diag) | engine_network.tcp_cookies()

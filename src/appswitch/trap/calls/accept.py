@@ -161,6 +161,8 @@ def _give(worker: Worker, program: Program, call: Call, flags: int, listener: Li
             program.fail(call, errno.EINVAL if error.errno == errno.EINVAL else errno.EFAULT)
             return True
     worker.ends.add(End(cookie, program.number, note.kind, listener.family, True, server, client, options=options))
+    if note.kind == TCP:
+        worker.accepted.add(program, end, cookie)
     if flags & socket.SOCK_NONBLOCK:
         fcntl.fcntl(end, fcntl.F_SETFL, os.O_NONBLOCK)
     try:

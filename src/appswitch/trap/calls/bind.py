@@ -18,7 +18,7 @@ from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_PROTOCOL
 from appswitch.linux.view import release
 from appswitch.trap import port_range
-from appswitch.trap.namespaces import is_of_host
+from appswitch.trap.namespaces import is_nested, is_of_host
 from appswitch.trap.program import Borrowed, Failure, Program, as_int, cookie_of
 from appswitch.trap.worker import Worker
 
@@ -40,7 +40,7 @@ def bind(worker: Worker, program: Program, call: Call) -> None:
         if family not in (AF_INET, AF_INET6) or sock.getsockopt(SOL_SOCKET, SO_TYPE) != SOCK_STREAM:
             if family in (AF_INET, AF_INET6) and sock.getsockopt(SOL_SOCKET, SO_PROTOCOL) == IPPROTO_UDP:
                 _bind_udp(worker, program, call, sock)
-            elif family == AF_UNIX and (known := _family_of(worker, cookie_of(sock))):
+            elif family == AF_UNIX and (known := _family_of(worker, program, sock)):
                 _refuse(program, call, known)
             else:
                 program.proceed(call)
@@ -66,9 +66,12 @@ def bind(worker: Worker, program: Program, call: Call) -> None:
         release(sock)
 
 
-def _family_of(worker: Worker, cookie: int) -> int:
+def _family_of(worker: Worker, program: Program, sock: Borrowed) -> int:
     """What the program takes a Unix socket of the switch's for; 0 when it is none."""
-    known = worker.ends.get(cookie) or worker.listeners.known(cookie)
+    if program.owns(sock) or is_nested(sock):
+        return 0
+    cookie = cookie_of(sock)
+    known = worker.listeners.of(cookie, sock) or worker.end_of(cookie, sock)
     return known.family if known is not None else 0
 
 

@@ -7,6 +7,7 @@ import errno
 from appswitch.linux import sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.view import release
+from appswitch.trap.lost_ends import end_or_placeholder
 from appswitch.trap.program import Borrowed, Failure, Program, cookie_of
 from appswitch.trap.sockets import UNIX
 from appswitch.trap.worker import Worker
@@ -16,7 +17,7 @@ def getsockname(worker: Worker, program: Program, call: Call) -> None:
     sock = program.borrow(call, call.a0)
     try:
         cookie = cookie_of(sock)
-        end = worker.end_of(cookie, sock)
+        end = end_or_placeholder(worker, program, sock)
         listener = worker.listeners.of(cookie, sock) if end is None else None
     finally:
         release(sock)
@@ -35,7 +36,7 @@ def getpeername(worker: Worker, program: Program, call: Call) -> None:
     sock = program.borrow(call, call.a0)
     try:
         cookie = cookie_of(sock)
-        end = worker.end_of(cookie, sock)
+        end = end_or_placeholder(worker, program, sock)
         if end is None and worker.listeners.of(cookie, sock) is not None:
             raise Failure(errno.ENOTCONN)
         connected = end is None or end.kind == UNIX or _is_connected(sock)

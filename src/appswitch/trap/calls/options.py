@@ -52,6 +52,7 @@ from appswitch.trap import handoff
 from appswitch.trap.calls import waiting
 from appswitch.trap.calls.connect import connect_to
 from appswitch.trap.calls.listen import SHORTEST
+from appswitch.trap.lost_ends import end_or_placeholder
 from appswitch.trap.option_oracle import LARGEST
 from appswitch.trap.program import Failure, Program, as_int, cookie_of
 from appswitch.trap.sockets import INGRESS, KEPT_BY_UNIX, OF_HOST, REMOTE, UNIX, Options
@@ -231,7 +232,7 @@ def _peer(worker: Worker, program: Program, call: Call) -> bytes:
     """The address of the other side, as getpeername() writes it."""
     sock = program.borrow(call, call.a0)
     try:
-        end = worker.end_of(cookie_of(sock), sock)
+        end = end_or_placeholder(worker, program, sock)
     finally:
         release(sock)
     if end is None or end.closed:
@@ -255,11 +256,12 @@ def _subject(
     sock = program.borrow(call, call.a0)
     try:
         cookie = cookie_of(sock)
-        end = worker.end_of(cookie, sock)
+        end = worker.end_of(cookie, sock) if setting else end_or_placeholder(worker, program, sock)
         if end is not None:
             if end.kind in OF_HOST and (is_netfilter(level, name) or (level, name) in _BINDING):
                 raise Failure(errno.EPERM)  # those are the host's
             stands_in = end.kind == UNIX or (end.kind in (REMOTE, INGRESS) and (level, name) == _DOMAIN and not setting)
+            stands_in |= (level, name) == _PEERNAME and not setting
             return (end.family, False, end.options, cookie) if stands_in else None
         listener = worker.listeners.of(cookie, sock)
         if listener is not None:

@@ -1,0 +1,80 @@
+"""Which of the local TCP connections that a program has accepted are still open.
+
+The server's socket of such a connection belongs to the client's network namespace. The server's worker cannot list
+that namespace if another worker serves the client, or if the client has exited. So each accepted socket is added to an
+epoll that nobody waits on. The kernel removes the entry when the socket's last descriptor is closed (epoll(7)).
+"""
+
+from __future__ import annotations
+
+import os
+import select
+from contextlib import suppress
+
+from appswitch.linux import epoll
+from appswitch.trap.program import Program
+from appswitch.trap.supervisor_link import SupervisorLink
+
+_PREFIX = "accepted-"
+
+
+def key_of(program: int) -> str:
+    """The key under which the supervisor keeps a program's epoll."""
+    return f"{_PREFIX}{program}"
+
+
+class AcceptedSockets:
+    """One epoll for each server, so that no two programs contend for its lock.
+
+    Other workers read it through a symbolic link in `directory`.
+    """
+
+    def __init__(self, directory: str, supervisor: SupervisorLink) -> None:
+        self._directory, self._supervisor = directory, supervisor
+        self._epolls: dict[int, int] = {}
+        self._exited: set[int] = set()
+
+    def add(self, program: Program, fd: int, cookie: int) -> None:
+        """Track a socket. If resources are short it stays untracked, and may lose its record (`lost_ends`)."""
+        with suppress(OSError):
+            if program.accepted < 0:
+                with select.epoll() as created:
+                    self.resume(program, os.dup(created.fileno()))
+                self._supervisor.keep(key_of(program.number), program.number, [program.accepted])
+            epoll.add(program.accepted, fd, select.EPOLLONESHOT, cookie)
+
+    def resume(self, program: Program, fd: int) -> None:
+        """Take ownership of the program's epoll."""
+        program.accepted = self._epolls[program.number] = fd
+        link = self._link(program.number)
+        with suppress(OSError):  # the disk is full
+            os.symlink(f"/proc/{os.getpid()}/fdinfo/{fd}", f"{link}.{os.getpid()}")
+            os.replace(f"{link}.{os.getpid()}", link)
+
+    def all_cookies(self) -> set[int]:
+        """The open sockets of all workers' programs."""
+        names = (name.removeprefix(_PREFIX) for name in os.listdir(self._directory))
+        programs = {*self._epolls, *(int(name) for name in names if name.isdigit())}
+        return set().union(*map(self.cookies, programs))
+
+    def cookies(self, program: int) -> set[int]:
+        """The open sockets of any worker's program. Raises OSError if no descriptor is left."""
+        fd = self._epolls.get(program)
+        try:
+            return epoll.data_of(self._link(program) if fd is None else f"/proc/self/fdinfo/{fd}")
+        except (FileNotFoundError, ProcessLookupError, PermissionError):
+            return set()  # it has accepted none, or its worker is restarting
+
+    def forget_program(self, program: int) -> None:
+        """The program has exited. Its epoll stays while sockets that it has passed to other programs are open."""
+        if program in self._epolls:
+            self._exited.add(program)
+        for number in list(self._exited):
+            with suppress(OSError):
+                if not self.cookies(number):
+                    self._exited.remove(number)
+                    os.close(self._epolls.pop(number))
+                    os.unlink(self._link(number))
+
+    def _link(self, program: int) -> str:
+        return f"{self._directory}/{key_of(program)}"

@@ -1,0 +1,48 @@
+"""Connections of the switch whose record is lost, for example because a worker died while the disk was full.
+
+The kernel would report their peer as 127.0.0.1 or as a Unix socket, and servers trust both. They report no peer.
+"""
+
+from __future__ import annotations
+
+import socket
+
+from appswitch.launch.namespace_setup import ACCEPTOR_PORT
+from appswitch.model.address import is_loopback, is_v4, pack
+from appswitch.trap.handoff import Peers
+from appswitch.trap.namespaces import NestedNamespace, is_of_host
+from appswitch.trap.program import Borrowed, Program, cookie_of
+from appswitch.trap.sockets import TCP, UNIX, End
+from appswitch.trap.worker import Worker
+
+
+def end_or_placeholder(worker: Worker, program: Program, sock: Borrowed) -> End | None:
+    """As `Worker.end_of`, but a connection whose record is lost gives a closed end without addresses."""
+    try:
+        return worker.end_of(cookie_of(sock), sock) or _placeholder(worker.peers, program, sock)
+    except NestedNamespace:  # the namespace of a client that has exited looks like one
+        if (end := _placeholder(worker.peers, program, sock)) is None:
+            raise
+        return end
+
+
+def _placeholder(peers: Peers, program: Program, sock: Borrowed) -> End | None:
+    try:
+        names = sock.getpeername(), sock.getsockname()
+    except OSError:
+        return None
+    if sock.getsockopt(socket.SOL_SOCKET, socket.SO_TYPE) != socket.SOCK_STREAM:
+        return None
+    family = sock.getsockopt(socket.SOL_SOCKET, socket.SO_DOMAIN)
+    if family == socket.AF_UNIX and peers.ours(sock) and is_of_host(sock):
+        kind, family = UNIX, socket.AF_INET if is_v4(program.identity.vip) else socket.AF_INET6
+    elif family in (socket.AF_INET, socket.AF_INET6) and any(_is_acceptor(*name[:2]) for name in names):
+        kind = TCP
+    else:
+        return None
+    unspecified = pack("0.0.0.0" if family == socket.AF_INET else "::"), 0
+    return End(cookie_of(sock), program.number, kind, family, True, unspecified, unspecified, closed=True)
+
+
+def _is_acceptor(host: str, port: int) -> bool:
+    return port == ACCEPTOR_PORT and is_loopback(pack(host.partition("%")[0]))
