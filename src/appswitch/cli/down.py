@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 from appswitch.cli.ask import switch
 from appswitch.cli.main import tell
 from appswitch.cli.options import RUN_DIR, Command, Option, Values
@@ -17,7 +19,10 @@ def main(values: Values) -> int:
             raise SwitchError(f"the switch does not end: see {connection.run_dir.log}") from None
     left = reply["programs"]
     if left:
-        return tell(f"The switch is down; {left} program{'s run' if left > 1 else ' runs'} on without network.")
+        line = f"The switch is down; {left} program{'s run' if left > 1 else ' runs'} on without network."
+        if os.path.isdir(connection.run_dir.standby):
+            line += f" The next `appswitch up` adopts {'them' if left > 1 else 'it'}."
+        return tell(line)
     return tell("The switch is down.")
 
 
@@ -31,7 +36,8 @@ COMMAND = Command(
     ),
     main,
     """
---force ends no program. Those that run go on, but without network: connections that are open stay open, while
-every new connect(), accept() and the like fails with ENOSYS, until they are started again. `appswitch ps` of the next
-switch names them. The switch's log stays beside its run directory, as RUN_DIR.log.""",
+--force ends no program. Those that run go on, but without network: open connections stay open, servers wait for
+clients, new connections are refused, and published ports are closed. One standby process stays until the last program
+exits, or until the next switch in this run directory adopts the programs, with its own settings and policy.
+The switch's log stays beside its run directory, as RUN_DIR.log.""",
 )

@@ -13,6 +13,7 @@ The keeper and the supervisor both hold all of it. Keys:
     gateway/port/KEY             a socket of the gateway's
     gateway/former/PID           the pidfd of an earlier gateway, which still carries connections
     cluster                      {"membership", "node"}
+    standby                      the programs were left to a standby process
     end, way                     the switch is going down; the supervisor makes way for another version's
 """
 

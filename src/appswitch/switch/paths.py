@@ -81,6 +81,11 @@ class RunDir:
         return f"{self.path}.unserved"
 
     @property
+    def standby(self) -> str:
+        """The directory of the process that serves programs while the switch is down (standby/)."""
+        return f"{self.path}.standby"
+
+    @property
     def table(self) -> str:
         return f"{self.path}/table"
 

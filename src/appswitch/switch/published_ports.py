@@ -42,6 +42,8 @@ def has_ended(entry: Entry) -> bool:
 
 def problem(entry: Entry, rows: Iterable[Service], now: float) -> str | None:
     """What is wrong when a program, some time after its start, does not listen on a port that it publishes."""
+    if entry.options.expose and not entry.places:
+        return "its published ports were not available when this switch adopted it: free them, and start it again"
     if now - entry.since < PATIENCE:
         return None
     its = [row for row in rows if row.program == entry.number]

@@ -89,6 +89,8 @@ class Entry:
     fenced: str = ""
     hostname: str | None = None
     container: Container | None = None
+    #: Otherwise `options.egress` follows the setting of the switch that adopts it.
+    chose_egress: bool = False
 
     def document(self) -> dict[str, Any]:
         """All of it but the descriptors themselves, for the supervisor after this one."""
@@ -106,6 +108,7 @@ class Entry:
             "fenced": self.fenced,
             "hostname": self.hostname,
             "container": self.container,
+            "chose_egress": self.chose_egress,
         }
 
     @classmethod
@@ -118,6 +121,7 @@ class Entry:
         entry.worker, entry.device = document["worker"], document["device"]
         entry.fenced, entry.hostname = document.get("fenced", ""), document.get("hostname")
         entry.container = Container(*document["container"]) if document.get("container") else None
+        entry.chose_egress = document.get("chose_egress", options.egress != trap_options.ALLOW)
         entry.places = [Place(*place) for place in document["places"]]
         rest = iter(fds)
         entry.fds = {kind: list(itertools.islice(rest, count)) for kind, count in document["fds"].items()}
@@ -338,7 +342,7 @@ class Registry:
             wanted._replace(vip=derived_vip(wanted.name, self.network)) for wanted in request.options.wait_for
         )
         entry = Entry(number, identity, replace(request.options, wait_for=waits), request.argv, pid)
-        entry.hostname = request.hostname
+        entry.hostname, entry.chose_egress = request.hostname, request.chose_egress
         if not request.chose_egress:
             entry.options = replace(entry.options, egress=self._egress)
         if entry.options.publish:

@@ -1,4 +1,4 @@
-"""Programs that outlived their switch. They run on, but no other switch can answer their calls (seccomp(2)).
+"""Programs that outlived their switch. Unless the next one adopts them (`standby`), they run on without network.
 
 They are written down beside the run directory when a switch ends, or when the next one finds what a dead one left.
 Process ids come again, and the first process of a program may have ended before its others. So a program is known by
@@ -54,6 +54,19 @@ def living(run_dir: RunDir) -> list[Row]:
             pid = row["pid"] if row["pid"] in old else min(old, key=lambda pid: old[pid])
             found.append(row | {"pid": pid})
     return found
+
+
+def forget(run_dir: RunDir, namespaces: set[int]) -> None:
+    """The programs with these network namespaces were adopted. Raises OSError."""
+    _write(run_dir, [row for row in _read(run_dir) if row["net"] not in namespaces])
+
+
+def remark(run_dir: RunDir, before: int) -> str:
+    """What `up` appends to its line. `before`: how many programs were without a switch before it started."""
+    left = len(living(run_dir)) if before else 0
+    adopted = f" It has adopted programs of an earlier switch ({before - left})." if before > left else ""
+    unserved = f" Programs of an earlier switch run without network ({left}): see `appswitch ps`." if left else ""
+    return adopted + unserved
 
 
 def match(

@@ -28,7 +28,7 @@ from appswitch.model.exposure import Place
 from appswitch.model.identity import Identity
 from appswitch.model.node import Node
 from appswitch.table.counters import Counters
-from appswitch.trap import accepted_sockets, core, core_support, sockets, waiting_calls
+from appswitch.trap import accepted_sockets, core, core_support, inheritance, sockets, waiting_calls
 from appswitch.trap.calls import HANDLERS
 from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.health.monitor import Monitor
@@ -57,8 +57,8 @@ def _unknown(_: Worker, program: Program, call: Call) -> None:
 class Loop:
     """The worker's programs come and go by messages of the supervisor's; their calls by their listeners."""
 
-    def __init__(self, control: socket.socket, settings: WorkerSettings) -> None:
-        self._supervisor = SupervisorLink(control)
+    def __init__(self, supervisor: SupervisorLink, settings: WorkerSettings) -> None:
+        self._supervisor = supervisor
         reactions = ListenerReactions()
         self._ingress = reactions.published
         if core.why_not() is None:
@@ -77,19 +77,22 @@ class Loop:
         for end in self._worker.ends:
             if end.server and end.kind == sockets.TCP:
                 self._accepted_before.setdefault(end.program, []).append(end.cookie)
-        self._events.watch(control.fileno(), self._on_message)
-        self._supervisor.tell({"op": "alarm"}, [self._events.alarm])
 
     def end_at(self, fd: int) -> None:
         """Exit as soon as this descriptor is readable."""
         self._events.watch(fd, lambda _: os._exit(0))
 
     def run(self) -> NoReturn:
+        self._events.watch(self._supervisor.fileno(), self._on_message)
+        self._supervisor.tell({"op": "alarm"}, [self._events.alarm])
         if core.why_not() is None:
             from appswitch.trap import _core
 
             _core.attach(self._worker, core_support)
             _core.run(self._by_fd, self._answer, self._end)
+        self.run_in_python()
+
+    def run_in_python(self) -> NoReturn:
         wait = self._events.wait
         by_fd = self._by_fd
         while True:
@@ -181,13 +184,17 @@ class Loop:
             self._by_fd[listener] = program
         if message.get("again"):
             self._recover(program)
-        self._monitor.attach(program, runner)
-        self._ingress.publish(self._worker, program, places, ports)
+        self._offer(program, runner, places, ports)
         if isinstance(program, TracedProgram):
             program.handle = self._events.watch(listener, partial(self._on_traced, program))
         else:
             self._events.add_listener(listener)
         self._supervisor.tell({"op": "attached", "number": program.number})
+
+    def _offer(self, program: Program, runner: int, places: list[Place], ports: list[int]) -> None:
+        """Start its health checks and publish its ports."""
+        self._monitor.attach(program, runner)
+        self._ingress.publish(self._worker, program, places, ports)
 
     def _recover(self, program: Program) -> None:
         """After a predecessor's death: its listeners from the table, and its unanswered calls made again."""
@@ -207,6 +214,16 @@ class Loop:
         else:
             worker.untracked.update(self._accepted_before.get(program.number, ()))
         self._accepted_before.pop(program.number, None)
+        if fds := kept.pop(inheritance.key_of(program.number), None):
+            ends, threads = inheritance.read(*fds)
+            for end in ends:
+                if end.server and end.kind == sockets.TCP and program.accepted < 0:
+                    worker.untracked.add(end.cookie)
+                if worker.ends.get(end.cookie) is None:
+                    worker.ends.add(end)
+                    worker.ends.note_closed(end.cookie, end.closed)
+            self._make_again(threads)
+            self._supervisor.forget(inheritance.key_of(program.number))
 
     def _make_again(self, tids: list[int]) -> None:
         """Have threads make their trapped calls again; one may have been answered, and be at something else."""
@@ -284,7 +301,7 @@ def run(control: socket.socket, settings: WorkerSettings) -> NoReturn:
     # Never in the middle of a trap: what handed a socket over would be interrupted (docs/transparency.md).
     terminated = signalfd.block_all(signal.SIGTERM)
     priority.favour_own()  # programs wait for it, and those beside them that never sleep do not
-    loop = Loop(control, settings)
+    loop = Loop(SupervisorLink(control), settings)
     loop.end_at(terminated)
     # Nothing on the way of a trap makes reference cycles: look for them seldom, and never among what is there now.
     gc.freeze()

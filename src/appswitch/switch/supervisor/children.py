@@ -20,6 +20,8 @@ log = logging.getLogger("appswitch.supervisor")
 
 #: Seconds until a child may again have another take its place.
 _RENEW_EVERY = 600.0
+#: Half of the ring, so that the running workers stay in it.
+_MAX_INHERITED_PIDS = 2048
 
 
 class Children:
@@ -48,6 +50,12 @@ class Children:
     def open(self, pids: str) -> None:
         """Open the file of the workers' process ids, before any is started. OSError."""
         self._pids.open(pids)
+
+    def trust(self, pids: list[int]) -> None:
+        """Have workers accept the connections that these workers of a previous switch left in listeners' queues."""
+        for pid in pids[-_MAX_INHERITED_PIDS:]:
+            self._pids.add(pid)
+        self._keeper.put("staff", {"started": self.started, "pids": self._pids.count})
 
     def alive(self) -> list[Child]:
         return [child for child in self._children if child.alive]

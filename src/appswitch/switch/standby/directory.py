@@ -1,0 +1,93 @@
+"""RUN_DIR.standby: the standby process's own run directory, which it keeps locked.
+
+It also preserves two things that programs have mounted: `resolv.conf`, and the mount point `stats` (as `aside`).
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+import socket
+import tempfile
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from appswitch.dns import resolv_conf
+from appswitch.linux import libc
+from appswitch.switch import paths
+from appswitch.switch.paths import RunDir, SwitchError
+
+_SOCKET = "adopt.sock"
+_AT_FDCWD, _RENAME_EXCHANGE = -100, 2
+
+
+class Directory:
+    """An open standby directory. Raises OSError, or SwitchError if others can write to it."""
+
+    def __init__(self, path: str) -> None:
+        self.run_dir = RunDir(path)
+        self.fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
+        found = os.fstat(self.fd)
+        if found.st_uid != os.geteuid() or found.st_mode & 0o077:
+            self.close()
+            raise SwitchError(f"{path} is not a private directory of user {os.geteuid()}")
+        self._address = f"/proc/self/fd/{self.fd}/{_SOCKET}"  # the full path may be too long for a socket
+
+    @classmethod
+    def of(cls, switch: RunDir) -> Directory:
+        return cls(switch.standby)
+
+    @classmethod
+    def create(cls, switch: RunDir | None) -> Directory:
+        """For None it is a temporary directory, which no switch adopts."""
+        if switch is None:
+            return cls(tempfile.mkdtemp(prefix="appswitch-standby-"))
+        os.mkdir(switch.standby, 0o700)
+        return cls.of(switch)
+
+    def set_up(self) -> socket.socket:
+        """Lock it against cleaners of /tmp (tmpfiles.d(5)), and fill it. Returns the listener for the next switch."""
+        fcntl.flock(self.fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        with ExitStack() as on_failure:
+            listener = on_failure.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET))
+            listener.bind(self._address)
+            listener.listen()
+            paths.furnish(self.run_dir)
+            on_failure.pop_all()
+        return listener
+
+    def connect(self, sock: socket.socket) -> bool:
+        """Connect to the standby process. If it was killed, remove the directory and return False."""
+        try:
+            sock.connect(self._address)
+        except ConnectionRefusedError:
+            self.remove()
+            return False
+        return True
+
+    def take_mounted(self, switch: RunDir) -> None:
+        """Save what programs have mounted from a run directory that is about to be removed."""
+        with suppress(OSError):  # another file system
+            os.rename(switch.resolv_conf, self.run_dir.resolv_conf)
+            os.rename(switch.stats, f"{self.run_dir}/aside")
+            for path in Path(self.run_dir.path, "aside").iterdir():
+                path.unlink()
+
+    def return_mounted(self, switch: RunDir) -> None:
+        """Put it in place in a new switch's directory, with that switch's contents. Raises OSError."""
+        resolv_conf.write_over(self.run_dir.resolv_conf, Path(switch.resolv_conf).read_text())
+        os.replace(self.run_dir.resolv_conf, switch.resolv_conf)
+        aside = f"{self.run_dir}/aside"
+        for name in os.listdir(switch.stats):
+            os.link(f"{switch.stats}/{name}", f"{aside}/{name}")
+        libc.call("renameat2", _AT_FDCWD, os.fsencode(aside), _AT_FDCWD, os.fsencode(switch.stats), _RENAME_EXCHANGE)
+
+    def remove(self) -> None:
+        """Does nothing if another directory has replaced it."""
+        with suppress(OSError):
+            if os.path.samestat(os.lstat(self.run_dir.path), os.fstat(self.fd)):
+                shutil.rmtree(self.run_dir.path)
+
+    def close(self) -> None:
+        os.close(self.fd)

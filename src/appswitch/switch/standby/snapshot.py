@@ -1,0 +1,146 @@
+"""The state of running programs, as it moves from a switch to the standby process and on to the next switch.
+
+It holds nothing of a switch's settings, policy or cluster, and no port of the host.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+from collections import defaultdict
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from itertools import islice
+from pathlib import Path
+
+from appswitch.model.service import TCP
+from appswitch.model.states import CHECK, DRAIN, Mark
+from appswitch.switch import published_ports, wire
+from appswitch.switch.kept import EARLIER, FORMAT, Item, Kept, below, descriptors
+from appswitch.switch.paths import RunDir
+from appswitch.switch.registry import Entry
+from appswitch.table.codec import encode_service, read_service
+from appswitch.table.store import Table
+from appswitch.trap import inheritance, sockets, waiting_calls
+
+#: Descriptors in one message (SCM_MAX_FD, unix(7)).
+_MAX_FDS = 253
+
+
+@dataclass(slots=True)
+class Snapshot:
+    """`items` has these keys:
+
+    numbers              as in `kept`
+    pids                 {"pids"} of the workers, whose connections may still wait in listeners' queues
+    program/NUMBER       as in `kept`
+    state/NUMBER         {"rows", "marks", "ends", "threads": those with an unanswered call}
+    socket/NUMBER/KEY    what its worker had kept under KEY
+    """
+
+    items: Kept = field(default_factory=dict)
+
+    @classmethod
+    def capture(cls, kept: Kept, run_dir: RunDir, table: Table | None) -> Snapshot:
+        """Of the programs in `kept` that still run. It borrows their descriptors. `table` is None if it was removed."""
+        items = {"numbers": kept["numbers"], "pids": Item({"pids": []})}
+        ends, threads = defaultdict(list), defaultdict(list)
+        if table is not None:
+            pids = memoryview(Path(run_dir.pids).read_bytes()).cast("Q")
+            items["pids"] = Item({"pids": [pid for pid in pids if pid]})
+            for path in Path(run_dir.state).glob("ends-*"):
+                for end in sockets.read_ends(str(path)):
+                    ends[end.program].append(inheritance.encode(end))
+            for path in Path(run_dir.state).glob("pending-*[0-9]"):
+                for thread, number in waiting_calls.unanswered(str(path)).items():
+                    threads[number].append(thread)
+        for entry in running(kept):
+            number = entry.number
+            entry.places, entry.fds["ports"] = [], []
+            items[f"program/{number}"] = item_of(entry)
+            rows = table.services(number, TCP) if table else []
+            marks = table.marks.of(number) if table else {}
+            items[f"state/{number}"] = Item(
+                {
+                    "rows": [encode_service(replace(row, real=("", 0), epoch=b"")).hex() for row in rows],
+                    "marks": {cause: mark for cause, mark in marks.items() if cause in (CHECK, DRAIN)},
+                    "ends": ends[number],
+                    "threads": threads[number],
+                }
+            )
+        for key, item in below(kept, "worker/").items():
+            if f"program/{(number := item.document['number'])}" in items:
+                # A listener's other descriptors belong to its real port.
+                items[f"socket/{number}/{key.partition('/')[2]}"] = Item({}, item.fds[:1])
+        return cls(items)
+
+    @property
+    def pids(self) -> list[int]:
+        return list(self.items["pids"].document["pids"])
+
+    def restore_listeners(self, source: RunDir, target: RunDir, table: Table) -> None:
+        """Write the listeners into the table of `target`, and link their sockets there. Raises OSError."""
+        for number, state in below(self.items, "state/").items():
+            for cause, mark in state.document["marks"].items():
+                table.marks.put([int(number)], cause, Mark(*mark))
+            for text in state.document["rows"]:
+                row = read_service(bytes.fromhex(text))
+                with suppress(OSError):  # it was closed, or this is a temporary directory that no switch adopts
+                    os.link(f"{source}/{row.listener}", f"{target}/{row.listener}")
+                table.put_service(row)
+
+    def for_worker(self, number: int) -> dict[str, list[int]]:
+        """What the program's next worker needs, by the worker's own keys."""
+        found = {key: item.fds for key, item in below(self.items, f"socket/{number}/").items()}
+        if (key := inheritance.key_of(number)) not in found:  # else the last worker ended before it read this
+            state = self.items[f"state/{number}"].document
+            found[key] = [inheritance.write(state["ends"], state["threads"])]
+        return found
+
+    def send(self, sock: socket.socket) -> None:
+        """Send it on a SOCK_SEQPACKET socket: the documents in a file, then the descriptors. Raises OSError."""
+        with open(os.memfd_create("appswitch-snapshot"), "w", encoding="ascii") as file:
+            json.dump({key: [item.document, len(item.fds)] for key, item in self.items.items()}, file)
+            file.seek(0)
+            fds = [file.fileno(), *descriptors(self.items)]
+            sock.send(json.dumps({"format": FORMAT, "fds": len(fds)}).encode(), socket.MSG_NOSIGNAL)
+            for start in range(0, len(fds), _MAX_FDS):
+                wire.send_with_fds(sock, b".", fds[start : start + _MAX_FDS])
+
+    @classmethod
+    def receive(cls, sock: socket.socket) -> Snapshot:
+        """The caller owns its descriptors. Raises OSError, or ValueError if this version cannot read it."""
+        if not (data := sock.recv(4096)):
+            raise wire.Closed("the standby process closed the connection")
+        header = json.loads(data)
+        if header["format"] not in (FORMAT, *EARLIER):
+            raise ValueError("a newer version of AppSwitch left them")
+        fds: list[int] = []
+        try:
+            while expected := min(_MAX_FDS, header["fds"] - len(fds)):
+                _, received = wire.receive_with_fds(sock, 0, _MAX_FDS)
+                fds += received
+                if len(received) != expected:
+                    raise OSError("not all of their descriptors arrived: check `ulimit -Hn`")
+            with open(fds.pop(0), encoding="ascii") as file:
+                documents = json.load(file)
+        except (OSError, ValueError):
+            for fd in fds:
+                os.close(fd)
+            raise
+        rest = iter(fds)
+        return cls({key: Item(document, list(islice(rest, count))) for key, (document, count) in documents.items()})
+
+
+def entries_of(kept: Kept) -> list[Entry]:
+    return [Entry.of(int(number), item.document, item.fds) for number, item in below(kept, "program/").items()]
+
+
+def running(kept: Kept) -> list[Entry]:
+    """The programs that still have a process."""
+    return [entry for entry in entries_of(kept) if not published_ports.has_ended(entry)]
+
+
+def item_of(entry: Entry) -> Item:
+    return Item(entry.document(), [fd for fds in entry.fds.values() for fd in fds])

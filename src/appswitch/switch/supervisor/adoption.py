@@ -1,0 +1,166 @@
+"""Leaving programs to a standby process when the switch goes down, and adopting them when it comes up."""
+
+from __future__ import annotations
+
+import logging
+import os
+import socket
+from contextlib import ExitStack, closing, suppress
+from dataclasses import replace
+from functools import partial
+
+import lmdb
+
+from appswitch.linux import namespace
+from appswitch.model.identity import Refusal
+from appswitch.switch import paths, published_ports, unserved_programs
+from appswitch.switch.kept import below, descriptors
+from appswitch.switch.paths import RunDir, SwitchError
+from appswitch.switch.registry import Entry
+from appswitch.switch.standby import process
+from appswitch.switch.standby.directory import Directory
+from appswitch.switch.standby.snapshot import Snapshot, entries_of, item_of, running
+from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.descriptors import close_all
+from appswitch.switch.supervisor.programs import Programs
+from appswitch.table import store
+from appswitch.table.store import Table
+from appswitch.trap import loop as trap_loop
+from appswitch.trap import real_port
+
+log = logging.getLogger("appswitch.supervisor")
+
+#: Seconds that the standby process may take to answer.
+_TIMEOUT = 30.0
+
+
+def leave_programs(context: Context) -> None:
+    """Start a standby process if programs still run. Call it after the workers have exited."""
+    kept, run_dir = context.keeper.kept, context.run_dir
+    if "standby" in kept or not running(kept):
+        return
+    context.keeper.put("standby", {})  # if this supervisor dies, the next must not start a second one
+    snapshot, places = _capture(context)
+    _close_host_ports(context)
+    for place in places:
+        try:
+            pid = _start_standby(context, snapshot, place)
+        except (OSError, SwitchError) as error:
+            log.error("cannot keep the programs for the next switch in %s: %s", run_dir, error)
+        else:
+            log.info("standby process %d serves the programs that still run, without network", pid)
+            return
+
+
+def _capture(context: Context) -> tuple[Snapshot, list[RunDir | None]]:
+    """The snapshot, and the places to try for its directory. In a temporary one (None) the programs at least idle."""
+    kept, run_dir = context.keeper.kept, context.run_dir
+    if paths.is_lock(run_dir, kept["lock"].fds[0]):
+        with suppress(OSError, lmdb.Error), closing(Table(run_dir.table, readonly=True)) as table:
+            return Snapshot.capture(kept, run_dir, table), [run_dir, None]
+    return Snapshot.capture(kept, run_dir, None), [None]
+
+
+def _close_host_ports(context: Context) -> None:
+    """The keeper's copies stay open a moment longer, and must not block the next switch."""
+    for entry in entries_of(context.keeper.kept):
+        published_ports.release(entry, ())
+    for item in below(context.keeper.kept, "worker/").values():
+        for fd in item.fds[1:2]:
+            real_port.close(os.dup(fd))
+
+
+def _start_standby(context: Context, snapshot: Snapshot, place: RunDir | None) -> int:
+    with closing(Directory.create(place)) as directory, ExitStack() as on_failure:
+        on_failure.callback(directory.remove)
+        with directory.set_up() as listener:
+            settings = replace(context.roles.worker_settings(0), run_dir=directory.run_dir.path, workers=1)
+            store.make(settings.table)
+            trap_loop.reserve_files(settings)
+            with closing(Table(settings.table)) as table:
+                snapshot.restore_listeners(context.run_dir, directory.run_dir, table)
+            if place is not None:
+                directory.take_mounted(place)
+            body = partial(process.run, snapshot, directory, listener, context.run_dir, settings)
+            keep = [*descriptors(snapshot.items), directory.fd, listener.fileno()]
+            pid = context.forks.fork(process.NAME, body, keep)
+        on_failure.pop_all()
+    return pid
+
+
+def adopt_programs(context: Context, programs: Programs, egress: str) -> None:
+    """Take over the programs of a standby process. `egress` is for those that did not choose their own.
+
+    Call it when the policy is loaded and the start cannot fail any more, before the first client is served.
+    """
+    try:
+        snapshot = _fetch(context.run_dir)
+    except (OSError, ValueError, SwitchError) as error:
+        log.error("cannot adopt the programs of the previous switch: %s", error)
+    else:
+        if snapshot is not None:
+            _enter(context, programs, snapshot, egress)
+    for row in unserved_programs.living(context.run_dir):
+        log.warning("process %d (%s) %s", row["pid"], " ".join(row["argv"])[:200], unserved_programs.REMEDY)
+
+
+def _fetch(run_dir: RunDir) -> Snapshot | None:
+    """Restore the listeners and end the standby process; None if there is none. After an error it carries on."""
+    try:
+        directory = Directory.of(run_dir)
+    except FileNotFoundError:
+        return None
+    with closing(directory), socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as sock:
+        sock.settimeout(_TIMEOUT)
+        if not directory.connect(sock):
+            return None
+        snapshot = Snapshot.receive(sock)
+        with closing(Table(run_dir.table)) as table:
+            try:
+                snapshot.restore_listeners(directory.run_dir, run_dir, table)
+            except OSError:
+                close_all(descriptors(snapshot.items))
+                table.delete_services(table.services())
+                for entry in entries_of(snapshot.items):
+                    table.delete_program(entry.number)
+                raise
+        try:
+            directory.return_mounted(run_dir)
+        except OSError as error:
+            log.warning("adopted programs will not see changes to /etc/hosts and /etc/resolv.conf: %s", error)
+        with suppress(OSError):  # it was killed, which ends it as well
+            sock.send(process.COMMIT, socket.MSG_NOSIGNAL)
+            sock.recv(1)
+    return snapshot
+
+
+def _enter(context: Context, programs: Programs, snapshot: Snapshot, egress: str) -> None:
+    """Give the keeper the programs, then resume them as after the death of a supervisor."""
+    keeper, workers = context.keeper, context.roles.workers
+    entries = entries_of(snapshot.items)
+    keeper.put("numbers", snapshot.items["numbers"].document)
+    context.children.trust(snapshot.pids)
+    for index, entry in enumerate(entries):
+        entry.worker, entry.fenced = index % len(workers), ""
+        if not entry.chose_egress:
+            entry.options = replace(entry.options, egress=egress)
+        _publish_again(entry, entries)
+        item = item_of(entry)
+        keeper.put(f"program/{entry.number}", item.document, item.fds)
+        for key, fds in snapshot.for_worker(entry.number).items():
+            keeper.put(f"worker/{entry.worker}/{key}", {"number": entry.number}, fds)
+    programs.resume()
+    programs.enter_all()
+    programs.greet_relay()
+    for worker in workers:
+        programs.greet_worker(worker)
+    with suppress(OSError):
+        unserved_programs.forget(context.run_dir, {namespace.of_socket(entry.fds["diags"][1]) for entry in entries})
+    log.info("adopted %d programs of the previous switch", len(entries))
+
+
+def _publish_again(entry: Entry, entries: list[Entry]) -> None:
+    try:
+        published_ports.take(entry, entries, os.geteuid())  # its right to these ports was checked at its start
+    except Refusal as refusal:
+        log.error("%s is adopted without its published ports: %s", entry.identity.label, refusal)

@@ -1,0 +1,39 @@
+"""A program's connections and unanswered calls, passed in a memory file to a worker in another run directory."""
+
+from __future__ import annotations
+
+import json
+import os
+from typing import Any
+
+from appswitch.trap.sockets import End
+
+
+def key_of(program: int) -> str:
+    """The key under which the supervisor keeps the file until a worker has read it."""
+    return f"inherited-{program}"
+
+
+def encode(end: End) -> list[Any]:
+    names = [(address.hex(), port) for address, port in (end.local, end.peer)]
+    return [end.cookie, end.program, end.kind, end.family, end.server, names, end.closed]
+
+
+def write(ends: list[list[Any]], threads: list[int]) -> int:
+    """A file with these encoded ends, and the threads that wait for an answer."""
+    fd = os.memfd_create("appswitch-inherited")
+    with open(fd, "w", encoding="ascii", closefd=False) as file:
+        json.dump([ends, threads], file)
+    return fd
+
+
+def read(fd: int) -> tuple[list[End], list[int]]:
+    """The ends and threads in such a file, which is closed."""
+    with open(fd, encoding="ascii") as file:
+        file.seek(0)
+        encoded, threads = json.load(file)
+    ends = []
+    for cookie, program, kind, family, server, names, closed in encoded:
+        local, peer = ((bytes.fromhex(address), port) for address, port in names)
+        ends.append(End(cookie, program, kind, family, server, local, peer, not server, closed))
+    return ends, threads
