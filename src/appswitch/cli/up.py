@@ -58,8 +58,7 @@ def main(values: Values) -> int:
         line += f" Serf's members are listed unencrypted: whoever reaches port {switch.cluster.serf.port} gets in."
     if guards := [name for name, _ in switch.missing if FEATURES[name].guard]:
         line += f" This kernel lacks what holds hostile programs ({', '.join(guards)}): see `appswitch status`."
-    if left := len(unserved_programs.living(run_dir)):
-        line += f" Programs of an earlier switch run without network ({left}): see `appswitch ps`."
+    left = len(unserved_programs.living(run_dir))
     if remark := address_range.remark(
         switch.network, address_range.taken(), asked=plan.has_range(settings), cluster=switch.cluster is not None
     ):
@@ -71,10 +70,10 @@ def main(values: Values) -> int:
         daemon.serve_in_background(switch, lock, level)
         if switch.rejoining:
             already_up.warn_if_isolated(run_dir)
-        return tell(line)
+        return tell(line + unserved_programs.remark(run_dir, left))
 
     def ready() -> None:
-        tell(line)
+        tell(line + unserved_programs.remark(run_dir, left))
 
     try:
         daemon.serve(switch, lock, level, ready)

@@ -76,8 +76,6 @@ def serve(settings: Settings, lock: int, level: int, ready: Callable[[], None]) 
     _begin(settings.run_dir, level)
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    for row in unserved_programs.living(settings.run_dir):
-        log.warning("process %d (%s) %s", row["pid"], " ".join(row["argv"])[:200], unserved_programs.REMEDY)
     kept = {"lock": Item({}, [lock]), "settings": Item(settings.document() | {"level": level})}
     Keeper(partial(_supervise, settings), kept).begin(ready)
 

@@ -29,7 +29,15 @@ from appswitch.switch.queries import queries
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Registry
 from appswitch.switch.settings import Settings
-from appswitch.switch.supervisor import cluster, containers, control, descriptors, run_dir_watch, settings_request
+from appswitch.switch.supervisor import (
+    adoption,
+    cluster,
+    containers,
+    control,
+    descriptors,
+    run_dir_watch,
+    settings_request,
+)
 from appswitch.switch.supervisor.api_sockets import ApiSockets
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.children import Children
@@ -83,6 +91,7 @@ class Supervisor:
             self._roles,
             self._control,
         )
+        self._context = context
         self._shutdown = Shutdown(context)
         self._api = ApiSockets(context)
         self._serve_runtime = partial(containers.serve_runtime, context)
@@ -137,10 +146,12 @@ class Supervisor:
         for child in (self._relay, *self._workers):
             self._children.start(child)
         self._join_first()
-        self._start_gateway()
         listener = control.listen(self._run_dir.control, self._settings.socket_mode, self._settings.socket_gid)
         self._keeper.put("control", {}, [listener.fileno()])
         self._control.open(listener)
+        adoption.adopt_programs(self._context, self._programs, self._settings.egress)
+        self._start_gateway()
+        self._draining.attend()
         log.info("the switch is up: %d workers, names in %s", len(self._workers), self._settings.network)
 
     def _resume(self) -> None:
@@ -177,6 +188,7 @@ class Supervisor:
 
     def _remove(self) -> None:
         self._gateway.end_former()
+        self._loop.call(partial(adoption.leave_programs, self._context))
         log.info("the switch is down")
         self._api.close()
         paths.remove(self._run_dir, self._lock)
