@@ -89,10 +89,10 @@ def test_who_outlives_the_switch_is_named_by_the_next_one(switch: Switch, python
     for text in (switch.cli("ps"), switch.cli("status"), (switch.run_dir / "switch.log").read_text()):
         assert text.count("start it again") == 2
         assert str(child) in text
-    # They are still without after an orderly end; so is the one that was left by force.
+    # They are still without after an orderly end; the one that was left by force is adopted.
     switch.control("down", "--force", status=0)
     switch.up()
-    assert set(unserved()) == {first.pid, child, second.pid}
+    assert set(unserved()) == {first.pid, child}
     os.kill(child, signal.SIGKILL)
     for program in (first, second):
         program.kill()
