@@ -154,3 +154,17 @@ def test_the_first_run_tells_that_a_log_out_removes_the_run_directory(new_switch
     assert f"{switch.run_dir} is removed at your last log-out" in line
     assert "`loginctl enable-linger`" in line
     assert switch.check(["true"], env=env, status=0).stderr == ""
+
+
+@as_root
+def test_run_warns_that_the_units_address_filter_is_bypassed(
+    new_switch: NewSwitch, service: Path, public: Path
+) -> None:
+    (public / service.name).write_text("[Service]\nIPAddressDeny=any\n")
+    switch = new_switch(env={"SYSTEMD_UNIT_PATH": str(public)})
+    switch.up()
+    with inside(service):
+        [line] = switch.check(["true"], status=0).stderr.splitlines()
+        assert switch.check(["true"], options=["--egress", "deny"], status=0).stderr == ""
+    assert f"IPAddressDeny= of {service.name}" in line
+    assert "--egress deny" in line

@@ -67,6 +67,29 @@ def test_programs_notice_no_restart(system: System) -> None:
     assert system("systemctl show -P Result appswitch") == "success"
 
 
+def test_programs_outlive_a_stop_of_the_unit(system: System) -> None:
+    start(system, "web.service", f"{AFTER}[Service]\nExecStart={WEB}")
+    assert system(f"appswitch run {CURL}") == "200"
+    assert system("systemctl stop appswitch; systemctl show -P Result appswitch") == "success"
+    assert system(f"systemctl start appswitch; appswitch run {CURL}") == "200"
+    system("systemctl stop appswitch; test -d /run/appswitch.standby; systemctl stop test-web")
+    system.until("test -e /run/appswitch.standby || echo removed", "removed")
+
+
+@pytest.mark.parametrize("user", ["root", "www-data"])
+def test_run_warns_of_restrictions_that_it_bypasses(system: System, user: str) -> None:
+    system("systemctl start appswitch; systemctl set-property --runtime test.slice IPAddressDeny=10.0.0.0/8")
+
+    def run(setting: str, options: str = "") -> str:
+        unit = f"systemd-run -qP --wait -p User={user} -p SupplementaryGroups=appswitch -p {setting}"
+        return system(f"{unit} appswitch run --switch system {options} -- true 2>&1 | cat")
+
+    for setting in ("IPAddressDeny=any", "PrivateNetwork=yes", "RestrictNetworkInterfaces=lo"):
+        assert f"bypass {setting.partition('=')[0]}= of run-" in run(setting)
+    assert "IPAddressDeny= of test.slice" in run("Slice=test.slice")
+    assert run("IPAddressDeny=any", "--egress deny") == run("IPAccounting=yes") == ""
+
+
 def test_a_restart_applies_settings_unless_programs_run(system: System) -> None:
     start(system, "web.service", f"{AFTER}[Service]\nExecStart={WEB}")
     restart = "systemctl restart appswitch; stat -c %a /run/appswitch/control.sock"

@@ -9,11 +9,12 @@ import time
 from collections import Counter, deque
 from functools import partial
 
+from appswitch.linux import systemd_units
 from appswitch.model.address import unpack
 from appswitch.model.identity import Refusal, resolver_address
 from appswitch.model.policy import slips
 from appswitch.model.service import program_of
-from appswitch.switch import published_ports, publishing, wire
+from appswitch.switch import published_ports, publishing, unit_filters, wire
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.policy import exchange, users
 from appswitch.switch.registry import Entry, Request, check_request
@@ -98,6 +99,7 @@ class Programs:
         self._control.renew(client)
         warnings = slips(key for key, _ in entry.identity.tags)
         warnings += publishing.warnings(entry, self._run_dir.table)
+        warnings += unit_filters.warnings(systemd_units.of_process(pid), entry.options)
         for sentence in warnings if container else ():  # no engine would show it
             log.warning("%s: %s", entry.identity.label, sentence)
         sent = self._control.reply(

@@ -1,0 +1,41 @@
+"""Warnings about network restrictions of a systemd unit that do not hold under the switch.
+
+They apply to sockets that the unit creates. The switch creates the sockets for a program's connections.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from appswitch.linux.systemd_units import Settings
+from appswitch.trap.options import DENY, ProgramOptions
+
+_BOTH_WAYS = ("IPAddressDeny", "RestrictNetworkInterfaces", "PrivateNetwork", "NetworkNamespacePath")
+_OUTBOUND = (*_BOTH_WAYS, "IPEgressFilterPath")
+_INBOUND = (*_BOTH_WAYS, "IPIngressFilterPath", "SocketBindDeny")
+_TRUE = ("1", "yes", "y", "true", "t", "on")
+
+
+def warnings(units: Mapping[str, Settings], options: ProgramOptions) -> list[str]:
+    """One sentence for each direction in which the program is open to the outside despite its units."""
+    found = []
+    if options.egress != DENY and (lost := _in_use(units, _OUTBOUND)):
+        found.append(
+            f"this program's connections bypass {lost}, because the switch makes them: add --egress deny to block "
+            "addresses outside AppSwitch, or restrict them with `appswitch policy`"
+        )
+    if (options.expose or options.publish) and (lost := _in_use(units, _INBOUND)):
+        found.append(
+            f"this program's published ports bypass {lost}, because the switch opens them: remove --expose, or "
+            "restrict their clients with `appswitch policy`"
+        )
+    return found
+
+
+def _in_use(units: Mapping[str, Settings], keys: tuple[str, ...]) -> str:
+    return ", ".join(
+        f"{key}= of {unit}"
+        for unit, settings in units.items()
+        for key in keys
+        if key in settings and (key != "PrivateNetwork" or settings[key][-1].lower() in _TRUE)
+    )
