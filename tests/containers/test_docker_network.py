@@ -195,6 +195,11 @@ def test_an_engine_that_is_up_before_the_switch(engines: None) -> None:
         docker.install("docker", "--wait 0")
         assert "appswitch: no switch is up" in docker.refusal(f"{RUN} --rm {BOX} true")
         docker.up()
+        docker.wait_service("web")  # adopted
+        docker.sh("docker exec web true")
+        reach = "appswitch run -- bash -c ': </dev/tcp/web/80'"
+        docker.sh(f"{reach} && appswitch down --force && rm -r ${{APPSWITCH_RUN_DIR:-/run/appswitch}}.standby")
+        docker.up()
         assert "it has no network: restart it" in docker.refusal("docker exec web true")
         docker.install("docker", "--wait 80")
         docker.sh("appswitch down")
