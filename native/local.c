@@ -152,11 +152,19 @@ static bool over_unix(struct attempt *attempt)
     return true;
 }
 
+/* Has another worker's listener set SO_RCVBUF (trap/receive_windows.py)? */
+static bool has_window(Object row)
+{
+    char path[48], first;
+    snprintf(path, sizeof path, "state/window-%llu", (unsigned long long)as_unsigned(GET(row, cookie)));
+    return readlink(path, &first, 1) > 0;
+}
+
 bool connect_local(struct attempt *attempt)
 {
     Object listener = attempt->listener = lookup(core.listeners_by_cookie, GET(attempt->row, cookie));
     /* With these a TCP handshake needs more care, and any connection may turn out to need one. */
-    if (listener && contains(GET(listener, options), SUPPORT(RECEIVE_BUFFER)))
+    if (listener ? contains(GET(listener, options), SUPPORT(RECEIVE_BUFFER)) : has_window(attempt->row))
         return false;
     if (attempt->touched && has_set_any(attempt, SUPPORT(DELAYING)))
         return false;

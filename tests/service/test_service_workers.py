@@ -96,3 +96,15 @@ def test_least_connections_counts_those_of_other_workers(own_actor: Start) -> No
     client("None")
     own_actor("web")("greet(listen(80), 'idle')")
     assert client("[hear('web', 80) for _ in range(6)]") == ["idle"] * 6
+
+
+def test_the_handshake_offers_the_window_of_another_workers_listener(own_actor: Start) -> None:
+    server = own_actor("web", options=TCP)
+    server("listener = socket(); listener.setsockopt(SOL_SOCKET, SO_RCVBUF, 4096)")
+    server("listener.bind(('', 80)); listener.listen()")
+    segment = "call('web', 80).getsockopt(IPPROTO_TCP, TCP_MAXSEG)"
+    client = own_actor()
+    small = server(segment)
+    assert client(segment) == small < 8192
+    server("listener.setsockopt(SOL_SOCKET, SO_RCVBUF, 16384)")
+    assert client(segment) == server(segment) > small

@@ -24,7 +24,7 @@ from appswitch.model.address import MAPPED, unpack
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import DOWN, UP
 from appswitch.table.store import Table
-from appswitch.trap import real_port
+from appswitch.trap import real_port, receive_windows
 from appswitch.trap.accepting import Accepting
 from appswitch.trap.events import Events
 from appswitch.trap.hosts import Hosts
@@ -188,6 +188,7 @@ class Listeners:
         self._natives[listener.native_cookie] = listener
         self.accepting.watch(listener)
         self.real_ports.open(listener)
+        receive_windows.publish(listener.cookie, listener.options)
         self.sweep_soon()
 
     def succeed(self, listener: Listener, before: int) -> None:
@@ -282,6 +283,7 @@ class Listeners:
         for listener in up:
             listener.row = replace(listener.row, state=DOWN)
             self.real_ports.close(listener)
+            receive_windows.withdraw(listener.cookie)
             try:
                 os.unlink(listener.row.listener)
             except FileNotFoundError:

@@ -18,7 +18,7 @@ from socket import AF_INET, AF_INET6, IPPROTO_TCP, SOL_SOCKET
 
 from appswitch.linux import sockaddr
 from appswitch.linux.seccomp import Call
-from appswitch.linux.sockopt import SO_ERROR, SO_RCVBUF
+from appswitch.linux.sockopt import SO_ERROR
 from appswitch.model.address import is_loopback, is_v4, unpack
 from appswitch.model.egress import OUTSIDE, Nobody, Outside, leave
 from appswitch.model.flow import NO_OWNER
@@ -27,7 +27,7 @@ from appswitch.model.resolve import Audited, Deny, Reach, Refuse
 from appswitch.model.service import Service
 from appswitch.model.states import STALLED
 from appswitch.table import audit
-from appswitch.trap import handoff, memory, options
+from appswitch.trap import handoff, memory, options, receive_windows
 from appswitch.trap.calls import waiting
 from appswitch.trap.calls.accept import to_waiting_call
 from appswitch.trap.handoff import Note
@@ -335,7 +335,7 @@ def _note_server(attempt: Attempt, row: Service) -> Listener | None:
     """Have the attempt know of whom it goes to what a TCP connection takes; the listener, if it is this worker's."""
     listener = attempt.worker.listeners.get(row.cookie)
     attempt.row, attempt.dual, attempt.to = row, row.dual, row.program
-    attempt.window = listener.options.get((SOL_SOCKET, SO_RCVBUF)) if listener is not None else None
+    attempt.window = listener.options.get(receive_windows.OPTION) if listener else receive_windows.read(row.cookie)
     return listener
 
 

@@ -22,7 +22,7 @@ from appswitch.linux.sockopt import SO_PRIORITY
 from appswitch.linux.view import release, view
 from appswitch.model.address import pack
 from appswitch.model.service import Service
-from appswitch.trap import handoff, sigpipe
+from appswitch.trap import handoff, receive_windows, sigpipe
 from appswitch.trap import options as options_of
 from appswitch.trap.calls.bind import bind_ephemeral
 from appswitch.trap.namespaces import is_of_host
@@ -109,6 +109,7 @@ def _begin_again(worker: Worker, program: Program, call: Call, held: Borrowed, k
         if successor is not None:
             worker.listeners.succeed(successor, known.cookie)
             successor.options, successor.inherited = options, inherited
+            receive_windows.publish(successor.cookie, options)
     finally:
         release(native)
 

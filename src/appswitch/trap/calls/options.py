@@ -48,7 +48,7 @@ from appswitch.linux.sockopt import (
     TCP_ULP,
 )
 from appswitch.linux.view import release
-from appswitch.trap import handoff
+from appswitch.trap import handoff, receive_windows
 from appswitch.trap.calls import waiting
 from appswitch.trap.calls.connect import connect_to
 from appswitch.trap.calls.listen import SHORTEST
@@ -129,6 +129,8 @@ def setsockopt(worker: Worker, program: Program, call: Call) -> None:
         if (level, name) == _TOS and options.get(_TOS, _UNSET) != taken:
             _set_priority(program, call, taken[0])
         options[level, name] = taken
+        if listening and (level, name) == receive_windows.OPTION:
+            receive_windows.publish(cookie, options)
     program.reply(call)
 
 

@@ -1,0 +1,38 @@
+"""A listener's SO_RCVBUF, shared with other workers: the client's worker makes the handshake (`transports.tcp`).
+
+The value is the target of a symbolic link below the run directory, which is the current one.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from socket import SO_RCVBUF, SOL_SOCKET
+
+from appswitch.trap.sockets import Options
+
+OPTION = (SOL_SOCKET, SO_RCVBUF)
+
+
+def publish(cookie: int, options: Options) -> None:
+    """Does nothing if the listener has the default size."""
+    if OPTION in options:
+        withdraw(cookie)
+        with suppress(OSError):  # the disk is full: its connections may be slow
+            os.symlink(options[OPTION].hex(), _path(cookie))
+
+
+def withdraw(cookie: int) -> None:
+    with suppress(OSError):
+        os.unlink(_path(cookie))
+
+
+def read(cookie: int) -> bytes | None:
+    try:
+        return bytes.fromhex(os.readlink(_path(cookie)))
+    except OSError:
+        return None
+
+
+def _path(cookie: int) -> str:
+    return f"state/window-{cookie}"  # as in native/local.c
