@@ -188,7 +188,10 @@ def test_instances_share_a_port(shared: Switch, actor: Start, port: int) -> None
     for number, server in enumerate(servers):
         server(f"stop = greet_by_poll(listen(80), '{number}')")
     aside("greet(listen(80), 'not published')")
-    assert Counter(hear(port) for _ in range(8)) == {"0": 4, "1": 4}
+    heard = Counter(hear(port) for _ in range(8))
+    several = any(row["role"] == "worker-1" for row in shared.ask("status")["processes"])
+    assert heard.keys() == {"0", "1"}
+    assert abs(heard["0"] - 4) <= (1 if several else 0), "each worker takes its own turns"
     # Closed, and nobody has heard of it yet: the client is not told.
     servers[0]("stop()")
     assert [hear(port) for _ in range(3)] == ["1"] * 3

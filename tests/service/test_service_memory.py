@@ -26,7 +26,7 @@ memory.MANY, memory.FIRST = 100, 0.5
 
 @pytest.fixture
 def switch(new_switch: Callable[..., Switch], public: Path) -> Switch:
-    made = new_switch()
+    made = new_switch(env={"APPSWITCH_WORKERS": "1"})  # MANY counts the ends of one worker
     group = made.base / "group"
     group.mkdir()
     for name, text in (("memory.max", 100 << 20), ("memory.current", 50 << 20), ("memory.stat", "anon 0")):
