@@ -151,7 +151,7 @@ class PublishedPorts:
             return
         with contextlib.suppress(OSError):
             gate.sock.shutdown(socket.SHUT_RDWR)
-        if not gate.programs.isdisjoint(worker.programs):  # else whoever comes next may have it at once
+        if _is_reserved(worker, gate):  # else whoever comes next may have it at once
             gate.sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 0)
         if self._takers(worker, gate):  # another worker's, which began to listen in this very moment
             self._listen(gate)
@@ -275,6 +275,18 @@ def _tell_of_unanswered(worker: Worker, program: Program) -> None:
         problem = unanswered(program.options.expose, worker.table.services(program.number))
         if problem is not None:
             log.warning("%s (program %d): %s", program.identity.label, program.number, problem)
+
+
+def _is_reserved(worker: Worker, gate: PublishedPort) -> bool:
+    """Does a running program of any worker still publish the port?"""
+    if not gate.programs.isdisjoint(worker.programs):
+        return True
+    return not worker.alone and any(
+        record["worker"] != worker.settings.index
+        and pack(record["vip"]) == gate.vip
+        and _publishes(worker, number, gate)
+        for number, record in worker.table.programs().items()
+    )
 
 
 def _publishes(worker: Worker, number: int, gate: PublishedPort) -> bool:
