@@ -409,6 +409,7 @@ class Bench:
             until = time.monotonic() + DEADLINE
             while True:
                 self._turn()
+                worker.ends.forget_closed()
                 if not self._left() or time.monotonic() > until:
                     break
                 time.sleep(0.01)
