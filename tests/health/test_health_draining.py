@@ -1,6 +1,5 @@
 """`drain`, `undrain` and `stop`, and the ways to balance, on one host."""
 
-import os
 import signal
 import socket
 import subprocess
@@ -73,14 +72,15 @@ def test_a_user_has_no_say_over_others_programs_or_the_host(switch: Switch, own_
         (["drain", "--host", "."], "only root and the switch's user"),
     ):
         assert why in switch.control(*words, user=modes.ORDINARY, status=1).stderr
-    assert not program_processes.terminate(procfs.network_namespace(roots.pid), roots.pid, modes.ORDINARY.uid)
+    [process] = program_processes.select(program_processes.scan(), [procfs.network_namespace(roots.pid)])
+    assert not program_processes.terminate(process, modes.ORDINARY.uid)
     assert roots("labels('roots', 1)") == "a"
     await_states(switch, "roots", "up")
 
 
 def test_no_process_of_the_switchs_own_namespace_is_stopped() -> None:
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
-        assert not program_processes.terminate(procfs.network_namespace(os.getpid()), child.pid, os.geteuid())
+        assert not program_processes.select(program_processes.scan(), [procfs.network_namespace(child.pid)])
     assert child.returncode == 0
 
 

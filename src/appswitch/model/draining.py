@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from appswitch.model.address import unpack
 from appswitch.model.identity import Identity, Refusal
-from appswitch.model.states import DRAINING, STOPPING, Mark
+from appswitch.model.states import DEFAULT_GRACE, DRAINING, STOPPING, Mark
 
 DRAIN, UNDRAIN, STOP = "drain", "undrain", "stop"
 #: As STOP, but whoever asks sends the signal.
@@ -26,6 +26,7 @@ class Request(NamedTuple):
     programs: list[int] | None = None
     pid: int | None = None
     seconds: float = 0.0
+    grace: float = DEFAULT_GRACE
 
     @classmethod
     def of(cls, message: Mapping[str, object]) -> Request:
@@ -37,8 +38,9 @@ class Request(NamedTuple):
                 list() | None as programs,
                 int() | None as pid,
                 int() | float() as seconds,
-            ] if action in (DRAIN, UNDRAIN, STOP, WITHDRAW, SHOW) and 0 <= seconds <= LONGEST:
-                request = cls(action, name, programs, pid, seconds)
+                int() | float() as grace,
+            ] if action in (DRAIN, UNDRAIN, STOP, WITHDRAW, SHOW) and 0 <= seconds <= LONGEST and 0 <= grace <= LONGEST:
+                request = cls(action, name, programs, pid, seconds, grace)
                 if action in (DRAIN, UNDRAIN) or not request.of_host:
                     return request
         raise Refusal("the request is not as this switch knows it: use `appswitch` of the same version")
@@ -54,7 +56,9 @@ class Request(NamedTuple):
     def mark(self, now: float) -> Mark | None:
         if self.action == DRAIN:
             return Mark(DRAINING, "the host is drained" if self.of_host else "")
-        return None if self.action == UNDRAIN else Mark(STOPPING, "", now + self.seconds, self.action == STOP)
+        if self.action == UNDRAIN:
+            return None
+        return Mark(STOPPING, "", now + self.seconds, self.action == STOP, self.grace)
 
 
 def permitted(request: Request, meant: Mapping[int, Identity], uid: int | None) -> list[int]:
@@ -63,6 +67,9 @@ def permitted(request: Request, meant: Mapping[int, Identity], uid: int | None) 
         raise Refusal(f"only root and the switch's user may {request.action} a host: name a program of your own")
     own = [number for number, who in meant.items() if uid in (None, who.uid)]
     if meant and not own:
-        who = next(iter(meant.values()))
-        raise Refusal(f"{who.label} is a program of user {who.uid}: {request.action} it as that user, or as root")
+        raise Refusal(not_permitted(request, next(iter(meant.values()))))
     return own
+
+
+def not_permitted(request: Request, who: Identity) -> str:
+    return f"{who.label} is a program of user {who.uid}: {request.action} it as that user, or as root"

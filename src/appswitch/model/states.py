@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 UP = "up"
@@ -27,18 +27,25 @@ _GRAVITY = (UP, SLOW, STALLED, STARTING, UNHEALTHY, DRAINING, STOPPING)
 CHECK, DRAIN = "check", "drain"
 #: In place of a program's number: all programs of this host, future ones too.
 HOST = 0
+DEFAULT_GRACE = 15.0
 
 
 class Mark(NamedTuple):
     """What one cause says.
 
     `until`: so long a stopped program's connections are waited for (monotonic clock). `signal`: it gets SIGTERM then.
+    `grace`: the seconds that it then has to end its own children, until `overdue_at`. `original` and `signalled` are
+    the progress of that, for the next supervisor (supervisor.stop_order).
     """
 
     state: str
     reason: str = ""
     until: float | None = None
     signal: bool = False
+    grace: float = DEFAULT_GRACE
+    overdue_at: float | None = None
+    original: Sequence[str] = ()
+    signalled: Sequence[str] = ()
 
 
 Marks = Mapping[str, Mark]

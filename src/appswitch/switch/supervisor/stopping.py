@@ -1,16 +1,19 @@
-"""The process that waits for the connections of programs that are stopped, and then sends SIGTERM."""
+"""The process that waits for the connections of programs that are stopped, and then ends their process trees."""
 
 from __future__ import annotations
 
 import logging
 import time
 from contextlib import closing, suppress
+from functools import cache
 
 from appswitch.linux import namespace, program_processes, sock_diag
+from appswitch.linux.program_processes import Process
 from appswitch.model.states import DRAIN, STOPPING, Mark
 from appswitch.switch.queries.connections import connections
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Entry
+from appswitch.switch.supervisor.stop_order import next_targets
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
@@ -19,12 +22,14 @@ log = logging.getLogger("appswitch.supervisor")
 _PAUSE, _NEWS = 0.05, 0.5
 #: Looking may take this part of the time.
 _SHARE = 0.1
+#: Seconds between two looks when all programs have outlived their grace period: they may never end.
+_OVERDUE_PAUSE = 0.5
 
 
 def pending(table: Table, entry: Entry) -> Mark | None:
-    """Its mark, if it is stopped and still waited for."""
+    """Its mark, if it is stopped and its connections or its processes are still waited for."""
     mark = table.marks.of(entry.number).get(DRAIN)
-    return mark if mark is not None and mark.until is not None else None
+    return mark if mark is not None and (mark.until, mark.overdue_at) != (None, None) else None
 
 
 def attend(view: View, entries: list[Entry]) -> None:
@@ -33,16 +38,23 @@ def attend(view: View, entries: list[Entry]) -> None:
     # Idle at two looks in a row: between its queue and its program a connection is in neither.
     busy_before = {entry.number for entry in entries}
     with closing(Table(view.run_dir.table)) as table:
-        while any(pending(table, entry) for entry in entries):
+        while marks := [mark for entry in entries if (mark := pending(table, entry))]:
             began = time.process_time()
             now = time.monotonic()
-            busy = _busy(view, table) if now >= earliest else {row.program for row in table.services()}
+            if all(mark.until is None for mark in marks):
+                busy = {entry.number for entry in entries}  # unknown
+            else:
+                busy = _busy(view, table) if now >= earliest else {row.program for row in table.services()}
+            scan = cache(program_processes.scan)
             for entry in entries:
                 idle = entry.number not in busy and entry.number not in busy_before
                 if (mark := pending(table, entry)) and (idle or now >= (mark.until or 0)):
-                    table.marks.put([entry.number], DRAIN, Mark(STOPPING, _signal(entry) if mark.signal else ""))
+                    new = _signal(entry, mark, scan(), now) if mark.signal else Mark(STOPPING)
+                    if new is not mark and pending(table, entry) == mark:
+                        table.marks.put([entry.number], DRAIN, new)
             busy_before = busy
-            time.sleep(max(_PAUSE, (time.process_time() - began) / _SHARE))
+            overdue = all(mark.overdue_at is not None and now > mark.overdue_at for mark in marks)
+            time.sleep(max(_OVERDUE_PAUSE if overdue else _PAUSE, (time.process_time() - began) / _SHARE))
 
 
 def _busy(view: View, table: Table) -> set[int]:
@@ -53,11 +65,20 @@ def _busy(view: View, table: Table) -> set[int]:
     return waited_for | {end["program"] for end in connections(view) if end["side"] == "server"}
 
 
-def _signal(entry: Entry) -> str:
-    """What has become of it."""
-    outcome = "no process of it could be given SIGTERM"
+def _signal(entry: Entry, mark: Mark, processes: list[Process], now: float) -> Mark:
+    """Send SIGTERM to the program's processes whose turn it is. Returns `mark` itself if there is nothing to save."""
+    tree = []
     with suppress(OSError):
-        if program_processes.terminate(namespace.of_socket(entry.fds["diags"][1]), entry.pid, entry.identity.uid):
-            outcome = "it got SIGTERM"
-    log.info("%s (program %d) is stopped: %s", entry.identity.label, entry.number, outcome)
-    return outcome
+        tree = program_processes.select(processes, [namespace.of_socket(entry.fds["diags"][1])], set(mark.original))
+    alive = {process.key for process in tree}
+    if (overdue_at := mark.overdue_at) is None:
+        overdue_at = now + mark.grace
+        reason = "no process of it could be given SIGTERM"
+        mark = mark._replace(reason=reason, until=None, overdue_at=overdue_at, original=sorted(alive))
+    targets = next_targets(tree, entry.pid, set(mark.original), set(mark.signalled), overdue=now >= overdue_at)
+    if not targets:
+        return mark
+    pids = [process.pid for process in targets if program_processes.terminate(process, entry.identity.uid)]
+    log.info("%s (program %d) is stopped: SIGTERM to %s", entry.identity.label, entry.number, pids or "no process")
+    signalled = [*alive.intersection(mark.signalled), *(process.key for process in targets)]
+    return mark._replace(reason="it got SIGTERM" if pids else mark.reason, signalled=signalled)

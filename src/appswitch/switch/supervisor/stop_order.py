@@ -1,0 +1,34 @@
+"""Which processes of a stopping program get SIGTERM next. Pure.
+
+The signal moves down the tree only as far as nobody takes care of it. Signalling all at once would break a graceful
+shutdown: PostgreSQL's first process waits for open sessions, but a backend that gets SIGTERM aborts its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from appswitch.linux.program_processes import Process
+
+
+def next_targets(
+    tree: list[Process], first: int, original: Collection[str], signalled: Collection[str], *, overdue: bool
+) -> list[Process]:
+    """`first`: the pid that `run` had. `original`: the keys of the processes that ran when the stop began; later ones
+    may be part of the shutdown. `overdue`: the grace period is over.
+    """
+    by_pid = {process.pid: process for process in tree}
+
+    def is_due(process: Process) -> bool:
+        parent = by_pid.get(process.parent)
+        if process.pid == first:
+            return True
+        if process.key not in original:
+            return parent is None and first not in by_pid
+        if parent is None:
+            return overdue or first not in by_pid
+        if process.forked:  # a worker, which its parent ends
+            return overdue and parent.ignores_sigterm
+        return overdue
+
+    return [process for process in tree if process.key not in signalled and is_due(process)]
