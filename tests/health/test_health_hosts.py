@@ -7,6 +7,7 @@ from pathlib import Path
 from health.pools import QUICK, Start, await_states, heard, restart, site, taught
 from support.hosts import Host, Hosts
 from support.modes import ORDINARY, Person
+from support.program import wait_until
 from support.released import Versions, use
 
 
@@ -111,6 +112,8 @@ def test_the_released_version_reaches_what_is_stalled_and_not_what_is_drained(
     old.wait_service("web", 82)
     assert client.errno("call('web', 80)") == "ECONNREFUSED"
     assert name_of(old) in new.control("drain", "--host", name_of(old), status=1).stderr
+    actor_on(old, "job")("1")
+    wait_until(lambda: f"{name_of(old)}: its version" in new.control("stop", "job", status=1).stderr, new.describe)
 
 
 def test_a_user_has_no_more_say_on_another_host(hosts: Callable[..., Hosts], actor_on: Start) -> None:

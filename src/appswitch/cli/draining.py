@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-from appswitch.cli.ask import ask
-from appswitch.cli.main import complain
-from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, suggestion
-from appswitch.cli.output import printable, report
+from appswitch.cli.fanout import Fanout, Row
+from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values
+from appswitch.cli.output import report
 from appswitch.model.address import pack, unpack
 from appswitch.model.draining import STOP, Request
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.number import whole
+from appswitch.model.states import DEFAULT_GRACE
 from appswitch.switch.paths import SwitchError
-
-Row = dict[str, Any]
 
 OPTIONS = (
     Option("--program", "N", "the program with this number on this host, or on --host"),
@@ -26,61 +22,46 @@ OPTIONS = (
 DETAILS = """
 
 NAME, or a virtual IP, means the programs that have it now, on all hosts. Root and the switch's user may name any
-program, other users their own.
+program, other users their own. The exit code is 1 if a host was not reached or a program was left out; the rest is
+still done.
 
 JSON: [{host (null outside a cluster), program, name, state, reason}]; program and name are null for a whole host."""
 
 
-class Selection:
-    """`problems`: of the hosts that did not do what was asked. UsageError, SwitchError."""
+class Selection(Fanout):
+    """The programs that a command line names. Raises UsageError or SwitchError."""
 
-    def __init__(self, values: Values, action: str, seconds: float = 0.0) -> None:
-        self._values, self.request = values, _request(values, action, seconds)
-        self._members = ask(values, {"op": "members"})
-        self._own = next((member["name"] for member in self._members if member["own"]), None)
-        self.problems: list[str] = []
+    def __init__(self, values: Values, action: str, seconds: float = 0.0, grace: float = DEFAULT_GRACE) -> None:
+        self._request = _request(values, action, seconds)._replace(grace=grace)
+        super().__init__(values)
 
     def carry_out(self) -> list[Row]:
         """The programs that were meant, as they are now."""
-        rows = [row for host in self._hosts() for row in self.ask(host, self.request)]
+        request, given = self._request, self._values.one("--host")
+        # A program's number or pid means something else on every host.
+        if given is None and request.programs is None and request.pid is None:
+            rows = self.send(self.all, request, request.name)
+        else:
+            rows = self.send([self.host(given)], request)
         if not rows and not self.problems:
-            where = f" on {host}" if (host := self._values.one("--host")) not in (None, ".") else ""
+            where = f" on {given}" if given not in (None, ".") else ""
             raise SwitchError(f"there is no such program{where}: `appswitch services` and `appswitch ps` list them")
         return rows
 
-    def ask(self, host: str | None, request: Request) -> list[Row]:
-        message = {"op": "drain", **request._asdict()}
-        try:
-            rows = ask(self._values, message) if host == self._own else self._ask_other(host, message)
-        except SwitchError as error:
-            self.problems.append(str(error) if host == self._own else f"{host}: {error}")
-            return []
-        return [{"host": host} | {key: row[key] for key in ("program", "name", "state", "reason")} for row in rows]
-
-    def _ask_other(self, host: str | None, message: Row) -> Any:
-        found = ask(self._values, {"op": "hosts", "hosts": [host], "request": message})
-        if host not in found["answers"]:
-            raise SwitchError(printable(found["problems"].get(host, "it did not answer")))
-        return found["answers"][host]
-
-    def _hosts(self) -> list[str | None]:
-        given, names = self._values.one("--host"), [member["name"] for member in self._members]
-        if given in names:
-            return [given]
-        if given not in (None, "."):
-            hint = suggestion(given or "", names)
-            raise SwitchError(f"no member is called {given!r}{hint}: see `appswitch members`, or give . for this host")
-        if given or self.request.name is None or not names:
-            return [self._own]
-        rows = ask(self._values, {"op": "services"})
-        serving = {row["host"] for row in rows if self.request.name in (row["name"], row["vip"])}
-        return [self._own, *sorted(serving - {self._own})]
+    def send(self, hosts: list[str | None], request: Request, name: str | None = None) -> list[Row]:
+        rows = []
+        for row in self.ask(hosts, {"op": "drain", "list_skipped": True, **request._asdict()}, name):
+            if "skipped" in row:
+                self.add_problem(row["host"], row["skipped"])
+            else:
+                rows.append({key: row[key] for key in ("host", "program", "name", "state", "reason")})
+        return rows
 
     def report(self, rows: list[Row]) -> int:
         """The exit code."""
         header = ("HOST", "PROGRAM", "NAME", "STATE", "REASON")
         code = report(self._values, rows, header, [list(row.values()) for row in rows]) if rows else 0
-        return max([code, *(complain(problem, 1) for problem in self.problems)])
+        return max(code, self.report_problems())
 
 
 def main(action: str, values: Values) -> int:
@@ -91,7 +72,7 @@ def main(action: str, values: Values) -> int:
 def _request(values: Values, action: str, seconds: float) -> Request:
     if len(values.words) > 1:
         raise UsageError(f"there is no place for {values.words[1]!r}: give one name")
-    program, name = _number(values, "--program"), _name(values.words[0]) if values.words else None
+    program, name = _number(values, "--program"), name_or_address(values.words[0]) if values.words else None
     request = Request(action, name, None if program is None else [program], _number(values, "--pid"), seconds)
     if request.of_host and action == STOP:
         raise UsageError("say which program: NAME, --program N or --pid PID (`appswitch down` ends the switch)")
@@ -100,7 +81,8 @@ def _request(values: Values, action: str, seconds: float) -> Request:
     return request
 
 
-def _name(word: str) -> str:
+def name_or_address(word: str) -> str:
+    """In its canonical form. Raises UsageError if it is neither."""
     if word.isdecimal():
         raise UsageError(f"{word} is no name: write --program {word}, or --pid {word}")
     try:

@@ -6,8 +6,9 @@ import sys
 from typing import Any
 
 from appswitch.cli.ask import switch
+from appswitch.cli.main import warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
-from appswitch.cli.output import report
+from appswitch.cli.output import printable, report
 
 _ACTIONS = {"list": (0, 0), "add": (0, 1), "use": (1, 1), "remove": (1, 1)}
 _FORCE = Option("--force", help="use or remove though not all hosts are ready: those will need a new token")
@@ -27,7 +28,9 @@ def main(values: Values) -> int:
         found = connection.request(request)["result"]
     code = report(values, found, ("KEY", "DOES", "WORN", "HOSTS", "MISSING"), [_row(key) for key in found])
     missed = action != "list" and any(key["missing"] for key in found)
-    return code or (3 if missed else 0)
+    if unconfirmed := sorted({host for key in found for host in key.get("unconfirmed", ())}):
+        warn(printable(f"these hosts have not confirmed the change: {', '.join(unconfirmed)}; see `appswitch members`"))
+    return code or (3 if missed or unconfirmed else 0)
 
 
 def _row(key: dict[str, Any]) -> tuple[object, ...]:
@@ -60,7 +63,7 @@ KEY: 16, 24 or 32 random bytes in base64 (`-`: a line of standard input); withou
 does not lock out who has the old one and has listened meanwhile: then begin a new cluster.
 
 Exit code 3: done, but a host is missing. JSON: [{key, primary, worn (from 0 to 1), hosts (how many have it), of (how
-many there are), missing: [{host, state}]}].""",
+many there are), missing: [{host, state}], unconfirmed: [host] (only if live hosts have not confirmed a change)}].""",
     words=True,
     mixed=True,
 )

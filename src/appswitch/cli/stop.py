@@ -5,19 +5,20 @@ from __future__ import annotations
 import time
 
 from appswitch.cli import draining
-from appswitch.cli.draining import Row, Selection
+from appswitch.cli.draining import Selection
+from appswitch.cli.fanout import Row
 from appswitch.cli.options import Command, Option, UsageError, Values
 from appswitch.model.draining import LONGEST, SHOW, STOP, Request
 from appswitch.model.health import seconds
 from appswitch.model.identity import Refusal
-from appswitch.model.states import STOPPING
+from appswitch.model.states import DEFAULT_GRACE, STOPPING
 
 _ASK_EVERY = 0.1
 
 
 def main(values: Values) -> int:
     drain, timeout = _seconds(values, "--drain", "10"), _seconds(values, "--timeout", "30")
-    selection = Selection(values, STOP, drain)
+    selection = Selection(values, STOP, drain, timeout / 2 or DEFAULT_GRACE)
     rows, latest = selection.carry_out(), time.monotonic() + drain + timeout
     outcome: list[Row] = []
     for host in dict.fromkeys(row["host"] for row in rows):
@@ -25,7 +26,7 @@ def main(values: Values) -> int:
     for row in outcome:
         if row["state"] != "ended":
             why = "give it time, or kill it" if row["state"] == STOPPING else "it was undrained"
-            selection.problems.append(f"{row['name']} (program {row['program']}) has not ended: {why}")
+            selection.add_problem(row["host"], f"{row['name']} (program {row['program']}) has not ended: {why}")
     return selection.report(outcome)
 
 
@@ -34,7 +35,7 @@ def _await_end(selection: Selection, rows: list[Row], latest: float) -> list[Row
     request, problems = Request(SHOW, programs=[row["program"] for row in rows]), len(selection.problems)
     while True:
         time.sleep(_ASK_EVERY)
-        left = {row["program"]: row for row in selection.ask(rows[0]["host"], request)}
+        left = {row["program"]: row for row in selection.send([rows[0]["host"]], request)}
         if len(selection.problems) > problems:
             return rows
         if time.monotonic() >= latest or all(row["state"] != STOPPING for row in left.values()):
@@ -59,6 +60,9 @@ COMMAND = Command(
     ),
     main,
     """
+A program's first process gets the signal first, and the others when their parents have ended. After half of --timeout
+all get it, except a server's forked workers.
+
 The switch goes on with it when this command is interrupted; `appswitch undrain` calls it off. Nothing gets SIGKILL:
 the exit code is 1 when a program is left. In a systemd unit: ExecStop=-appswitch stop --pid $MAINPID"""
     + draining.DETAILS,

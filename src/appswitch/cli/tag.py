@@ -2,35 +2,69 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from appswitch.cli.ask import ask
+from appswitch.cli.draining import name_or_address
+from appswitch.cli.fanout import Fanout
 from appswitch.cli.main import warn
-from appswitch.cli.options import OUTPUT, RUN_DIR, Command, UsageError, Values
-from appswitch.cli.output import report
+from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
+from appswitch.cli.output import printable, report
 from appswitch.model.policy import slips
+from appswitch.switch.paths import SwitchError
 
 
 def main(values: Values) -> int:
     if len(values.words) < 2:
         raise UsageError("tag takes a PROGRAM, and then KEY=VALUE to set a tag or KEY- to remove one")
     target, *words = values.words
-    found = ask(values, {"op": "tag", "target": target, "changes": words})
+    host, everywhere = values.one("--host"), values.flag("--all-hosts")
+    if everywhere and (host is not None or target.isdecimal()):
+        raise UsageError("--all-hosts takes a name or a virtual IP, and no --host")
+    fanout, message = Fanout(values), {"op": "tag", "target": target, "changes": words}
+    if everywhere:
+        name = name_or_address(target)
+        found = fanout.ask(fanout.all, message | {"target": name, "missing_ok": True}, name)
+        if not found and not fanout.problems:
+            raise SwitchError(
+                f"no program {name!r} runs on any host: `appswitch services` and `appswitch ps` list them"
+            )
+    else:
+        found = fanout.ask([fanout.host(host)], message)
+        if host is None and len(fanout.all) > 1:
+            _warn_of_other_hosts(values, target)
+    if not found:
+        return fanout.report_problems()
     for sentence in slips(word.partition("=")[0] for word in words if "=" in word):
         warn(sentence)
-    return report(values, found, ("ID", "NAME", "TAGS"), [(row["id"], row["name"], row["tags"]) for row in found])
+    header = ("HOST", "ID", "NAME", "TAGS") if everywhere else ("ID", "NAME", "TAGS")
+    code = report(values, found, header, [[row[column.lower()] for column in header] for row in found])
+    return max(code, fanout.report_problems())
+
+
+def _warn_of_other_hosts(values: Values, target: str) -> None:
+    with suppress(SwitchError):  # an older switch cannot tell
+        if hosts := ask(values, {"op": "hosts_running", "name": target.lower()}):
+            warn(printable(f"{target} keeps its tags on {', '.join(hosts)}: add --all-hosts to change them there"))
 
 
 COMMAND = Command(
     "tag",
     "[OPTIONS] PROGRAM KEY=VALUE|KEY- ...",
-    "Change the tags of a program of this host while it runs. New connections go by them, on all hosts.",
-    (OUTPUT, RUN_DIR),
+    "Change the tags of a program while it runs. New connections go by them, on all hosts.",
+    (
+        Option("--host", "HOST", "on this member of the cluster instead of this host"),
+        Option("--all-hosts", "", "on all hosts; the exit code is 1 if one is not reached"),
+        OUTPUT,
+        RUN_DIR,
+    ),
     main,
     """
 PROGRAM is an id of `appswitch ps`, or a name or virtual IP: then all programs of this host that have it. KEY=VALUE
 replaces the key's values; give a key twice for two values. KEY- removes it. Open connections stay.
 A program's owner, root and the switch's user may do this.
 
-JSON: [{id, name, tags: [text]}].""",
+JSON: [{host (null outside a cluster), id, name, tags: [text]}].""",
     words=True,
     mixed=True,
 )

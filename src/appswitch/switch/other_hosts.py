@@ -7,12 +7,13 @@ import socket
 from collections.abc import Mapping
 from typing import Any, TypedDict
 
+from appswitch.model.address import unpack
 from appswitch.switch import member_list, wire
 from appswitch.switch.paths import RunDir, SwitchError
 from appswitch.table.store import Table
 
 #: All that one host may ask of another.
-OPERATIONS = ("drain", "events", "flows", "ps", "services", "traffic")
+OPERATIONS = ("drain", "events", "flows", "ps", "services", "tag", "traffic")
 #: Seconds for a host's first sign of life, and for all answers.
 GREETING, PATIENCE = 3.0, 10.0
 #: The key of a request that the router makes for a user of another host.
@@ -20,10 +21,14 @@ ON_BEHALF = "on_behalf_of"
 
 
 class Answers(TypedDict):
-    """By host: its result, which may be of any form; or why there is none."""
+    """By host: its result, which may be of any form; or why there is none.
+
+    `unreached`: the hosts among `problems` that did not answer, as opposed to those that declined.
+    """
 
     answers: dict[str, Any]
     problems: dict[str, str]
+    unreached: list[str]
 
 
 def socket_path(run_dir: RunDir) -> str:
@@ -39,6 +44,15 @@ def names(table: Table) -> list[str]:
     ]
 
 
+def running(table: Table, name: str) -> list[str]:
+    """The other hosts that are known to have a program of this name or virtual IP."""
+    return [host for host in names(table) if _runs(table, host, name)]
+
+
+def _runs(table: Table, host: str, name: str) -> bool:
+    return any(name in (claim.name, unpack(vip)) for vip, its in table.claims_of_host(host).items() for claim in its)
+
+
 def acting_user(uid: int, message: wire.Message) -> int:
     """Whose rights a request of this client has. Only the switch's own user may ask for another."""
     other = message.get(ON_BEHALF)
@@ -48,7 +62,7 @@ def acting_user(uid: int, message: wire.Message) -> int:
 def ask(run_dir: RunDir, uid: int, requests: Mapping[str, wire.Message]) -> Answers:
     """Give each host its request, all at once, for this user. It blocks."""
     if not requests:
-        return Answers(answers={}, problems={})
+        return Answers(answers={}, problems={}, unreached=[])
     try:
         with socket.socket(socket.AF_UNIX) as router:
             router.settimeout(PATIENCE + 2)
@@ -59,19 +73,28 @@ def ask(run_dir: RunDir, uid: int, requests: Mapping[str, wire.Message]) -> Answ
             replies = wire.receive(router)
     except (OSError, wire.Malformed):
         problem = "it was not asked, for this host's router does not answer: see `appswitch status`"
-        return Answers(answers={}, problems=dict.fromkeys(requests, problem))
+        return Answers(answers={}, problems=dict.fromkeys(requests, problem), unreached=list(requests))
     return Answers(
         answers={host: reply.get("result") for host, reply in replies.items() if reply.get("ok")},
         problems={host: str(reply.get("error")) for host, reply in replies.items() if not reply.get("ok")},
+        unreached=[host for host, reply in replies.items() if reply.get("unreached")],
     )
 
 
 def forward(run_dir: RunDir, table: Table, uid: int, message: wire.Message) -> Answers:
-    """The control socket's operation `hosts`: one request for the named hosts, or for all others."""
+    """The control socket's operation `hosts`: one request for the named hosts, or for all others.
+
+    With `name`, the request is about programs of that name or virtual IP. A live host that has none may decline it.
+    """
     known, request = names(table), message.get("request")
     hosts = message.get("hosts", known)
     if not isinstance(request, dict) or not isinstance(hosts, list):
         raise SwitchError("the request is not as this switch knows it: use `appswitch` of the same version")
     found = ask(run_dir, uid, {host: request for host in known if host in hosts})
+    if isinstance(name := message.get("name"), str):
+        members = table.members()
+        for host in found["problems"].keys() - found["unreached"]:
+            if members.get(host, {}).get("state") == "alive" and not _runs(table, host, name):
+                del found["problems"][host]
     found["problems"] |= {str(host): "it is no other host of this cluster" for host in hosts if host not in known}
     return found

@@ -295,6 +295,7 @@ _WITH_ARGUMENTS: dict[str, Callable[[View, Table, Row], object]] = {
     "inspect": inspect,
     "resolve": lambda view, table, message: resolution.resolution(view, table, live_services(table), message),
     "hosts": lambda view, table, message: other_hosts.forward(view.run_dir, table, view.asker, message),
+    "hosts_running": lambda view, table, message: other_hosts.running(table, str(message.get("name"))),
     "flows": history.flows,
     "events": history.events,
     "traffic": traffic.traffic,

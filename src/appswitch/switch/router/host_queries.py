@@ -45,7 +45,7 @@ class HostQueries:
 
     async def _ask(self, member: Member | None, uid: int | None, request: wire.Message) -> wire.Message:
         if member is None or not member.reachable:
-            return _refusal("it has failed or left: see `appswitch members`")
+            return _unreached("it has failed or left: see `appswitch members`")
         if not queries.understood(member.meta):
             return _refusal("its version answers no other host: run the command there, or upgrade it")
         question = json.dumps({"host": member.name, "uid": uid, "request": request}).encode()
@@ -58,7 +58,7 @@ class HostQueries:
                 to = member.address, member.port
                 return wire.decode(await self._node.queries.ask(to, question, lambda: greeting.reschedule(None)))
         except (OSError, Closed, Refused, wire.Malformed):
-            return _refusal("it does not answer: see `appswitch members`")
+            return _unreached("it does not answer: see `appswitch members`")
 
     async def answer(self, question: bytes) -> bytes:
         """The reply to another host."""
@@ -76,7 +76,7 @@ class HostQueries:
         except wire.Malformed as error:
             reason = str(error)
         except (OSError, EOFError):
-            reason = "its switch is starting or ending: try again"
+            return json.dumps(_unreached("its switch is starting or ending: try again")).encode()
         return json.dumps(_refusal(reason)).encode()
 
     async def _pass_on(self, request: wire.Message) -> bytes:
@@ -104,6 +104,10 @@ async def _read(reader: asyncio.StreamReader, limit: int) -> bytes:
     if length > limit:
         raise wire.Malformed(f"its answer is longer than {limit >> 20} MiB: ask for less")
     return await reader.readexactly(length)
+
+
+def _unreached(reason: str) -> wire.Message:
+    return _refusal(reason) | {"unreached": True}
 
 
 def _refusal(reason: str) -> wire.Message:

@@ -7,7 +7,7 @@ told that they go by it: so a key seals only after every host opens it. Hosts th
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any
 
@@ -72,16 +72,20 @@ class KeyChanges:
                 self._must_have(f"do not seal with key {primary} yet, and could not come back", late)
             self._set(changed)
         wanted = self.ring
+
+        def behind() -> list[Member]:
+            return [] if action == "list" else self._without(lambda ring: ring.merge(wanted) == ring, alive=True)
+
         try:
             async with asyncio.timeout(SPREAD):
-                while action != "list" and self._without(lambda ring: ring.merge(wanted) == ring, alive=True):
+                while behind():
                     self._news.clear()
                     await self._news.wait()
         except TimeoutError:
-            return self.rows(
-                self._without(lambda ring: ring.merge(wanted) == ring, alive=True) if action != "add" else ()
-            )
-        return self.rows()
+            pass  # the rows name those that did not hear
+        # A host that missed `use` or `remove` lacks no key, so `missing` does not show it.
+        unconfirmed = [member.name for member in behind()]
+        return [row | {"unconfirmed": unconfirmed} if unconfirmed else row for row in self.rows()]
 
     async def renew(self) -> None:
         """Have a later key seal: one that is there already, or a new one. KeyRefused when not all hosts can open it."""
@@ -98,17 +102,12 @@ class KeyChanges:
             more = f" and {len(late) - 5} more" if len(late) > 5 else ""
             raise KeyRefused(f"hosts {what}: {names}{more}; have them back first, or leave them out with --force")
 
-    def rows(self, unconfirmed: Sequence[Member] = ()) -> list[dict[str, Any]]:
-        """Each key: its name, whether it is the primary, how worn, how many hosts have it, and which of them do not.
-
-        Hosts that have not confirmed a `use` or a `remove` count as missing the primary.
-        """
+    def rows(self) -> list[dict[str, Any]]:
+        """Each key: its name, whether it is the primary, how worn, how many hosts have it, and which of them do not."""
         hosts = sum(member.state != State.LEFT for member in self._members())
         rows = []
         for name in self.ring.names:
             missing = self._without(partial(Ring.has, name=name))
-            if name == self.ring.primary:
-                missing += [member for member in unconfirmed if member not in missing]
             rows.append(
                 {
                     "key": name,

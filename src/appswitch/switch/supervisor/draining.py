@@ -36,11 +36,14 @@ class Draining:
         self._attended: set[int] = set()
 
     def handle(self, client: Client, message: wire.Message) -> None:
-        """The result lists the programs that were meant, as they are now. SwitchError."""
+        """The result lists the programs that were meant, as they are now. SwitchError.
+
+        With `list_skipped` it also has a row {"skipped": why} for each one that belongs to another user.
+        """
         context = self._context
         try:
             request = Request.of(message)
-            entries = self._chosen(request, None if client.uid in (0, os.geteuid()) else client.uid)
+            entries, skipped = self._chosen(request, None if client.uid in (0, os.geteuid()) else client.uid)
             with closing(Table(context.run_dir.table)) as table:
                 if request.action != draining.SHOW:
                     _mark(table, request, entries)
@@ -53,17 +56,21 @@ class Draining:
             self._save_host()
         if any(row["waiting"] and row["program"] not in self._attended for row in result):
             self.attend()
+        if message.get("list_skipped"):
+            result += [{"skipped": why} for why in skipped]
         context.control.reply(client, {"ok": True, "result": result})
         context.control.drop(client)
 
-    def _chosen(self, request: Request, uid: int | None) -> list[Entry]:
+    def _chosen(self, request: Request, uid: int | None) -> tuple[list[Entry], list[str]]:
         registry = self._context.registry
         meant = {
             entry.number: entry.identity
             for entry in registry.attached()
             if not request.of_host and request.means(entry.number, entry.identity) and _has(entry, request.pid)
         }
-        return [registry.entries[number] for number in draining.permitted(request, meant, uid)]
+        own = draining.permitted(request, meant, uid)
+        skipped = [draining.not_permitted(request, meant[number]) for number in sorted(meant.keys() - own)]
+        return [registry.entries[number] for number in own], skipped
 
     def attend(self) -> None:
         """Start a process for the programs that are stopped and have none, also after another supervisor."""

@@ -34,6 +34,8 @@ class Tagging:
                 entries = self._select(target, client.uid)
             case _:
                 raise SwitchError("the request is not as this switch knows it: use `appswitch` of the same version")
+        if not entries and not message.get("missing_ok"):
+            raise SwitchError(f"no program {target[:80]!r} runs on this host: `appswitch ps` shows those that do")
         try:
             new = [replace(entry.identity, tags=changed_tags(entry.identity.tags, words)) for entry in entries]
             with closing(Table(self._context.run_dir.table)) as table:
@@ -73,8 +75,6 @@ class Tagging:
             for entry in self._context.registry.attached()
             if target.lower() in (str(entry.number), entry.identity.name, unpack(entry.identity.vip))
         ]
-        if not found:
-            raise SwitchError(f"no program {target[:80]!r} runs on this host: `appswitch ps` shows those that do")
         for entry in found:
             if uid not in (0, os.geteuid(), entry.identity.uid):
                 raise SwitchError(
