@@ -108,14 +108,14 @@ class Arrivals:
         def again() -> None:
             if not _bring(worker, listener, sock, note):
                 if time.monotonic() < deadline:
-                    worker.backlog_waiters.when(cookie, again)
+                    worker.backlog_waiters.hold(listener.row, sock.fileno(), note, again)
                     return
                 _turn_off(worker, sock)
             self._queued[cookie] -= 1
             if not self._queued[cookie]:
                 del self._queued[cookie]
 
-        worker.backlog_waiters.when(cookie, again)
+        worker.backlog_waiters.hold(listener.row, sock.fileno(), note, again)
 
 
 class Arrival:

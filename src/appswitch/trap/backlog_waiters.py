@@ -7,7 +7,9 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from appswitch.model.service import Service
 from appswitch.trap.events import Events
+from appswitch.trap.handoff import Note
 
 #: Seconds after which one that waits tries again by itself: the accept() may have been another worker's to serve.
 RETRY = 0.2
@@ -20,6 +22,18 @@ class BacklogWaiters:
         self._events = events
         self._waiting: Final[dict[int, dict[int, Callable[[], None]]]] = {}
         self._order = itertools.count()
+        #: The server's program and the note of each connection that waits, by our descriptor of the server's end.
+        self.held: Final[dict[int, tuple[int, Note]]] = {}
+
+    def hold(self, row: Service, end: int, note: Note, callback: Callable[[], None]) -> None:
+        """Like `when`, for a connection that exists already. `end` must stay open until the callback."""
+        self.held[end] = row.program, note
+
+        def release() -> None:
+            del self.held[end]
+            callback()
+
+        self.when(row.cookie, release)
 
     def when(self, cookie: int, callback: Callable[[], None]) -> None:
         """Call back when there may be room: after an accept() here, at the latest in a moment."""

@@ -34,6 +34,7 @@ from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.health.monitor import Monitor
 from appswitch.trap.options import ProgramOptions, WorkerSettings
 from appswitch.trap.program import Program
+from appswitch.trap.queue_export import QueueExport
 from appswitch.trap.reactions import ListenerReactions
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.tagging import retag
@@ -68,6 +69,7 @@ class Loop:
         self._worker = Worker(self._supervisor, settings, reactions)
         self._events = self._worker.events
         self._monitor = Monitor(self._worker)
+        self._queue_export = QueueExport(self._worker)
         self._by_fd: dict[int, Program] = {}
         #: Programs that have ended and have yet to go.
         self._ended: deque[Program] = deque()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import _socket
 import errno
 import os
+import select
 import socket
 from collections.abc import Callable
 from socket import SOL_SOCKET
@@ -131,7 +132,7 @@ class InProgress:
         self._waiting: list[WaitingCall] = []
         worker.connecting[end.cookie] = self
         worker.ends.note_closed(end.cookie)  # our death would be its end
-        worker.backlog_waiters.when(row.cookie, self._retry)
+        worker.backlog_waiters.hold(row, theirs.fileno(), note, self._retry)
 
     def park(self, program: Program, call: Call, sock: Borrowed) -> None:
         """Have a blocking connect() on this socket wait for the outcome."""
@@ -141,6 +142,9 @@ class InProgress:
         self._waiting.append(waiting)
 
     def _retry(self) -> None:
+        if handoff.poll_now(self._theirs.fileno()) & select.POLLHUP:  # closed, or cut by a new policy
+            self._finish(errno.ECONNABORTED)
+            return
         ours = self._holder.copy()
         if ours < 0:
             self._finish(errno.ECONNABORTED)
@@ -149,7 +153,7 @@ class InProgress:
             try:
                 carrier = handoff.open_carrier(self._row.listener)
             except BlockingIOError:
-                self._worker.backlog_waiters.when(self._row.cookie, self._retry)
+                self._worker.backlog_waiters.hold(self._row, self._theirs.fileno(), self._note, self._retry)
                 return
             except OSError:
                 self._finish(errno.ECONNREFUSED)  # who polls sees an error and a hang-up
@@ -197,7 +201,7 @@ class _Later:
         self._when_room(os.dup(end), note)
 
     def _when_room(self, copy: int, note: Note) -> None:
-        self._worker.backlog_waiters.when(self._row.cookie, lambda: self._retry(copy, note))
+        self._worker.backlog_waiters.hold(self._row, copy, note, lambda: self._retry(copy, note))
 
     def _retry(self, copy: int, note: Note) -> None:
         if _has_given_up(copy):

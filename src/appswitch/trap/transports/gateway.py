@@ -19,7 +19,8 @@ from appswitch.header import egress
 from appswitch.linux.view import release
 from appswitch.model.flow import Flow
 from appswitch.model.gateway import NO_WAY_OUT
-from appswitch.model.service import Place
+from appswitch.model.party import outsider
+from appswitch.model.service import TCP, Place
 from appswitch.trap.handoff import Note
 from appswitch.trap.program import Failure, cookie_of
 from appswitch.trap.remote_connect import PATIENCE
@@ -169,6 +170,11 @@ class _ByGateway:
         attempt = self._attempt
         if rule:
             self._denied(attempt, rule)
+        # The policy may have changed meanwhile, and `--cut` cannot see a socket that the program does not have yet.
+        access, note = self._worker.table.policy.access(), self._note
+        verdict = access.verdict(access.party(attempt.program.identity), outsider(note.server), note.server_port, TCP)
+        if not verdict.allowed:
+            self._denied(attempt, verdict.rule)
         attempt.record(self._flow.ended(code))
         if code or self._sock is None:
             raise Failure(code)

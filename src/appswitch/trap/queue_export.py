@@ -1,0 +1,150 @@
+"""Shows `policy apply --cut` the connections that no program has accepted yet. Both sides of the exchange are here.
+
+Only a worker can look into an accept queue: it takes each connection out and puts it back at the end, which keeps the
+order. The asking process gets copies, so nothing is lost if it dies.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import select
+import socket
+import struct
+from collections.abc import Generator, Iterator
+from contextlib import ExitStack, closing, suppress
+from itertools import islice
+
+from appswitch.linux.sockopt import SO_NETNS_COOKIE
+from appswitch.linux.view import view
+from appswitch.trap import handoff
+from appswitch.trap.calls import accept
+from appswitch.trap.handoff import Note
+from appswitch.trap.program import cookie_of
+from appswitch.trap.worker import Worker
+
+TIMEOUT = 10.0
+_BATCH = 64
+#: The server's program, and the Note.
+_ITEM = struct.Struct("=IB16sH16sHQ")
+_DONE = b"."
+
+Queued = tuple[int, int, Note]
+"""A descriptor of the server's end, valid until the next item is read; the server's program; the addresses."""
+
+
+def socket_name(worker: int) -> str:
+    """In the switch's state directory."""
+    return f"queues-{worker}"
+
+
+def fetch(state_dir: str, worker: int, listener: int | None = None, length: int = 0) -> Iterator[Queued]:
+    """The `length` connections in the queue of `listener`, a descriptor. Without one, those that wait for room.
+
+    Raises OSError if the worker does not show all of them.
+    """
+    with ExitStack() as stack:
+        directory = os.open(state_dir, os.O_PATH)  # its path may be too long for a socket address
+        stack.callback(os.close, directory)
+        sock = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET))
+        sock.settimeout(TIMEOUT)
+        sock.connect(f"/proc/self/fd/{directory}/{socket_name(worker)}")
+        socket.send_fds(sock, [length.to_bytes(4)], [] if listener is None else [listener])
+        while True:
+            data, fds, _, _ = socket.recv_fds(sock, _BATCH * _ITEM.size, _BATCH)
+            try:
+                if data == _DONE:
+                    return
+                if not data or len(data) != len(fds) * _ITEM.size:
+                    raise OSError(errno.EPROTO, "the worker's answer is incomplete")
+                for fd, (program, *note) in zip(fds, _ITEM.iter_unpack(data), strict=True):
+                    yield fd, program, Note(*note)
+            finally:
+                for fd in fds:
+                    os.close(fd)
+
+
+class QueueExport:
+    """The worker's side. It never blocks; on any failure it hangs up, and the other side reports that."""
+
+    def __init__(self, worker: Worker) -> None:
+        self._worker = worker
+        self._sock = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+        path = f"state/{socket_name(worker.settings.index)}"
+        with suppress(FileNotFoundError):
+            os.unlink(path)
+        with suppress(OSError):  # a full disk must not keep a worker from starting
+            self._sock.bind(path)
+            self._sock.listen()
+            # Edge-triggered, so that the worker does not spin while it is out of descriptors.
+            worker.events.watch(self._sock.fileno(), self._on_clients, select.EPOLLIN | select.EPOLLET)
+
+    def _on_clients(self, _events: int) -> None:
+        with suppress(OSError):
+            while True:
+                self._admit(self._sock.accept()[0])
+
+    def _admit(self, client: socket.socket) -> None:
+        # The directory keeps other users out. An accepted socket is in the caller's namespace, which exposes programs.
+        if len({sock.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8) for sock in (client, self._sock)}) > 1:
+            client.close()
+            return
+
+        def on_request(_events: int) -> None:
+            self._worker.events.unwatch(client, handle)
+            with client, suppress(OSError):
+                self._answer(client)
+
+        handle = self._worker.events.watch(client.fileno(), on_request)
+
+    def _answer(self, client: socket.socket) -> None:
+        client.setblocking(False)
+        client.setsockopt(socket.SOL_SOCKET, self._worker.buffers.option, handoff.SEND_BUFFER)
+        data, fds, flags, _ = socket.recv_fds(client, 4, 1)
+        try:
+            if flags & socket.MSG_CTRUNC:
+                return
+            held = ((fd, *rest) for fd, rest in self._worker.backlog_waiters.held.items())
+            with closing(self._rotate(fds[0], int.from_bytes(data)) if fds else held) as items:
+                while _send_batch(client, items):
+                    pass
+            client.send(_DONE, socket.MSG_NOSIGNAL)
+        finally:
+            for fd in fds:
+                os.close(fd)
+
+    def _rotate(self, fd: int, length: int) -> Generator[Queued, None, None]:
+        worker, sock = self._worker, view(fd)
+        if (listener := worker.listeners.of(cookie_of(sock), sock)) is None:
+            raise OSError(errno.EINVAL, "not a listener")
+        with suppress(accept.ShutDown):
+            for _ in range(length):
+                _require_spare_descriptors()
+                if (taken := accept.take(worker, sock)) is None:
+                    return
+                try:
+                    yield taken[0], listener.program, taken[1]
+                finally:
+                    accept.put_back(worker, listener, *taken)
+
+
+def _require_spare_descriptors() -> None:
+    """Raises OSError unless a connection, its copy and a carrier fit: a connection taken without them would be lost."""
+    with ExitStack() as stack:
+        for _ in range(3):
+            stack.callback(os.close, os.eventfd(0))
+
+
+def _send_batch(client: socket.socket, items: Iterator[Queued]) -> bool:
+    """Returns False if none were left."""
+    data, copies = [], []
+    try:
+        for fd, program, note in islice(items, _BATCH):
+            copies.append(os.dup(fd))
+            data.append(_ITEM.pack(program, *note))
+        if copies:
+            socket.send_fds(client, data, copies)
+        return bool(copies)
+    finally:
+        for fd in copies:
+            os.close(fd)
