@@ -51,12 +51,19 @@ class RuleIndex:
         while found:
             lowest = found & -found
             found ^= lowest
-            source, target, *rest = msgpack.unpackb(self._rules[lowest.bit_length() - 1], use_list=False)
-            yield Rule(Selector(*source), Selector(*target), *rest)
+            yield _unpack(self._rules[lowest.bit_length() - 1])
+
+    def __iter__(self) -> Iterator[Rule]:
+        return map(_unpack, self._rules)
 
     def first(self, client: Party, server: Party, port: int, protocol: int) -> Rule | None:
         rules = self.candidates(client, server, port)
         return next((rule for rule in rules if rule.matches(client, server, port, protocol)), None)
+
+
+def _unpack(packed: bytes) -> Rule:
+    source, target, *rest = msgpack.unpackb(packed, use_list=False)
+    return Rule(Selector(*source), Selector(*target), *rest)
 
 
 def compile_rules(rules: Sequence[Rule]) -> bytes:

@@ -25,7 +25,7 @@ def inventory(view: View, table: Table, uid: int) -> dict[str, Any]:
     here = {entry.number: access.party(entry.identity) for entry in view.entries}
     services = {(access.party(row), row.port, row.proto, row.own_only): None for row in table.all_services()}
     programs = [*here.values(), *(party for party, *_ in services)]
-    programs += [party for host, rows in answers.items() for party in _parties(access, host, rows)]
+    programs += [party for host, rows in answers.items() for party in parties(access, host, rows)]
     return {
         "programs": [party.document() for party in {_likeness(party): party for party in programs}.values()],
         "numbers": {number: party.document() for number, party in here.items()},
@@ -34,7 +34,7 @@ def inventory(view: View, table: Table, uid: int) -> dict[str, Any]:
     }
 
 
-def _parties(access: Access, host: str, rows: object) -> list[Party]:
+def parties(access: Access, host: str, rows: object) -> list[Party]:
     """Of another host's answer to `ps`, which may be of any form."""
     found = []
     for row in rows if isinstance(rows, list) else ():
