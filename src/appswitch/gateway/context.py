@@ -14,7 +14,8 @@ from appswitch.gateway.splice import PIPES, Splices
 from appswitch.linux import sock_diag
 from appswitch.model.address import unpack
 from appswitch.model.gateway import GatewaySettings
-from appswitch.model.party import Party
+from appswitch.model.party import Party, outsider
+from appswitch.model.service import Service
 from appswitch.table.counters import Counters
 from appswitch.table.flows import Recorder
 from appswitch.table.store import Table
@@ -61,6 +62,12 @@ class Context:
         self.counters.add("gateway_full")
         log.warning("the gateway has its limit of %d connections, and resets some: %s", self.most, self._remedy)
         return self.splices.evict()
+
+    def still_allows(self, client: bytes, row: Service) -> bool:
+        """Whether an outside client may stay connected. Hosts that know policies judge that themselves."""
+        access = self.table.policy.access()
+        server = access.party(row)
+        return not server.groups_only or access.verdict(outsider(client), server, row.port, row.proto).allowed
 
     def deny(self, client: Party, service: str, destination: bytes, port: int, rule: str) -> str:
         """Record a denial; its rule with the name of this host."""

@@ -33,6 +33,7 @@ from appswitch.model.node import Node
 from appswitch.model.service import TCP, UDP
 from appswitch.relay.host_socket import PeerRelays
 from appswitch.table import gateways
+from appswitch.table.policy import CUT
 
 #: Seconds until a port that could not be had is tried again; and of how many such the cluster is told.
 _AGAIN, _TOLD = 1.0, 256
@@ -50,6 +51,7 @@ class Process:
         self._datagrams_out = EgressDatagrams(context, self._relays, self._destinations, upstreams or None)
         self._ports = ports.Ports(context, self._kept, {TCP: self._ingress.serve, UDP: self._datagrams_in.serve})
         self._publications = context.table.records.watch(gateways.PUBLICATION)
+        self._cuts = context.table.records.watch(CUT)
         self._addresses = addresses.watch()
         self._begun = self._leaving = False
         self._timer = 0
@@ -61,6 +63,7 @@ class Process:
         self._loop.watch(self._control.fileno(), select.EPOLLIN, self._on_control)
         for fd in (self._publications.fd, self._addresses.fileno()):
             self._loop.watch(fd, select.EPOLLIN, self._on_change)
+        self._loop.watch(self._cuts.fd, select.EPOLLIN, self._on_cut)
         priority.be_ordinary()  # strangers decide how much it works
         gc.freeze()
         while not self._leaving or self._context.open or self._ingress.headers.waiting or self._egress.headers.waiting:
@@ -93,6 +96,11 @@ class Process:
             while self._addresses.recv(1 << 16):
                 pass
         self._follow()
+
+    def _on_cut(self, _events: int) -> None:
+        self._cuts.clear()
+        self._context.splices.cut()
+        self._datagrams_in.cut()
 
     def _follow(self) -> None:
         """Make ports and this gateway's record agree with the publications and the host's addresses."""

@@ -74,6 +74,8 @@ class _Connection:
     def next(self) -> None:
         while self._rows:
             row = self._rows.pop(0)
+            if not self._context.still_allows(self._client[0], row):  # a cut must not end in a failover
+                continue
             try:
                 if row.remote or not self._hand_over(row):
                     self._connect(row)
@@ -161,4 +163,5 @@ class _Connection:
         self._record(row)
         # The socket now has the options of a splice, so no program may get it any more.
         self._rows = [each for each in self._rows if each.remote]
-        self._context.splices.join(self._sock, server, self.next if self._rows else None)
+        allowed = partial(self._context.still_allows, self._client[0], row)
+        self._context.splices.join(self._sock, server, self.next if self._rows else None, allowed)

@@ -137,6 +137,12 @@ class IngressDatagrams:
         talk.rows = []
         self._lead(talk)
 
+    def cut(self) -> None:
+        """Forget the conversations that are no longer allowed."""
+        for talk in list(self._by_ends.values()):
+            if not self._context.still_allows(pack(talk.client[1][0]), talk.rows[0]):
+                self._forget(talk)
+
     def answered(self, found: Datagram) -> None:
         talk = self._by_ends.get((found.sender, found.source, found.source_port, found.destination, found.port))
         if talk is None:

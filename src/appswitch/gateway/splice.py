@@ -43,13 +43,28 @@ class Splices:
         self.buffer = memoryview(bytearray(1 << 16))
         #: Clients' sides of the pairs through which nothing has passed yet, the oldest first; and their `again`.
         self.silent: dict[_Side, Callable[[], None] | None] = {}
+        #: Clients' sides of the pairs that `cut` checks, and their `allowed`.
+        self.guarded: dict[_Side, Callable[[], bool]] = {}
 
-    def join(self, client: _socket.socket, server: _socket.socket, again: Callable[[], None] | None = None) -> None:
+    def join(
+        self,
+        client: _socket.socket,
+        server: _socket.socket,
+        again: Callable[[], None] | None = None,
+        allowed: Callable[[], bool] | None = None,
+    ) -> None:
         """Both are ours from now on. If the server resets before anything has passed, `again` gets the client back."""
         near, far = _Side(self, client), _Side(self, server)
         near.other, far.other = far, near
         self.silent[near] = again
+        if allowed is not None:
+            self.guarded[near] = allowed
         self.count += 1
+
+    def cut(self) -> None:
+        """Reset the pairs that are no longer allowed."""
+        for side in [side for side, allowed in self.guarded.items() if not allowed()]:
+            side.close()
 
     def evict(self) -> bool:
         """Reset the oldest pair through which nothing has passed; False when there is none."""
@@ -202,6 +217,7 @@ class _Side:
         splices.count -= 1
         for side in (self, self.other):
             splices.silent.pop(side, None)
+            splices.guarded.pop(side, None)
             splices.loop.forget(side.fd)
             if side is not keep:
                 side.sock.close()

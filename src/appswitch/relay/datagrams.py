@@ -28,7 +28,7 @@ from appswitch.model.service import UDP, Place, Service
 from appswitch.relay import packets
 from appswitch.relay.bound_ports import BoundPorts
 from appswitch.relay.burst import Burst
-from appswitch.relay.cut import Cuts
+from appswitch.relay.cut import Cuts, retag
 from appswitch.relay.egress_conversations import EgressConversations
 from appswitch.relay.egress_gateways import EgressGateways
 from appswitch.relay.engine_ports import EnginePorts, Outsider
@@ -157,6 +157,7 @@ class Datagrams:
         if program.identity is not None:
             program.identity = replace(program.identity, tags=tags)
             self._bound.renew(program)
+            retag(self._flows, program, tags)
 
     def detach(self, program: Program) -> None:
         """It has ended: nobody is held to it. Before its descriptors are closed."""

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
+import termios
+import time
 from contextlib import suppress
 
 
@@ -29,7 +32,7 @@ class Watcher:
 
 def wake(directory: str, kind: str) -> None:
     """Never blocks."""
-    for path in [f"{directory}/{name}" for name in os.listdir(directory) if name.startswith(_prefix(kind))]:
+    for path in _fifos(directory, kind):
         try:
             with open(os.open(path, os.O_WRONLY | os.O_NONBLOCK), "wb", buffering=0) as fifo:
                 fifo.write(b"\0")
@@ -37,6 +40,33 @@ def wake(directory: str, kind: str) -> None:
             if error.errno == errno.ENXIO:  # its process has died
                 with suppress(FileNotFoundError):
                     os.unlink(path)
+
+
+def wait_until_handled(directory: str, kind: str, timeout: float) -> bool:
+    """Wait until the watchers have dealt with the last `wake`. Returns False after `timeout` seconds."""
+    deadline = time.monotonic() + timeout
+
+    def cleared() -> bool:
+        while any(map(_is_pending, _fifos(directory, kind))):
+            if time.monotonic() > deadline:
+                return False
+            time.sleep(0.01)
+        return True
+
+    if not cleared():
+        return False
+    wake(directory, kind)  # a watcher clears before it works, so it is done when it has cleared again
+    return cleared()
+
+
+def _is_pending(path: str) -> bool:
+    with suppress(OSError), open(os.open(path, os.O_WRONLY | os.O_NONBLOCK), "wb", buffering=0) as fifo:
+        return any(fcntl.ioctl(fifo, termios.FIONREAD, bytes(4)))
+    return False
+
+
+def _fifos(directory: str, kind: str) -> list[str]:
+    return [f"{directory}/{name}" for name in os.listdir(directory) if name.startswith(_prefix(kind))]
 
 
 def _prefix(kind: str) -> str:

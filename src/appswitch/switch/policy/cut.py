@@ -1,7 +1,7 @@
-"""Ends the established TCP connections that the policy forbids. The relay does the same for UDP.
+"""Ends the open TCP connections that the policy forbids, and has the relay and the gateway end theirs.
 
-Each host judges the connections of its own clients, for it knows both sides of these. Of its servers' connections it
-judges those that no other host does: from outside, and from hosts that know groups only.
+Each host judges every end that it has, of clients and of servers, so a connection is ended even if one end is out of
+reach. Ends are visited in the order in which they move (waiting for room, queued, accepted), so that none slips by.
 """
 
 from __future__ import annotations
@@ -9,131 +9,175 @@ from __future__ import annotations
 import glob
 import os
 import socket
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Iterable
+from functools import cache, partial
 from typing import NamedTuple
 
-from appswitch.linux import libc, namespace, pidfd, procfs
-from appswitch.linux.sockopt import SO_COOKIE
-from appswitch.model.access import caller
-from appswitch.model.address import pack
-from appswitch.model.identity import Tags, behind
-from appswitch.model.party import Party, outsider
-from appswitch.model.policy import GROUP
-from appswitch.model.resolve import where
+from appswitch.linux import sock_diag
+from appswitch.model.address import pack, show
+from appswitch.model.identity import Identity, check_tags
 from appswitch.model.service import TCP
+from appswitch.switch.policy import cut_sockets
+from appswitch.switch.policy.cut_peers import EXITED, Key, Peers
+from appswitch.switch.policy.cut_sockets import Address
+from appswitch.switch.policy.cut_verdict import outcomes
 from appswitch.switch.queries.view import View
+from appswitch.switch.registry import Entry
+from appswitch.table import changes
+from appswitch.table.policy import CUT
 from appswitch.table.store import Table
-from appswitch.trap.sockets import EGRESS, INGRESS, OF_HOST, REMOTE, End, read_ends
+from appswitch.trap import queue_export
+from appswitch.trap.options import ProgramOptions
+from appswitch.trap.program import cookie_of
+from appswitch.trap.sockets import OF_HOST, End, read_ends
 
 _DNS = 53
-_UNSPEC = bytes(16)
 
 
 class CutResult(NamedTuple):
+    """`ended`: TCP connections. `unjudged`: a line for each one that could not be judged or ended, and stays open."""
+
     ended: int
     unjudged: list[str]
 
 
 def cut(view: View, table: Table) -> CutResult:
-    connections = _Connections(view, table)
-    ended = set()
-    for sock in _sockets(view):
-        with suppress(OSError):  # it has ended by itself
-            end = connections.ends.get(int.from_bytes(sock.getsockopt(socket.SOL_SOCKET, SO_COOKIE, 8), "little"))
-            if end is not None and connections.is_forbidden(end, sock):
-                _end(sock)
-                ended.add(end.cookie)
-    return CutResult(len(ended), [])
-
-
-def _sockets(view: View) -> Iterator[socket.socket]:
-    """Copies of those that the programs' processes have open."""
-    places = set()
-    for entry in view.entries:
-        with suppress(OSError):
-            places.add(namespace.of_socket(entry.fds["diags"][1]))
-    for pid in procfs.processes():
-        for number in _socket_numbers(pid) if procfs.network_namespace(pid) in places else ():
-            if (fd := pidfd.copy_of(pid, number)) >= 0:
-                with suppress(OSError), socket.socket(fileno=fd) as sock:
-                    yield sock
-
-
-def _socket_numbers(pid: int) -> list[int]:
-    found = []
-    with suppress(OSError):  # the process has ended
-        for name in os.listdir(f"/proc/{pid}/fd"):
-            with suppress(FileNotFoundError):
-                if os.readlink(f"/proc/{pid}/fd/{name}").startswith("socket:"):
-                    found.append(int(name))
-    return found
-
-
-def _end(sock: socket.socket) -> None:
-    """By a reset where there is one: what was cut short must not look complete."""
+    changes.wake(table.directory, CUT)
+    sweep = _Sweep(view, table)
     try:
-        libc.call("connect", sock.fileno(), _UNSPEC, len(_UNSPEC))
-    except OSError:
-        sock.shutdown(socket.SHUT_RDWR)
+        sweep.run()
+    except OSError as error:
+        sweep.problems.append(f"not all connections were checked: {error.strerror or error}")
+    if not changes.wait_until_handled(table.directory, CUT, queue_export.TIMEOUT):
+        sweep.problems.append("UDP conversations were not checked yet: the relay or the gateway does not answer")
+    return sweep.result()
 
 
-class _Connections:
+class _Sweep:
+    """One pass over this host's connections."""
+
     def __init__(self, view: View, table: Table) -> None:
-        self._table, self._access = table, table.policy.access()
-        self._identities = {entry.number: entry.identity for entry in view.entries}
-        ends = (end for path in glob.glob(f"{glob.escape(view.run_dir.state)}/ends-*") for end in read_ends(path))
-        self.ends = {end.cookie: end for end in ends if end.program in self._identities}
-        # Ports are used again: the last socket is the one that may live.
-        self._accepted = {
-            (where(self._identities[end.program], end.local[0])[0], end.local[1], end.peer): end.program
-            for _, end in sorted(self.ends.items())
-            if end.server and end.kind not in OF_HOST
+        self._view, self._table, self._access = view, table, table.policy.access()
+        self._entries = {entry.number: entry for entry in view.entries}
+        self._outcomes = cache(partial(outcomes, self._access))
+        self._visited: set[int] = set()
+        self._ended: set[Key | int] = set()
+        #: Connections that are allowed or over, as one of their ends has shown.
+        self._settled: set[Key | int] = set()
+        self._doubts: dict[Key | int, str] = {}
+        self.problems: list[str] = []
+
+    def run(self) -> None:
+        self._peers = Peers(self._view, self._table, self._entries, cut_sockets.existing(self._view))
+        self._read_ends()
+        for worker in sorted({entry.worker for entry in self._entries.values()}):
+            self._visit_queue(queue_export.fetch(self._view.run_dir.state, worker), f"in worker {worker}")
+        self._visit_listeners()
+        ends = self._read_ends()
+        self._peers.ask_hosts_of(ends.values())
+        # A second, wider pass finds the sockets that moved during the first, and those of programs newer than the view.
+        for everywhere in (False, True):
+            for sock in cut_sockets.of_programs(self._view, everywhere=everywhere):
+                if end := ends.get(cookie_of(sock)):
+                    self._visit(end, sock, queued=False)
+            existing = cut_sockets.existing(self._view)
+            if not (missed := (ends.keys() & existing.keys()) - self._visited):
+                return
+        for end in (ends[cookie] for cookie in missed if not ends[cookie].closed):
+            allowed, doubt = self._judge(end, existing[end.cookie])
+            if not allowed:
+                self._report(end, doubt or "it is forbidden, but its socket is out of the switch's reach")
+
+    def result(self) -> CutResult:
+        lines = sorted(line for key, line in self._doubts.items() if key not in self._settled)
+        return CutResult(len(self._ended), self.problems + lines)
+
+    def _read_ends(self) -> dict[int, End]:
+        paths = glob.glob(f"{glob.escape(self._view.run_dir.state)}/ends-*")
+        stored = [end for path in paths for end in read_ends(path)]
+        # The view may be seconds old: programs may have started or been retagged since.
+        for number, record in self._table.programs().items():
+            who = Identity(record["name"], pack(record["vip"]), check_tags(record["tags"]), record["uid"])
+            worker = self._entries[number].worker if number in self._entries else record["worker"]
+            options = ProgramOptions.of(record["options"])
+            self._entries[number] = Entry(number, who, options, (), record["pid"], worker=worker)
+        ends = {end.cookie: end for end in stored if end.program in self._entries}
+        self._peers.refresh()
+        self._peers.add(ends.values())
+        return ends
+
+    def _visit_listeners(self) -> None:
+        lengths = _queue_lengths()
+        rows = {
+            row.cookie: row
+            for row in self._table.services(proto=TCP)
+            if row.cookie in lengths and row.program in self._entries
         }
-        self._hosts = {pack(member["address"].partition("%")[0]): name for name, member in table.members().items()}
+        for sock in cut_sockets.of_programs(self._view) if rows else ():
+            if row := rows.pop(cookie_of(sock), None):
+                entry = self._entries[row.program]
+                queue = queue_export.fetch(self._view.run_dir.state, entry.worker, sock.fileno(), lengths[row.cookie])
+                self._visit_queue(queue, f"for {entry.identity.label}:{row.port}")
+        for row in (rows[cookie] for cookie in rows.keys() & _queue_lengths().keys()):
+            label = f"{self._entries[row.program].identity.label}:{row.port}"
+            self.problems.append(f"connections waiting for {label}: the listener is out of the switch's reach")
 
-    def is_forbidden(self, end: End, sock: socket.socket) -> bool:
-        """OSError when it is not connected."""
-        own, peer = self._access.party(self._identities[end.program]), sock.getpeername()
-        real = (pack(peer[0].partition("%")[0]), peer[1]) if end.kind == REMOTE else (b"", 0)
-        if end.server:
-            verdicts = [self._access.verdict(each, own, end.local[1], TCP) for each in self._clients(end, own, real)]
-        else:
-            verdicts = [self._access.verdict(own, each, end.peer[1], TCP) for each in self._servers(end, own, real)]
-        return bool(verdicts) and not any(verdict.allowed for verdict in verdicts)
+    def _visit_queue(self, queue: Iterable[queue_export.Queued], place: str) -> None:
+        try:
+            for fd, program, note in queue:
+                if program in self._entries:
+                    with socket.socket(fileno=os.dup(fd)) as sock:
+                        addresses = (note.server, note.server_port), (note.client, note.client_port)
+                        end = End(cookie_of(sock), program, note.kind, sock.family, True, *addresses)
+                        self._peers.add([end])
+                        self._visit(end, sock, queued=True)
+        except OSError as error:
+            self.problems.append(
+                f"connections waiting {place}: the worker did not list them ({error.strerror or error})"
+            )
 
-    def _clients(self, end: End, own: Party, real: tuple[bytes, int]) -> list[Party]:
-        """Who the client may be; none if it is judged at the other end."""
-        if end.kind == INGRESS:
-            return [outsider(end.peer[0])]
-        host = self._hosts.get(real[0], "")
-        if not self._access.groups_only(host):
-            return []
-        tags = {row.tags for row in self._table.under(behind(end.peer[0])) if row.host == host} or {_groups(own)}
-        return [caller(None, end.peer[0], each, self._identities[end.program].vip) for each in tags]
+    def _visit(self, end: End, sock: socket.socket, *, queued: bool) -> None:
+        if end.cookie in self._visited:
+            return
+        self._visited.add(end.cookie)
+        # A queued request would still be served after its client has gone.
+        if cut_sockets.is_open(sock) or (queued and cut_sockets.has_unread_data(sock)):
+            allowed, doubt = self._judge(end, cut_sockets.real_peer(sock))
+            if doubt:
+                if doubt != EXITED or queued or not cut_sockets.peer_has_finished(sock):
+                    self._report(end, doubt)
+                return
+            if not allowed:
+                try:
+                    cut_sockets.end(sock, discard=queued)
+                except OSError as error:
+                    self._report(end, f"it is forbidden, but could not be ended ({error.strerror})")
+                    return
+                self._ended.add(self._connection(end))
+        self._settled.add(self._connection(end))
 
-    def _servers(self, end: End, own: Party, real: tuple[bytes, int]) -> list[Party]:
-        """Who the server may be."""
-        vip, port = where(self._identities[end.program], end.peer[0])[0], end.peer[1]
-        if port == _DNS:
-            return []
-        if end.kind not in OF_HOST:
-            if program := self._accepted.get((vip, port, end.local)):
-                return [self._access.party(self._identities[program])]
-            return [self._access.party(who) for who in self._identities.values() if who.vip == vip]
-        claims = self._table.claims(vip)
-        if end.kind == EGRESS or not claims:
-            return [outsider(end.peer[0])]
-        host = self._hosts.get(real[0])
-        rows = [row for row in self._table.under(vip) if row.remote and host in (None, row.host)]
-        if rows := [row for row in rows if row.real[1] == real[1] and row.proto == TCP] or rows:
-            return list(map(self._access.party, rows))
-        # It listens no more, and its tags have gone with its rows.
-        return [
-            Party(claim.name or "", vip, _groups(own), claim.uid, self._access.user_name(claim.host, claim.uid), host)
-            for claim in claims
-        ]
+    def _judge(self, end: End, real: Address | None) -> tuple[bool | None, str]:
+        """Whether it is allowed; or None, and why that is not known."""
+        port = (end.local if end.server else end.peer)[1]
+        if port == _DNS and not end.server:  # the switch itself answers
+            return True, ""
+        own = self._access.party(self._entries[end.program].identity)
+        for exact in (False, True):
+            peers = self._peers.of(end, real, exact=exact)
+            found = {each for peer in peers for each in self._outcomes(own, peer, port, serving=end.server)}
+            if len(found) == 1:
+                return found.pop(), ""
+        return None, max(peer.doubt for peer in peers) or "allowed and forbidden programs share the other address"
+
+    def _connection(self, end: End) -> Key | int:
+        return end.cookie if end.kind in OF_HOST else self._peers.key(end)
+
+    def _report(self, end: End, why: str) -> None:
+        own, peer = self._entries[end.program].identity.label, show(*end.peer)
+        route = f"{peer} → {own}:{end.local[1]}" if end.server else f"{own} → {peer}"
+        self._doubts[self._connection(end)] = f"{route}: {why}"
 
 
-def _groups(party: Party) -> Tags:
-    return tuple(tag for tag in party.tags if tag[0] == GROUP)
+def _queue_lengths() -> dict[int, int]:
+    with sock_diag.open_socket() as netlink:
+        return sock_diag.unix_queues(netlink)
