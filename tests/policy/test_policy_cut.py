@@ -53,10 +53,11 @@ def test_forbidden_requests_in_a_queue_are_never_served(switch, actor_on, worker
     for client in bad:
         client("cs = [call('db', 80), call('db', 80)]; [c.send(b'!') for c in cs]; cs.pop().close()")
         client("cs.append(begin_call('db', 81)[0]); outcome_of(lambda: cs[-1].send(b'!'))")  # it waits for room
+    bad[1]("with begin_call('db', 81)[0] as gone: gone.send(b'!')")
     with socket.create_connection(("127.0.0.1", port), DEADLINE) as outside:
         outside.send(b"!")
         wait_until(lambda: switch.ask("status")["counters"]["exposed"], switch.describe)
-        assert cut(switch, DENY + rule("allow", "name = 'good'"))["cut"] == 7
+        assert cut(switch, DENY + rule("allow", "name = 'good'"))["cut"] == 8
         with pytest.raises(ConnectionResetError):
             outside.recv(1)
     assert [client(OPEN) for client in bad] == [[False, False]] * 2
@@ -102,11 +103,10 @@ def test_retagged_instances_on_another_host_that_listen_no_more(hosts, udp_on):
         db(f"l = listen({port}); u = udp({port})")
         one.wait_service("db", port, 2)
         web(f"cs.append(call('db', {port})); us.append(udp()); us[-1].connect(('db', {port})); us[-1].send(b'?')")
-        db("cs = [take(l)[0]]; l.close(); peer = u.recvfrom(9)[1]")
+        db("cs = [take(l)[0]]; l.close(); u.recv(9)")
     two.cli("tag", "1", "is=ok")
     one.cli("tag", "web", "is=ok")
-    web("us[0].send(b'?')")
-    servers[0]("u.recv(9); l = listen(82)")
+    servers[0]("l = listen(82)")
     real_port = one.wait_service("db", 82)[0]["address"].rpartition(":")[2]
     wait_until(lambda: len(one.services("db")) == 3, one.describe)
     two.namespace.drop(f"tcp dport {real_port}")
@@ -114,8 +114,8 @@ def test_retagged_instances_on_another_host_that_listen_no_more(hosts, udp_on):
 
     assert cut(one, DENY + rule("allow", "tag = 'is=ok'", "tag = 'is=ok', port = [80, 81]"))["cut"] == 2
     assert (web(OPEN), web("pending_error(connecting)")) == ([True, False], "ECONNRESET")
-    servers[0]("u.sendto(b'!', peer)")  # only a conversation that both hosts have kept carries this
-    assert web("[us[0].recv(9).decode(), outcome_of(lambda: talk(us[1], b'?'))]") == ["!", DENIED[1]]
+    servers[0]("echo(u)")
+    assert web("[outcome_of(lambda: talk(u, b'?')) for u in us]") == ["?", DENIED[1]]
 
     two.kill()
     wait_until(lambda: one.members("failed"), one.describe)

@@ -55,6 +55,8 @@ class OtherHost:
     version: int = 0
     #: The client. Never for a host that knows groups only (`Access.groups_only`).
     party: Party | None = None
+    #: The client's tags have changed since the other host admitted the conversation.
+    retagged: bool = False
 
 
 class PeerRelays:

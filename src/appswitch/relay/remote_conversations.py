@@ -147,8 +147,6 @@ class RemoteConversations:
                 return
         elif isinstance(hop.flow.peer, OtherHost):
             hop.flow.peer.address = address
-            if found.party is not None and (allowed := hop.flow.allowed) and isinstance(allowed[0], Party):
-                hop.flow.allowed = found.party, allowed[1], allowed[2]  # the client may have been retagged
         change = hop.change
         if change is None:
             self._hosts.send(hop.flow.peer, b"", kind=datagram.DENIED)
