@@ -49,6 +49,10 @@ def test_programs_without_listeners_and_hosts_out_of_reach(hosts: Callable[..., 
     assert f"{far}: it has failed" in partly.stderr
     assert [row["state"] for row in json.loads(partly.stdout)] == ["ended"] * 2
 
+    one.control("down", status=0)
+    one.up()
+    assert "no other host was asked" in one.control("drain", "job", status=1).stderr
+
 
 def test_a_host_that_misses_a_change_of_keys_is_named(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]

@@ -40,17 +40,20 @@ class Selection(Fanout):
         request, given = self._request, self._values.one("--host")
         # A program's number or pid means something else on every host.
         if given is None and request.programs is None and request.pid is None:
-            rows = self.send(self.all, request, request.name)
+            rows = self._rows(self.ask_all(_message(request), request.name))
         else:
-            rows = self.send([self.host(given)], request)
+            rows = self.send(self.host(given), request)
         if not rows and not self.problems:
             where = f" on {given}" if given not in (None, ".") else ""
             raise SwitchError(f"there is no such program{where}: `appswitch services` and `appswitch ps` list them")
         return rows
 
-    def send(self, hosts: list[str | None], request: Request, name: str | None = None) -> list[Row]:
+    def send(self, host: str | None, request: Request) -> list[Row]:
+        return self._rows(self.ask([host], _message(request)))
+
+    def _rows(self, answers: list[Row]) -> list[Row]:
         rows = []
-        for row in self.ask(hosts, {"op": "drain", "list_skipped": True, **request._asdict()}, name):
+        for row in answers:
             if "skipped" in row:
                 self.add_problem(row["host"], row["skipped"])
             else:
@@ -67,6 +70,10 @@ class Selection(Fanout):
 def main(action: str, values: Values) -> int:
     selection = Selection(values, action)
     return selection.report(selection.carry_out())
+
+
+def _message(request: Request) -> Row:
+    return {"op": "drain", "list_skipped": True, **request._asdict()}
 
 
 def _request(values: Values, action: str, seconds: float) -> Request:

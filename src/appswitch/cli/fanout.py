@@ -38,6 +38,13 @@ class Fanout:
         hint = suggestion(given, self._names)
         raise SwitchError(f"no member is called {given!r}{hint}: see `appswitch members`, or give . for this host")
 
+    def ask_all(self, message: Row, name: str | None) -> list[Row]:
+        """Like `ask`, for every host. A restarted host that has not found its cluster yet knows no others to name."""
+        alone = self.own is not None and len(self.all) == 1
+        if alone and not ask(self._values, {"op": "status"}).get("policy", {}).get("synced", True):
+            self.problems.append("no other host was asked: this one has not rejoined yet; see `appswitch status`")
+        return self.ask(self.all, message, name)
+
     def ask(self, hosts: Sequence[str | None], message: Row, name: str | None = None) -> list[Row]:
         """The rows that these hosts answer, each with its `host`. Failures are added to `problems`.
 

@@ -35,7 +35,7 @@ def _await_end(selection: Selection, rows: list[Row], latest: float) -> list[Row
     request, problems = Request(SHOW, programs=[row["program"] for row in rows]), len(selection.problems)
     while True:
         time.sleep(_ASK_EVERY)
-        left = {row["program"]: row for row in selection.send([rows[0]["host"]], request)}
+        left = {row["program"]: row for row in selection.send(rows[0]["host"], request)}
         if len(selection.problems) > problems:
             return rows
         if time.monotonic() >= latest or all(row["state"] != STOPPING for row in left.values()):

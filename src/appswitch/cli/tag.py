@@ -24,7 +24,7 @@ def main(values: Values) -> int:
     fanout, message = Fanout(values), {"op": "tag", "target": target, "changes": words}
     if everywhere:
         name = name_or_address(target)
-        found = fanout.ask(fanout.all, message | {"target": name, "missing_ok": True}, name)
+        found = fanout.ask_all(message | {"target": name, "missing_ok": True}, name)
         if not found and not fanout.problems:
             raise SwitchError(
                 f"no program {name!r} runs on any host: `appswitch services` and `appswitch ps` list them"
