@@ -119,7 +119,7 @@ def test_what_cannot_be_saved_is_not_reported_as_done(hosts: Make) -> None:
     lab.await_members()
     _, new = (row["key"] for row in one.cli("key", "add", "-o", "json"))
     with failing_writes(two):
-        assert saved(two)["name"] in one.control("key", "use", new, status=3).stdout
+        assert saved(two)["name"] in one.control("key", "use", new, status=3).stderr
         assert "a restart would undo it" in two.control("drain", "--host", ".", status=1).stderr
         assert any("cannot save" in text for text in two.ask("status")["problems"])
     wait_until(lambda: saved(two)["drained"], lambda: "the write to be retried")

@@ -89,6 +89,9 @@ def test_adopted_programs_get_the_new_settings_and_keep_policy_and_drain(switch:
     assert (client(nobody), server(nobody)) == ("EACCES", "EHOSTUNREACH")
     assert [row["state"] for row in switch.services("client")] == ["draining"]
     assert "published ports were not available" in str(switch.ask("ps"))
+    switch.cli("down", "--force")
+    switch.up("--range", "10.200.0.0/16")
+    assert client(nobody) == "EACCES"
 
 
 @one_mode

@@ -74,9 +74,12 @@ def _check(values: Values, running: Running, given: Settings) -> Comparison:
     ]
     if differences:
         other = "; with --keep-settings it only upgrades" if values.flag("--upgrade") else ""
+        down = "run `appswitch down` (with --force, running programs wait for the next switch)"
+        if running.old_release:
+            down = "stop its programs, run `appswitch down`"
         raise SwitchError(
             f"the running switch cannot change these settings (requested {'; '.join(differences)}): "
-            f"stop its programs, run `appswitch down`, then repeat this `appswitch up`{other}"
+            f"{down}, then repeat this `appswitch up`{other}"
         )
     unknown = [name for name in found.unknown if name not in applicable]
     if unknown and not values.flag("--upgrade"):

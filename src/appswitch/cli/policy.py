@@ -173,7 +173,10 @@ def _change(values: Values, source: str, text: str, note: str, *, stored: bool =
     request = {"op": "policy", "action": "apply", "after": found["replaces"], "cut": values.flag("--cut"), "note": note}
     request |= {"text": b64encode(compress(text)).decode(), "allow_unknown_keys": values.flag(_LENIENT)}
     with switch(values) as connection:
-        found |= {"unjudged": []} | connection.request(request)["result"]
+        result = connection.request(request)["result"]
+    if values.flag("--cut") and "unjudged" not in result:
+        warn("the running switch is version 0.2.0, whose --cut can miss connections: run `appswitch up --upgrade`")
+    found |= {"unjudged": []} | result
     cut = f"; {_count(found['cut'], 'TCP connection')} cut here" if values.flag("--cut") else ""
     _say(values, f"Policy {found['version']} is in force on this host{cut}.")
     found |= _roll_out(values, found["id"], found["unjudged"])

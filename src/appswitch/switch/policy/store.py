@@ -20,7 +20,6 @@ from appswitch.switch.policy.exchange import CutReport, Failure, Head
 from appswitch.switch.policy.history import History
 from appswitch.switch.queries.view import View
 from appswitch.table import changes, events
-from appswitch.table.policy import CUT
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.policy")
@@ -171,7 +170,6 @@ class Store:
         log.info("%s is in force, applied by %.80r on %.80r", version.title, version.user, version.host)
 
     def _cut(self, id_: str) -> CutReport:
-        changes.wake(self.view.run_dir.table, CUT)
         result = cut.cut(self.view, self.table)
         log.info("connections that the policy forbids, and that were cut: %d", result.ended)
         for line in result.unjudged:

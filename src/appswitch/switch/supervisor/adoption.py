@@ -27,6 +27,7 @@ from appswitch.table import store
 from appswitch.table.store import Table
 from appswitch.trap import loop as trap_loop
 from appswitch.trap import real_port
+from appswitch.trap.options import ALLOW, DENY
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -142,7 +143,8 @@ def _enter(context: Context, programs: Programs, snapshot: Snapshot, egress: str
     context.children.trust(snapshot.pids)
     for index, entry in enumerate(entries):
         entry.worker, entry.fenced = index % len(workers), ""
-        if not entry.chose_egress:
+        # Never loosened: a plain `run` may have started this switch, with default settings.
+        if not entry.chose_egress and (entry.options.egress == ALLOW or egress == DENY):
             entry.options = replace(entry.options, egress=egress)
         _publish_again(entry, entries)
         item = item_of(entry)

@@ -34,7 +34,9 @@ class PolicyUpdates:
     def __init__(self, context: Context, cluster: Cluster, view: Callable[[], View], memory: str) -> None:
         self._run_dir, self._loop, self._forks = context.run_dir, context.loop, context.forks
         self._cluster, self._view, self._path = cluster, view, history.path_beside(memory)
-        self._wanted = self._running = False
+        self._wanted = False
+        #: The pidfd of the process that is catching up.
+        self._running: int | None = None
         self._not_before = 0.0
         self._retry_at: float | None = None
         self._founded: str | None = None
@@ -50,6 +52,12 @@ class PolicyUpdates:
                 users.enter(table, ())
             self._wanted = bool(table.records.of_kind(exchange.HEAD)) or os.path.lexists(self._path)
 
+    def close(self) -> None:
+        """End a catch-up that still runs, so that it cannot write into a run directory that is being removed."""
+        if self._running is not None:
+            signal.pidfd_send_signal(self._running, signal.SIGKILL)
+            os.waitid(os.P_PIDFD, self._running, os.WEXITED)
+
     def restore(self) -> None:
         """In a new switch. SwitchError when the policy cannot be read: the switch must not run without it."""
         with closing(Table(self._run_dir.table)) as table:
@@ -62,7 +70,7 @@ class PolicyUpdates:
 
     def moments(self) -> list[float]:
         moment = self._not_before if self._wanted else self._retry_at
-        return [] if moment is None or self._running else [moment]
+        return [] if moment is None or self._running is not None else [moment]
 
     def due(self, now: float) -> None:
         if not any(moment <= now for moment in self.moments()):
@@ -72,7 +80,7 @@ class PolicyUpdates:
         keep = [entry.fds["diags"][1] for entry in view.entries]
         pidfd = os.pidfd_open(self._forks.fork("appswitch-policy", partial(self._run, view), keep, signal.SIGTERM))
         self._loop.watch(pidfd, select.EPOLLIN, partial(self._on_ended, pidfd))
-        self._wanted, self._running = False, True
+        self._wanted, self._running = False, pidfd
 
     def _run(self, view: View) -> None:
         with closing(Table(self._run_dir.table)) as table:
@@ -91,7 +99,7 @@ class PolicyUpdates:
         ended = os.waitid(os.P_PIDFD, pidfd, os.WEXITED | os.WNOHANG)
         if ended is not None:
             self._loop.close_later([pidfd])
-            self._running = False
+            self._running = None
             self._not_before = time.monotonic() + _PAUSE
             self._retry_at = time.monotonic() + _RETRY if ended.si_status else None
 

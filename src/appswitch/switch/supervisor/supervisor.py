@@ -187,6 +187,7 @@ class Supervisor:
         self._remove()
 
     def _remove(self) -> None:
+        self._policy.close()
         self._gateway.end_former()
         self._loop.call(partial(adoption.leave_programs, self._context))
         log.info("the switch is down")
