@@ -73,7 +73,16 @@ def test_one_string_is_all_that_a_host_needs(hosts: Make, mode: Mode) -> None:
     for host in lab:
         rows = members(host)
         columns = ["name", "address", "port", "state", "since", "services", "programs", "own", "version"]
-        assert set(rows[0]) == {*columns, "kind", "tags", "policy", "policy_error", "policy_cut", "groups_only", "gateway"}
+        assert set(rows[0]) == {
+            *columns,
+            "kind",
+            "tags",
+            "policy",
+            "policy_error",
+            "policy_cut",
+            "groups_only",
+            "gateway",
+        }
         assert {row["kind"] for row in rows} == {"switch"}
         assert {row["version"] for row in rows} == {__version__}
         assert [row["own"] for row in rows if row["address"] == host.address] == [True]

@@ -8,7 +8,7 @@ import struct
 import pytest
 
 from appswitch.launch import filter
-from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
+from appswitch.linux.arch import AUDIT_ARCH, NUMBERS
 from appswitch.linux.bpf import ALLOW, ERRNO, NOTIFY
 
 FILTER = list(struct.iter_unpack("HBBI", filter.build()))

@@ -22,6 +22,8 @@ def main(values: Values) -> int:
         line = f"The switch is down; {left} program{'s run' if left > 1 else ' runs'} on without network."
         if os.path.isdir(connection.run_dir.standby):
             line += f" The next `appswitch up` adopts {'them' if left > 1 else 'it'}."
+        else:
+            line += f" No switch can adopt {'them' if left > 1 else 'it'}: servers may spin until you end them."
         return tell(line)
     return tell("The switch is down.")
 
