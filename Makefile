@@ -71,6 +71,14 @@ demo-cluster: venv ## Show one application over three hosts (as root)
 	@tools/debian-packages.sh curl iproute2 redis-server >/dev/null
 	@$(VENV_PYTHON) tools/demo_cluster.py
 
+# Tests are compiled once, by a collection of their own: otherwise each process spends ten seconds on that.
+unexport PYTHONDONTWRITEBYTECODE
+$(INSTALLED)-tests: | core
+	@$(VENV_PYTHON) -m pytest --collect-only -q >/dev/null || true
+	@touch $@
+
+test test-slow test-no-core: $(INSTALLED)-tests
+
 # $(call pytest,PACKAGES,ARGUMENTS). Most of a test is waiting: six processes keep two cores busy.
 pytest = left_out="$$(tools/debian-packages.sh $(1))" && APPSWITCH_LEFT_OUT="$$left_out" \
   $(VENV_PYTHON) -m pytest -n "$${APPSWITCH_TEST_JOBS:-$$(($$(nproc) * 3))}" --dist loadfile $(2) $(PYTEST_ARGS)
@@ -81,8 +89,9 @@ test: core ## The quick tests; installs up to eight small Debian packages when i
 test-slow: core ## All other tests; installs Docker, Chromium and servers (2.5 GB), but starts no service
 	@$(call pytest,--for-tests,-m slow)
 
-test-no-core: core ## The tests of trapped calls, with Python alone
-	@export APPSWITCH_WITHOUT=core && $(call pytest,--for-tests,--one-mode tests/trap tests/hostile tests/security)
+test-no-core: core ## The tests of trapped calls, with Python alone and one worker
+	@export APPSWITCH_WITHOUT=core APPSWITCH_WORKERS=1 && \
+	  $(call pytest,--for-tests,--one-mode tests/trap tests/hostile tests/security)
 
 test-all: test test-slow test-no-core ## Every test
 

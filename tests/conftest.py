@@ -72,6 +72,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         config.hook.pytest_deselected(items=list(left_out))
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Most machines have several workers by default, but one with two cores does not. APPSWITCH_WORKERS overrides."""
+    with pytest.MonkeyPatch.context() as patch:
+        if item.path.parent.name in ("trap", "service"):
+            patch.setenv("APPSWITCH_WORKERS", os.environ.get("APPSWITCH_WORKERS", "3"))
+        return (yield)
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--native",

@@ -282,6 +282,7 @@ def report(drawn: list[Mistake], noticed: dict[str, str], harmless: dict[str, st
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seed", type=int, default=1, help="by what they are drawn")
+    parser.add_argument("--count", type=int, help="draw so many general mistakes, from the named sources alone")
     parser.add_argument("--again", action="store_true", help="try only those that the last run has not noticed")
     parser.add_argument("--kind", choices=WANTED, help="only mistakes of this kind")
     parser.add_argument("--tests", action="append", metavar="WORD", help="only test files with this in their names")
@@ -290,6 +291,9 @@ def main() -> int:
     if os.geteuid() != 0:
         parser.error("it takes root, as the tests of users' rights do")
     plan = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
+    if wish.count:
+        chosen = {name: entry for name, entry in plan["sources"].items() if name.startswith(tuple(wish.source) or "")}
+        plan |= {"listed": [], "sources": chosen, "counts": {"general": wish.count}}
     drawn = [mistake for mistake in draw(plan, wish.seed) if mistake.source.startswith(tuple(wish.source) or "")]
     drawn = [mistake for mistake in drawn if wish.kind in (None, mistake.kind)]
     noticed: dict[str, str] = json.loads(RESULTS.read_text()) if wish.again and RESULTS.exists() else {}

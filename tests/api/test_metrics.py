@@ -6,13 +6,14 @@ import socket
 import subprocess
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from urllib.parse import urlencode
 
 import pytest
 
 from api.shop import Shop, fetch, free_port
-from appswitch.switch.api import metrics
+from appswitch.switch.api import metrics, server, web
 from support.modes import MYSELF
 from support.needs import need
 from support.program import wait_until
@@ -96,3 +97,14 @@ def test_prometheus_scrapes_them_and_fills_each_panel(shop: Shop, text: str, tmp
             assert all(query(target["expr"]) for target in panel["targets"]), panel["title"]
     finally:
         server.stop()
+
+
+def test_the_port_asks_the_switch_once_a_second_at_most(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock, collected = SimpleNamespace(), []
+    monkeypatch.setattr(server, "time", clock)
+    monkeypatch.setattr(metrics, "collect", lambda _: collected.append(clock.monotonic()) or [])
+    port = server.MetricsPort(dict)
+    for now in (10.0, 10.9, 11.1):
+        clock.monotonic = lambda now=now: now
+        port.answer(web.Request("GET", "/metrics", "", {}))
+    assert collected == [10.0, 11.1]

@@ -8,7 +8,8 @@ import pytest
 
 from appswitch.container import command_line, engines, init, spec, wishes
 from appswitch.container.wishes import Facts
-from appswitch.model.identity import Refusal
+from appswitch.model.container import Container
+from appswitch.model.identity import Identity, Refusal
 
 GROUP = "appswitch.tag.group"
 CONFIG = {"process": {"args": ["true"]}, "linux": {}, "mounts": [{"destination": "/proc", "type": "proc"}]}
@@ -94,6 +95,8 @@ def test_the_program_that_a_container_gets_cannot_be_written(tmp_path: Path) -> 
     fds = init.descriptors(tmp_path / "init")
     with pytest.raises(PermissionError):
         Path(f"/proc/self/fd/{fds[2]}").write_text("other")
+    with pytest.raises(PermissionError):
+        os.pwrite(fds[2], b"P", 0)  # of the same size
     for fd in fds:
         os.close(fd)
 
@@ -102,3 +105,10 @@ def test_the_program_that_a_container_gets_cannot_be_written(tmp_path: Path) -> 
 def test_a_command_line_that_no_engine_makes_is_refused(line: str) -> None:
     with pytest.raises(Refusal):
         command_line.parse(line.split())
+
+
+def test_two_projects_share_a_name_only_when_it_is_given() -> None:
+    running = [(Identity("db", bytes(16), (), 0), Container("id", "project a", "", None))]
+    assert wishes.address(wishes.decide(Facts("x", {"appswitch.name": "db"})), running) is None
+    with pytest.raises(Refusal, match="in use by project a"):
+        wishes.address(wishes.decide(Facts("db")), running)

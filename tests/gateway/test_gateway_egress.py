@@ -56,6 +56,13 @@ def real_port(host):
         table.close()
 
 
+def test_the_gateways_socket_belongs_to_the_programs_user(edge, actor_on):
+    program = actor_on(edge.a, options=["--user", "2345:2345"])
+    with edge.outside.call(lambda: socket.create_server((OUTSIDE4, 8123))):
+        program(f"held = call({OUTSIDE4!r}, 8123)")
+        assert any("uid:2345 " in host.namespace.do("ss", "-tne", "dport = 8123") for host in (edge.g1, edge.g2))
+
+
 def test_connections_and_datagrams_are_balanced_over_the_gateways(client):
     for far, seen in ((OUTSIDE4, BOTH), (OUTSIDE6, {"fd78::1", "fd78::2"})):
         for function in ("hear", "by_udp"):

@@ -172,6 +172,20 @@ def test_at_the_limit_a_silent_client_makes_room_and_then_new_ones_are_reset(edg
         client.close()
 
 
+def test_a_connection_that_had_to_wait_gives_its_place_back(edge, publish):
+    publish(edge.a, "late", 471, at="g2")
+    edge.await_word("late", 471, "10.78.0.2")
+    real = next(row["address"] for row in edge.g2.services("late") if row["protocol"] == "tcp")
+    for _ in range(4):  # one more than the gateway's limit
+        edge.a.namespace.drop(f"tcp dport {real.split(':')[1]} tcp flags == syn")
+        with edge.connect(471, "10.78.0.2") as client:
+            try:
+                wait_until(edge.a.namespace.dropped, lambda: "the gateway's SYN")
+            finally:
+                edge.a.namespace.pass_all()
+            assert client.recv(100).startswith(b"late")
+
+
 POLICY = """
 default = "deny"
 [[rule]]

@@ -134,3 +134,14 @@ def test_states_and_checks_outlive_the_switchs_processes(switch: Switch, own_act
     assert client("get(s)") == "a"
     client("s.close()")
     assert checked.program.wait() == -signal.SIGTERM
+
+
+def test_one_failure_after_a_workers_restart_leaves_an_instance_up(switch: Switch, own_actor: Start) -> None:
+    options = ["--health", "http:/", "--health-interval", "0.5", "--health-failures", "99", "--health-successes", "1"]
+    server = site(own_actor("web", options=options), "a")
+    await_states(switch, "web", "up")
+    server("site.status = 503")
+    restart(switch, "worker-0")
+    server("site.requests.clear()")
+    wait_until(lambda: server("len(site.requests)") > 2, lambda: "the new worker's checks")
+    assert switch.services("web", 80)[0]["state"] == "up"

@@ -132,8 +132,8 @@ def test_wrong_checks_are_refused(options: dict[str, object]) -> None:
 
 def test_answers() -> None:
     early = b"HTTP/1.1 103 Early Hints\r\n\r\n"
-    answers = [b"HTTP/1.0 30", early, early + b"HTTP/1.1 302\r\n", b"HTTP/1.1 404 No\n", b"SSH-2.0\r\n"]
-    assert list(map(health.http_failure, answers)) == [None, None, "", "HTTP status 404", "the answer is not HTTP"]
+    answers = [b"HTTP/1.0 30", early, early + b"HTTP/1.1 399\r\n", b"HTTP/1.1 400 No\n", b"SSH-2.0\r\n"]
+    assert list(map(health.http_failure, answers)) == [None, None, "", "HTTP status 400", "the answer is not HTTP"]
 
 
 @pytest.mark.parametrize("fields", [{"name": None}, {"seconds": float("nan")}, {"pid": "self"}, {"action": "kill"}])

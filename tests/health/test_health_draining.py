@@ -59,6 +59,7 @@ def test_stop_says_what_is_left_and_undrain_brings_it_back(shared: Switch, actor
     site(actor("stubborn"), "a")("signal.signal(signal.SIGTERM, signal.SIG_IGN)")
     assert "has not ended" in shared.control("stop", "stubborn", "--drain=0", "--timeout=0", status=1).stderr
     await_states(shared, "stubborn", "stopping", reason="it got SIGTERM")
+    assert shared.cli("drain", "stubborn", "-o", "json")[0]["state"] == "stopping"
     shared.cli("undrain", "stubborn")
     await_states(shared, "stubborn", "up")
 

@@ -341,3 +341,11 @@ def test_settings_and_what_is_said_of_wrong_ones(serf: Serf, hosts: Callable[...
     one.control("down", status=0)
     one.up("--serf", "off")
     assert one.cli("status", "-o", "json")["cluster"]["serf"] is None
+
+
+def test_two_switches_of_different_clusters_meet_in_serf(hosts: Callable[..., Hosts]) -> None:
+    one, two = hosts(2)
+    options = ("--node-interface", "eth0", "--serf", base64.b64encode(KEY).decode())
+    one.up(*options)
+    two.up(*options, "--serf-join", f"{one.address}:{PORT}")
+    await_shown([one], "alive", name_of(two))

@@ -1,0 +1,38 @@
+"""Tiers and skips, tried on made-up tests."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from support.tiers import TIERS
+
+TESTS = Path(__file__).parents[1]
+
+
+@pytest.mark.parametrize("tier", TIERS)
+def test_every_pattern_matches_a_test(tier: str) -> None:
+    for pattern in TIERS[tier]:
+        path, _, name = pattern.partition("::")
+        files = (file for file in TESTS.glob(f"{path}*") if file.suffix == ".py")
+        assert any(name.strip("*") in file.read_text() for file in files), pattern
+
+
+def test_where_appswitch_cannot_run_only_pure_tests_do_and_ci_fails(tmp_path: Path) -> None:
+    for folder in ("model", "trap", "hosts"):
+        (tmp_path / "tests" / folder).mkdir(parents=True)
+        (tmp_path / "tests" / folder / f"test_{folder}.py").write_text("def test_it(): pass")
+    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers = slow")
+
+    def run(without: str, *options: str) -> str:
+        env = {"PYTHONPATH": str(TESTS), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "APPSWITCH_WITHOUT": without}
+        command = [sys.executable, "-m", "pytest", "-p", "support.tiers", "-m", "not slow", *options]
+        return subprocess.run(command, cwd=tmp_path, env=os.environ | env, capture_output=True, text=True).stdout
+
+    assert "2 passed, 1 deselected in" in run("")
+    said = run("seccomp-notify")
+    assert "1 passed, 1 skipped" in said
+    assert "Skipped 1 in trap: AppSwitch cannot run on this machine" in said
+    assert "1 passed, 1 deselected, 1 error" in run("seccomp-notify", "--no-skips")
