@@ -17,11 +17,15 @@ from appswitch.relay import packets
 from appswitch.relay.offload import code
 from appswitch.relay.offload.hub import Door, Hub
 from appswitch.relay.offload.shortcuts import map_key
+from support.needs import kernel_has_tcx
 from support.program import DEADLINE
 
 from .conftest import kinds, until
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root may load such programs")
+pytestmark = [
+    pytest.mark.skipif(not kernel_has_tcx(), reason="UDP offload needs Linux 6.6"),
+    pytest.mark.skipif(os.geteuid() != 0, reason="only root may load such programs"),
+]
 
 CLONE_NEWNET = 0x40000000
 #: UDP, and what may stand before it in IPv6: a fragment's header, destination options.

@@ -13,10 +13,12 @@ from service.acting import Actor, start_actor
 from service.loads import roles, status
 from service.test_service_udp import HELP
 from support import modes
+from support.needs import kernel_has_tcx
 from support.program import wait_until
 from support.switch import Switch
 
 pytestmark = [
+    pytest.mark.skipif(not kernel_has_tcx(), reason="UDP offload needs Linux 6.6"),
     pytest.mark.skipif(os.geteuid() != 0, reason="ordinary users' datagrams all go by the relay"),
     pytest.mark.parametrize("mode", modes.possible()[:1], ids=str),
 ]

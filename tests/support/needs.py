@@ -2,6 +2,7 @@
 
 import functools
 import os
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -128,3 +129,8 @@ def compile_c(source: str, target: str, *flags: str) -> None:
     command = [need("gcc"), "-O1", "-Wall", "-o", target, source, "-pthread", *flags]
     result = subprocess.run(command, capture_output=True, text=True)
     assert result.returncode == 0, f"{' '.join(command)}\n{result.stderr}"
+
+
+def kernel_has_tcx() -> bool:
+    """UDP offload needs it. Judged by the version, so that a fault in our own probe cannot skip the tests."""
+    return tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (6, 6)

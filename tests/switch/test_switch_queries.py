@@ -45,5 +45,7 @@ def test_a_program_has_some_time_until_it_must_listen_where_it_is_published() ->
     identity = Identity("web", pack("100.64.1.1"), (), 0)
     options = ProgramOptions(expose=(Exposure("", 8098, 81),))
     entry = Entry(1, identity, options, ("web",), 1, attached=True, since=1000.0)
+    assert "were not available" in (problem(entry, [], 1000.0) or "")
+    entry.places = [("0.0.0.0", 8098, 81)]
     assert problem(entry, [], 1000.0 + PATIENCE - 1) is None
     assert "port 8098 of the host" in (problem(entry, [], 1000.0 + PATIENCE) or "")

@@ -31,7 +31,7 @@ def test_scenes_are_as_natively(switch: Switch, compare: Callable[..., None], fi
 
     switch.check(["true"], status=0)
     before = descriptors()
-    compare(switch, file)
+    compare(switch, file, differing=() if switch.mode.has_unix_pairs else OVER_TCP)
     assert counters(switch)["accepted"] > 0
     # What the scenes left half done, by signals above all, must not stay with the switch.
     wait_until(lambda: descriptors() <= before + FOR_GOOD, lambda: f"{before} descriptors, not {descriptors()}")

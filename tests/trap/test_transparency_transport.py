@@ -11,7 +11,6 @@ from support.program import Program, wait_until
 from support.switch import Row, Switch
 
 VIP = "100.64.77.7"
-WMEM_MAX = Path("/proc/sys/net/core/wmem_max")
 
 AUTO = {
     "plain": "unix",
@@ -34,11 +33,6 @@ AUTO = {
     "low_water_mark": "tcp",
 }
 """Ways to make a connection (scenes/holding.py), and the transport that each takes when nothing is asked for."""
-
-
-def unix_allowed(mode: Mode) -> bool:
-    """Whether the switch can give Unix pairs the room that TCP has."""
-    return mode.switch_owner.uid == 0 or int(WMEM_MAX.read_text()) >= 4 << 20
 
 
 @pytest.fixture
@@ -83,7 +77,7 @@ def test_transport_is_unix_wherever_that_is_safe(
     mode: Mode, switch: Switch, holding: Callable[..., tuple[Program, dict[str, int]]]
 ) -> None:
     program, ports = holding(switch)
-    expected = AUTO if unix_allowed(mode) else dict.fromkeys(AUTO, "tcp")
+    expected = AUTO if mode.has_unix_pairs else dict.fromkeys(AUTO, "tcp")
     assert transports(switch, ports) == expected
     counters = switch.cli("status", "-o", "json")["counters"]
     assert counters["unix"] >= sum(kind == "unix" for kind in expected.values())

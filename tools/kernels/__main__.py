@@ -36,7 +36,7 @@ def passes(name: str, script: str) -> bool:
         needed += [f"gcc-{processor.replace('_', '-')}-linux-gnu", f"libc6-dev-{architecture}-cross"]
     subprocess.run(["tools/debian-packages.sh", *needed], check=True)
     kernel, initramfs = image.make(release, architecture, script)
-    command = ["timeout", "--foreground", _LONGEST, f"qemu-system-{processor}", *options, "-m", "3G", "-no-reboot"]
+    command = ["timeout", "--foreground", _LONGEST, f"qemu-system-{processor}", *options, "-m", "4G", "-no-reboot"]
     command += ["-nodefaults", "-display", "none", "-serial", "stdio", "-kernel", str(kernel)]
     command += ["-initrd", str(initramfs), "-append", f"console={console} quiet panic=-1 mitigations=off"]
     passed = False

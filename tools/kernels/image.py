@@ -10,11 +10,14 @@ from tools import build_core
 
 FOLDER = Path("build/kernels")
 PROCESSORS = {"amd64": "x86_64", "arm64": "aarch64"}
-_PACKAGES = "busybox-static bash dash coreutils util-linux libc-bin kmod curl iproute2 netbase python3 libpython3-dev"
+_PACKAGES = (
+    "busybox-static bash dash coreutils util-linux libc-bin kmod curl iproute2 netbase python3 libpython3-dev "
+    "gcc libc6-dev nftables procps grep sed mount"
+)
 _TEST_TOOLS = ("pytest", "pytest-timeout", "hypothesis", "dnslib")
 #: The kernel loads them when it needs them, as on an installed system.
-_MODULES = ("tun", "veth", "dummy", "*_diag", "sch_ingress", "cls_bpf")
-_UNUSED = shutil.ignore_patterns("doc", "man", "locale", "gconv", "include", "*.a")
+_MODULES = ("tun", "veth", "dummy", "*_diag", "sch_ingress", "cls_bpf", "bridge", "stp", "llc", "nf*", "*crc32c*")
+_UNUSED = shutil.ignore_patterns("doc", "man", "locale", "gconv")
 
 
 def _run(*words: str | Path) -> None:
@@ -71,9 +74,10 @@ def _add_modules(root: Path, kernel: Path) -> None:
 
 
 def _add_checkout(target: Path, system: Path, processor: str) -> None:
-    for name in ("src", "tests", "tools", "docs", "bench"):
+    for name in ("src", "tests", "tools", "docs", "bench", "native", "packaging"):
         shutil.copytree(name, target / name)
-    shutil.copy("pyproject.toml", target)
+    for name in ("pyproject.toml", "README.md"):
+        shutil.copy(name, target)
     headers = [f"-isystem{system}/usr/include/python3.11", f"-idirafter{system}/usr/include"]
     flags = ["-shared", "-fPIC", "-O2", *build_core.FLAGS, *headers]
     core = target / "src/appswitch/trap" / build_core.FILE_NAME
