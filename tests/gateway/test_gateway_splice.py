@@ -10,7 +10,7 @@ import pytest
 
 from appswitch.gateway.splice import Splices
 from appswitch.linux.event_loop import EventLoop
-from appswitch.trap.real_port import reset
+from appswitch.peer.tcp import reset
 from support.program import DEADLINE
 
 

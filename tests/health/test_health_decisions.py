@@ -19,8 +19,8 @@ from appswitch.model.accept_queue import AcceptQueue
 from appswitch.model.draining import Request
 from appswitch.model.identity import Refusal
 from appswitch.model.service import Service
+from appswitch.peer.hosts import Hosts
 from appswitch.table.counters import Counters
-from appswitch.trap.hosts import Hosts
 from appswitch.trap.remote_connect import RemoteConnect
 
 ROW = Service(bytes(16), 80, 0, 0, "web", (), bytes(16), False, "", ("", 0), "round-robin", "auto", 1.0, 0, 0)

@@ -11,8 +11,8 @@ import pytest
 from appswitch.linux import sockopt
 from appswitch.linux.arch import NUMBERS
 from appswitch.model.address import pack
-from appswitch.trap import handoff
-from appswitch.trap.sockets import UNIX
+from appswitch.peer import handoff
+from appswitch.table.ends import UNIX
 from service.acting import Actor
 from support.modes import MYSELF, ORDINARY_ID, Person
 from support.needs import need

@@ -4,9 +4,9 @@ import os
 import socket
 from pathlib import Path
 
+from appswitch.peer.handoff import Peers
 from appswitch.switch import wire
 from appswitch.switch.supervisor.child import PidRing, receive, receive_last
-from appswitch.trap.handoff import Peers
 
 #: Above every process id that Linux gives (2^22, proc(5)): none is this process's own, which counts as entered.
 FIRST = 2**22 + 1

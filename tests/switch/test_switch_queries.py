@@ -7,8 +7,8 @@ from appswitch.switch.published_ports import problem
 from appswitch.switch.queries.connections import live_connections
 from appswitch.switch.queries.queries import summed
 from appswitch.switch.registry import Entry
+from appswitch.table.ends import EGRESS, TCP, UNIX, End
 from appswitch.trap.options import ProgramOptions
-from appswitch.trap.sockets import EGRESS, TCP, UNIX, End
 
 
 def end(cookie: int, program: int, kind: int, *, server: bool = False) -> End:

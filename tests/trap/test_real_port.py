@@ -3,7 +3,7 @@
 import socket
 
 from appswitch.model.node import Node
-from appswitch.trap import real_port
+from appswitch.peer import listening
 
 
 def test_another_port_is_chosen_when_another_worker_listens_first(monkeypatch):
@@ -16,8 +16,8 @@ def test_another_port_is_chosen_when_another_worker_listens_first(monkeypatch):
                 rival.bind(sock.getsockname())
                 rival.listen()
 
-        monkeypatch.setattr(real_port, "bind_in", bind_in)
-        real, _ = real_port.listen(Node(host="here", address="127.0.0.1", port_range=(1024, 65535)), socket.AF_INET)
+        monkeypatch.setattr(listening, "bind_in", bind_in)
+        real, _ = listening.listen(Node(host="here", address="127.0.0.1", port_range=(1024, 65535)), socket.AF_INET)
         with real:
             assert real.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
             assert real.getsockname() != rival.getsockname()

@@ -13,7 +13,7 @@ from typing import TypeVar
 from appswitch.gateway.context import Context
 from appswitch.header import proxy2
 from appswitch.header.refused import Refused, Truncated
-from appswitch.trap.real_port import reset, socket_of
+from appswitch.peer.tcp import reset, socket_of
 
 log = logging.getLogger("appswitch.gateway")
 T = TypeVar("T")

@@ -16,11 +16,11 @@ from appswitch.model.address import unpack
 from appswitch.model.gateway import GatewaySettings
 from appswitch.model.party import Party, outsider
 from appswitch.model.service import Service
+from appswitch.peer.hosts import Hosts
+from appswitch.peer.open_connections import OpenConnections
 from appswitch.table.counters import Counters
 from appswitch.table.flows import Recorder
 from appswitch.table.store import Table
-from appswitch.trap.hosts import Hosts
-from appswitch.trap.open_connections import OpenConnections
 
 log = logging.getLogger("appswitch.gateway")
 #: Descriptors for all that is no connection: pipes, ports, the table.

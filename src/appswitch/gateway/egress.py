@@ -22,9 +22,9 @@ from appswitch.header.connection import EPOCH_SIZE, Header, verify
 from appswitch.header.refused import Malformed, Stale, Truncated
 from appswitch.model.address import unpack
 from appswitch.model.service import TCP, Place
-from appswitch.trap import real_port
-from appswitch.trap.remote_connect import is_under_way
-from appswitch.trap.replay_memory import LastingWindows
+from appswitch.peer import listening
+from appswitch.peer.replay_memory import LastingWindows
+from appswitch.peer.tcp import is_under_way, reset
 
 #: Seconds for which it is remembered that a destination answered, or was silent; and of how many.
 LATELY, _REMEMBERED = 10.0, 10_000
@@ -63,7 +63,7 @@ class Egress:
     def _open(self, key: str) -> None:
         if inherited := self._kept.inherited.pop(key, None):
             self._listener, self._windows = socket.socket(fileno=inherited[0]), LastingWindows(inherited[1])
-        elif opened := real_port.listen(self._context.hosts.node, socket.AF_INET):
+        elif opened := listening.listen(self._context.hosts.node, socket.AF_INET):
             self._listener, self._windows = opened[0], LastingWindows.begin(os.urandom(EPOCH_SIZE))
             self._kept.keep(key, [self._listener.fileno(), self._windows.fd])
         else:
@@ -167,7 +167,7 @@ class _Connect:
             context.counters.add("gateway_refused")
             self._server.close()
             if self._promised:
-                real_port.reset(self._client)
+                reset(self._client)
             else:
                 _refuse(self._client, code)
             return

@@ -24,10 +24,10 @@ from appswitch.model.exposure import seen_as
 from appswitch.model.flow import to_instance
 from appswitch.model.party import outsider
 from appswitch.model.service import Service
-from appswitch.trap import handoff
-from appswitch.trap.real_port import reset, reset_when_lost
+from appswitch.peer import handoff
+from appswitch.peer.tcp import reset, reset_when_lost
+from appswitch.table.ends import INGRESS
 from appswitch.trap.remote_connect import PATIENCE
-from appswitch.trap.sockets import INGRESS
 
 #: Seconds for the last instance to answer.
 LAST_PATIENCE = 10.0

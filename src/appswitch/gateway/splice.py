@@ -16,8 +16,8 @@ from select import EPOLLERR, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLLPRI
 from socket import IPPROTO_TCP, SO_LINGER, SOL_SOCKET
 
 from appswitch.linux.event_loop import EventLoop
+from appswitch.peer.tcp import END_AT_CLOSE, RESET_AT_CLOSE
 from appswitch.table.counters import Counters
-from appswitch.trap.handoff import END_AT_CLOSE, RESET_AT_CLOSE
 
 #: Pipes at most, and the bytes of each.
 PIPES, PIPE_SIZE = 48, 1 << 20

@@ -11,8 +11,8 @@ from appswitch.model.address import is_v4, unpack
 from appswitch.model.flow import Flow
 from appswitch.model.publication import Publication
 from appswitch.model.service import Service
+from appswitch.peer.balancer import Balancer
 from appswitch.table import outsiders
-from appswitch.trap.balancer import Balancer
 
 
 class Target:

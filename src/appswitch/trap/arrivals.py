@@ -25,11 +25,13 @@ from appswitch.model.flow import to_instance
 from appswitch.model.identity import behind
 from appswitch.model.party import Party
 from appswitch.model.service import TCP
+from appswitch.peer.handoff import Note
+from appswitch.peer.tcp import reset
 from appswitch.table import audit
+from appswitch.table.ends import INGRESS, REMOTE
 from appswitch.trap import core, memory, real_port
 from appswitch.trap.calls import accept
-from appswitch.trap.handoff import Note
-from appswitch.trap.sockets import INGRESS, REMOTE, Admitted, Listener
+from appswitch.trap.sockets import Admitted, Listener
 from appswitch.trap.worker import Worker
 
 log = logging.getLogger("appswitch.worker")
@@ -74,7 +76,7 @@ class Arrivals:
             real_port.turn_away(worker.counters, listener, sock, address)
             return
         if memory.own.short():
-            real_port.reset(sock)
+            reset(sock)
             return
         arrival = Arrival(self, worker, listener, sock, address)
         if arrival.read():
@@ -193,7 +195,7 @@ class Arrival:
         verdict = access.verdict(client, access.party(listener.row), header.server_port, TCP)
         if not verdict.allowed:
             _deny(worker, listener, header, client, verdict.rule)
-            real_port.reset(sock)
+            reset(sock)
             return
         audit.record(worker.table, verdict, client, 0, listener.row.name, (header.server, header.server_port))
         if core.why_not() is None and not verdict.audit:
@@ -209,7 +211,7 @@ class Arrival:
         """Count and close it: who sees it closed finds it counted."""
         self._end_waiting()
         self._worker.counters.add(counter)
-        real_port.reset(self._sock)
+        reset(self._sock)
         row = self._listener.row
         log.info(
             "a connection from %s:%s to the real port of %s was closed: %s",
@@ -244,7 +246,7 @@ def _bring(worker: Worker, listener: Listener, sock: _socket.socket, note: Note)
         return False
     except OSError:
         worker.listeners.refused(listener.row)
-        real_port.reset(sock)  # closed meanwhile: as natively
+        reset(sock)  # closed meanwhile: as natively
         return True
     worker.counters.add("arrived")
     sock.close()
@@ -253,7 +255,7 @@ def _bring(worker: Worker, listener: Listener, sock: _socket.socket, note: Note)
 
 def _turn_off(worker: Worker, sock: _socket.socket) -> None:
     worker.counters.add("backlog_full")
-    real_port.reset(sock)
+    reset(sock)
 
 
 def _deny(worker: Worker, listener: Listener, header: Header, client: Party, rule: str) -> None:

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from typing import Final
 
 from appswitch.model.service import Service
+from appswitch.peer.handoff import Note
 from appswitch.trap.events import Events
-from appswitch.trap.handoff import Note
 
 #: Seconds after which one that waits tries again by itself: the accept() may have been another worker's to serve.
 RETRY = 0.2

@@ -6,7 +6,7 @@ import json
 import os
 from typing import Any
 
-from appswitch.trap.sockets import End
+from appswitch.table.ends import End
 
 
 def key_of(program: int) -> str:

@@ -23,11 +23,11 @@ from appswitch.model import balance
 from appswitch.model.address import MAPPED, unpack
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import DOWN, UP
+from appswitch.peer.hosts import Hosts
 from appswitch.table.store import Table
 from appswitch.trap import real_port, receive_windows
 from appswitch.trap.accepting import Accepting
 from appswitch.trap.events import Events
-from appswitch.trap.hosts import Hosts
 from appswitch.trap.program import Failure, Program, cookie_of
 from appswitch.trap.real_port import RealPorts
 from appswitch.trap.reserved_ports import ReservedPorts, key_of

@@ -9,10 +9,10 @@ import socket
 
 from appswitch.launch.namespace_setup import ACCEPTOR_PORT
 from appswitch.model.address import is_loopback, is_v4, pack
-from appswitch.trap.handoff import Peers
+from appswitch.peer.handoff import Peers
+from appswitch.table.ends import TCP, UNIX, End
 from appswitch.trap.namespaces import NestedNamespace, is_of_host
 from appswitch.trap.program import Borrowed, Program, cookie_of
-from appswitch.trap.sockets import TCP, UNIX, End
 from appswitch.trap.worker import Worker
 
 

@@ -71,7 +71,7 @@ own = Memory()
 
 
 class Closable(Protocol):
-    """The ends of connections that a worker knows (sockets.Ends)."""
+    """The ends of connections that a worker knows (table.ends)."""
 
     def __len__(self) -> int: ...
     def forget_closed(self) -> None: ...

@@ -28,14 +28,15 @@ from appswitch.model.exposure import ANY4, ANY6, PATIENCE, Place, seen_as, unans
 from appswitch.model.flow import to_instance
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import OPEN, STALLED
+from appswitch.peer import handoff
+from appswitch.peer.handoff import Note
+from appswitch.peer.tcp import reset, reset_when_lost
 from appswitch.table import outsiders
-from appswitch.trap import handoff, real_port
+from appswitch.table.ends import INGRESS
 from appswitch.trap.backlog_waiters import RETRY
 from appswitch.trap.calls import accept
-from appswitch.trap.handoff import Note
 from appswitch.trap.options import ProgramOptions
 from appswitch.trap.program import Program
-from appswitch.trap.sockets import INGRESS
 from appswitch.trap.worker import Worker
 
 log = logging.getLogger("appswitch.worker")
@@ -211,7 +212,7 @@ class PublishedPorts:
                     return
                 continue
             sock = _socket.socket(_INET, _STREAM, 0, fd)
-            real_port.reset_when_lost(sock)
+            reset_when_lost(sock)
             taken = sock, address[0], address[1]
             if not self._admit(worker, gate, taken) or not gate.programs:
                 return
@@ -224,7 +225,7 @@ class PublishedPorts:
         takers = self._takers(worker, gate)
         if takers and not (takers := outsiders.allowed(worker.table, client, takers, flows=worker.flows)):
             worker.counters.add("denied")
-            real_port.reset(sock)
+            reset(sock)
             return True
         ordered = worker.balancer.order_for(takers, client)
         worker.balancer.count(ordered)
@@ -250,7 +251,7 @@ class PublishedPorts:
             worker.backlog_waiters.when(full.cookie, lambda: self._go_on(worker, gate))
             return False
         worker.counters.add("exposed_refused")
-        real_port.reset(sock)
+        reset(sock)
         self._open_or_shut(worker, gate)
         return True
 

@@ -17,9 +17,9 @@ from itertools import islice
 
 from appswitch.linux.sockopt import SO_NETNS_COOKIE
 from appswitch.linux.view import view
-from appswitch.trap import handoff
+from appswitch.peer import handoff
+from appswitch.peer.handoff import Note
 from appswitch.trap.calls import accept
-from appswitch.trap.handoff import Note
 from appswitch.trap.program import cookie_of
 from appswitch.trap.worker import Worker
 

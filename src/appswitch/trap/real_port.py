@@ -11,35 +11,30 @@ import errno
 import logging
 import os
 import socket
-import struct
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
 from appswitch.header.connection import EPOCH_SIZE
 from appswitch.header.window import Windows
-from appswitch.linux.ports import bind_in
 from appswitch.linux.view import view
 from appswitch.model.address import pack, show
-from appswitch.model.node import Node
 from appswitch.model.service import Service
+from appswitch.peer.hosts import Hosts
+from appswitch.peer.listening import listen
+from appswitch.peer.replay_memory import LastingWindows
+from appswitch.peer.tcp import reset, socket_of
 from appswitch.table.counters import Counters
 from appswitch.table.store import Table
 from appswitch.trap.events import Events
-from appswitch.trap.hosts import Hosts
-from appswitch.trap.replay_memory import LastingWindows
 from appswitch.trap.sockets import Listener
 
 log = logging.getLogger("appswitch.worker")
 
 #: So many are taken at a time: a flood must not keep other programs waiting.
 _AT_ONCE = 64
-_BACKLOG = 1024
-_TRIES = 16
 #: Seconds until a worker without descriptors looks again at what has come from other hosts.
 _PAUSE = 0.1
-_INET, _STREAM = int(socket.AF_INET), int(socket.SOCK_STREAM)  # which family it is matters to nobody here
-_RESET_AT_CLOSE = struct.pack("ii", 1, 0)
 
 
 class RealPorts:
@@ -172,53 +167,6 @@ def close(real: int) -> None:
     os.close(real)
 
 
-def listen(node: Node, family: int) -> tuple[socket.socket, str] | None:
-    """(a new one, the address that other hosts reach it at); None when there is none to be had, which is logged.
-
-    At the node's address, in the family of the program's listener if possible, so that what it accepts looks like
-    its own. On loopback outside a cluster: what comes there is turned away.
-    """
-    if not node.host:
-        return _bound(socket.AF_INET, "127.0.0.1", None), "127.0.0.1"
-    if not node.address:
-        return None
-    own = node.local
-    try:
-        if ":" in own:
-            return _bound(socket.AF_INET6, own, node.port_range), node.address
-        if family == socket.AF_INET6 and socket.has_dualstack_ipv6():
-            return _bound(socket.AF_INET6, f"::ffff:{own}", node.port_range), node.address
-        return _bound(socket.AF_INET, own, node.port_range), node.address
-    except OSError as error:
-        log.error("no port on %s for connections of other hosts: %s", own, error.strerror)
-        return None
-
-
-def _bound(family: int, address: str, port_range: tuple[int, int] | None) -> socket.socket:
-    """With SO_REUSEADDR two workers may bind the same port at once. Who then listens second chooses again."""
-    for _ in range(_TRIES):
-        real = _bind(family, address, port_range)
-        try:
-            real.listen(_BACKLOG)
-        except OSError:
-            real.close()
-        else:
-            return real
-    raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
-
-
-def _bind(family: int, address: str, port_range: tuple[int, int] | None) -> socket.socket:
-    real = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
-    try:
-        if port_range is not None:
-            real.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        bind_in(real, address, port_range)
-    except BaseException:
-        real.close()
-        raise
-    return real
-
-
 def arrivals(listener: Listener) -> Iterator[tuple[_socket.socket, tuple[str, int]]]:
     """(connection, address of its other end) of those that wait at the listener's real port now.
 
@@ -238,11 +186,6 @@ def arrivals(listener: Listener) -> Iterator[tuple[_socket.socket, tuple[str, in
         yield socket_of(fd), address[:2]
 
 
-def socket_of(fd: int) -> _socket.socket:
-    """The object that owns a connection which was accepted at a real port."""
-    return _socket.socket(_INET, _STREAM, 0, fd)
-
-
 def turn_away(counters: Counters, listener: Listener, arrival: _socket.socket, address: tuple[str, int]) -> None:
     """Close what carries no identity, and cannot have one, and count it."""
     counters.add("strangers")
@@ -252,14 +195,3 @@ def turn_away(counters: Counters, listener: Listener, arrival: _socket.socket, a
         *address,
         listener.row.name or show(listener.row.vip, listener.row.port),
     )
-
-
-def reset_when_lost(arrival: _socket.socket) -> None:
-    """Have its client see a reset if nobody accepts it, as the kernel does with its own queue."""
-    arrival.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_AT_CLOSE)
-
-
-def reset(arrival: _socket.socket) -> None:
-    """Close with a reset."""
-    reset_when_lost(arrival)
-    arrival.close()

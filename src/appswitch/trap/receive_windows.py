@@ -9,7 +9,7 @@ import os
 from contextlib import suppress
 from socket import SO_RCVBUF, SOL_SOCKET
 
-from appswitch.trap.sockets import Options
+from appswitch.table.ends import Options
 
 OPTION = (SOL_SOCKET, SO_RCVBUF)
 

@@ -23,9 +23,10 @@ from appswitch.model import balance
 from appswitch.model.identity import Tags
 from appswitch.model.party import Party
 from appswitch.model.service import Service
+from appswitch.peer.hosts import Hosts, Peer
+from appswitch.peer.tcp import has_failed, state_of
 from appswitch.table.counters import Counters
 from appswitch.trap.events import Events
-from appswitch.trap.hosts import Hosts, Peer
 from appswitch.trap.waiting_calls import WaitingCall
 
 #: Seconds after which an instance that does not answer is given up while others are left: a SYN that the network lost
@@ -225,20 +226,6 @@ class RemoteConnect:
             self.spent = True
             return self.code
         return None if state_of(sock) == _SYN_SENT else 0
-
-
-def state_of(sock: _socket.socket) -> int:
-    """Its TCP state (linux/tcp_states.h)."""
-    found: int = sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, 1)[0]
-    return found
-
-
-def is_under_way(sock: _socket.socket) -> bool:
-    return state_of(sock) == _SYN_SENT
-
-
-def has_failed(sock: _socket.socket) -> bool:
-    return state_of(sock) == _CLOSE
 
 
 def _pending_error(sock: _socket.socket) -> OSError:

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from appswitch.linux.seccomp import Call
+from appswitch.peer.replay_memory import LastingWindows
 from appswitch.trap.events import Events
 from appswitch.trap.program import Program
-from appswitch.trap.replay_memory import LastingWindows
 from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.waiting_calls import Pending

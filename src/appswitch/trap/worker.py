@@ -23,27 +23,29 @@ from appswitch.linux.routes import is_routed
 from appswitch.linux.seccomp import Call
 from appswitch.model.egress import Virtual
 from appswitch.model.service import Service, instance_number
+from appswitch.peer import handoff
+from appswitch.peer.hosts import Hosts
+from appswitch.peer.open_connections import OpenConnections
 from appswitch.table.counters import Counters
+from appswitch.table.ends import OF_HOST, TCP, UNIX, End, Ends
 from appswitch.table.flows import Recorder
 from appswitch.table.store import Table
-from appswitch.trap import engine_network, handoff
+from appswitch.trap import engine_network
 from appswitch.trap.accepted_sockets import AcceptedSockets
 from appswitch.trap.backlog_waiters import BacklogWaiters
-from appswitch.trap.balancer import Balancer
 from appswitch.trap.decisions import Decisions
 from appswitch.trap.egress_gateways import EgressGateways
 from appswitch.trap.events import Events
-from appswitch.trap.hosts import Hosts
 from appswitch.trap.listeners import Listeners
 from appswitch.trap.memory import GivingBack
 from appswitch.trap.namespaces import NestedNamespace, is_nested
-from appswitch.trap.open_connections import OpenConnections
 from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.options import WorkerSettings
 from appswitch.trap.program import Borrowed, Failure, Program
+from appswitch.trap.program_balancer import ProgramBalancer
 from appswitch.trap.relay_client import RelayClient
 from appswitch.trap.remote_connect import RemoteConnects
-from appswitch.trap.sockets import OF_HOST, TCP, UNIX, End, Ends, Listener
+from appswitch.trap.sockets import Listener
 from appswitch.trap.source_ports import SourcePorts
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.table_waiters import TableWaiters
@@ -131,7 +133,7 @@ class Worker:
         self.decisions: Final = Decisions(self.table)
         self.decide = self.decisions.decide
         connections = OpenConnections(self.diag, self.accepted.all_cookies, lambda: [settings.ends, *self._others])
-        self.balancer: Final = Balancer(self.hosts, connections)
+        self.balancer: Final = ProgramBalancer(self.hosts, connections)
         self.source_ports = SourcePorts(settings.index, settings.workers)
         #: Ephemeral ports that were bound to lately, by virtual IP, in order.
         self.ephemeral: dict[tuple[bytes, int], None] = {}

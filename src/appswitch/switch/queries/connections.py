@@ -8,7 +8,7 @@ from collections.abc import Callable
 from appswitch.linux import other_namespace, sock_diag
 from appswitch.model.address import show
 from appswitch.switch.queries.view import Row, View, ask_programs
-from appswitch.trap.sockets import EGRESS, INGRESS, KINDS, OF_HOST, UNIX, End, read_ends
+from appswitch.table.ends import EGRESS, INGRESS, KINDS, OF_HOST, UNIX, End, read_ends
 
 
 def connections(view: View) -> list[Row]:

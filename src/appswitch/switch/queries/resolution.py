@@ -18,13 +18,13 @@ from appswitch.model.identity import Identity, Refusal, behind, check_name, chec
 from appswitch.model.party import outsider
 from appswitch.model.resolve import Deny, Reach, Refuse, resolve, where
 from appswitch.model.service import TCP, Service
+from appswitch.peer.handoff import Buffers
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.policy import users
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Entry
 from appswitch.table.store import Table
 from appswitch.trap import options
-from appswitch.trap.handoff import Buffers
 from appswitch.trap.sigpipe import AUTO_TCP
 
 Row = dict[str, Any]

@@ -14,12 +14,15 @@ from appswitch.linux import sockaddr
 from appswitch.linux.arch import NR
 from appswitch.linux.seccomp import Call
 from appswitch.linux.view import release, view
-from appswitch.trap import handoff, sigpipe
+from appswitch.peer import handoff
+from appswitch.peer.handoff import Note
+from appswitch.peer.tcp import END_AT_CLOSE
+from appswitch.table.ends import INGRESS, TCP, UNIX, End, Options
+from appswitch.trap import sigpipe
 from appswitch.trap.calls.listen import SHORTEST, adopt
-from appswitch.trap.handoff import Note
 from appswitch.trap.namespaces import NestedNamespace, is_nested
 from appswitch.trap.program import Borrowed, Failure, Program, as_int, cookie_of
-from appswitch.trap.sockets import INGRESS, TCP, UNIX, End, Listener, Options, set_again
+from appswitch.trap.sockets import Listener, set_again
 from appswitch.trap.transports import full_queue
 from appswitch.trap.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.worker import Worker
@@ -185,7 +188,7 @@ def inherit(listener: Listener, end: int, kind: int) -> Options:
     """Give an end its listener's options; returns those that the worker must remember with it."""
     sock = view(end)
     if kind in (TCP, INGRESS):  # in the queue they reset when they are closed
-        sock.setsockopt(SOL_SOCKET, socket.SO_LINGER, handoff.END_AT_CLOSE)
+        sock.setsockopt(SOL_SOCKET, socket.SO_LINGER, END_AT_CLOSE)
     for level, name, value in listener.inherited:
         sock.setsockopt(level, name, value)
     options = listener.options.copy()

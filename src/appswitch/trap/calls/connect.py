@@ -26,13 +26,15 @@ from appswitch.model.party import outsider
 from appswitch.model.resolve import Audited, Deny, Reach, Refuse
 from appswitch.model.service import Service
 from appswitch.model.states import STALLED
+from appswitch.peer import handoff
+from appswitch.peer.handoff import Note
 from appswitch.table import audit
-from appswitch.trap import handoff, memory, options, receive_windows
+from appswitch.table.ends import TCP, UNIX, End
+from appswitch.trap import memory, options, receive_windows
 from appswitch.trap.calls import waiting
 from appswitch.trap.calls.accept import to_waiting_call
-from appswitch.trap.handoff import Note
 from appswitch.trap.program import Borrowed, Failure, Program, as_int
-from appswitch.trap.sockets import TCP, UNIX, End, Listener
+from appswitch.trap.sockets import Listener
 from appswitch.trap.transports import egress, full_queue, gateway, remote, tcp, unix
 from appswitch.trap.transports.attempt import Attempt, inside, raw_connect
 from appswitch.trap.worker import Handler, Worker

@@ -22,8 +22,10 @@ from appswitch.linux.sockopt import SO_PRIORITY
 from appswitch.linux.view import release, view
 from appswitch.model.address import pack
 from appswitch.model.service import Service
-from appswitch.trap import handoff, receive_windows, sigpipe
+from appswitch.peer import handoff
+from appswitch.peer.tcp import RESET_AT_CLOSE
 from appswitch.trap import options as options_of
+from appswitch.trap import receive_windows, sigpipe
 from appswitch.trap.calls.bind import bind_ephemeral
 from appswitch.trap.namespaces import is_of_host
 from appswitch.trap.program import Borrowed, Failure, Program, as_int, cookie_of
@@ -40,7 +42,7 @@ _INHERITED = (
 
 
 #: What accepted sockets have from this listener, their close() as a reset: only TCP can do that.
-_RESETS = (SOL_SOCKET, socket.SO_LINGER, handoff.RESET_AT_CLOSE)
+_RESETS = (SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
 #: A negative backlog, which the kernel takes for as much as net.core.somaxconn allows.
 _UNLIMITED = 0x7FFFFFFF
 

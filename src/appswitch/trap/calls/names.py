@@ -7,9 +7,9 @@ import errno
 from appswitch.linux import sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.view import release
+from appswitch.table.ends import UNIX
 from appswitch.trap.lost_ends import end_or_placeholder
 from appswitch.trap.program import Borrowed, Failure, Program, cookie_of
-from appswitch.trap.sockets import UNIX
 from appswitch.trap.worker import Worker
 
 

@@ -21,7 +21,7 @@ from appswitch.launch.filter import MSG_FASTOPEN
 from appswitch.linux import libc, pidfd, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_ACCEPTCONN, SO_PROTOCOL
-from appswitch.trap import handoff
+from appswitch.peer import handoff
 from appswitch.trap.calls.listen import SHORTEST
 from appswitch.trap.calls.nested import answer, given_address, int_of, make, value_of
 from appswitch.trap.program import Borrowed, Failure, Program, as_int, cookie_of

@@ -48,14 +48,16 @@ from appswitch.linux.sockopt import (
     TCP_ULP,
 )
 from appswitch.linux.view import release
-from appswitch.trap import handoff, receive_windows
+from appswitch.peer import handoff
+from appswitch.table.ends import INGRESS, OF_HOST, REMOTE, UNIX, Options
+from appswitch.trap import receive_windows
 from appswitch.trap.calls import waiting
 from appswitch.trap.calls.connect import connect_to
 from appswitch.trap.calls.listen import SHORTEST
 from appswitch.trap.lost_ends import end_or_placeholder
 from appswitch.trap.option_oracle import LARGEST
 from appswitch.trap.program import Failure, Program, as_int, cookie_of
-from appswitch.trap.sockets import INGRESS, KEPT_BY_UNIX, OF_HOST, REMOTE, UNIX, Options
+from appswitch.trap.sockets import KEPT_BY_UNIX
 from appswitch.trap.transports import remote
 from appswitch.trap.worker import Worker
 

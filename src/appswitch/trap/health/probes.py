@@ -17,9 +17,10 @@ from appswitch.linux.view import view
 from appswitch.model.address import is_any, loopback_like
 from appswitch.model.health import HTTP, Check, http_failure, http_request
 from appswitch.model.service import TCP, Service
-from appswitch.trap import handoff, options
+from appswitch.peer import handoff
+from appswitch.table.ends import INGRESS, UNIX
+from appswitch.trap import options
 from appswitch.trap.program import Program
-from appswitch.trap.sockets import INGRESS, UNIX
 from appswitch.trap.worker import Worker
 
 Report = Callable[[str], None]

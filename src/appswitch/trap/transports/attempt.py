@@ -21,10 +21,10 @@ from appswitch.model.address import LOOPBACK4, LOOPBACK6, is_any, is_loopback, p
 from appswitch.model.flow import Flow
 from appswitch.model.resolve import Reach, where
 from appswitch.model.service import Service
+from appswitch.peer.handoff import Note
+from appswitch.table.ends import TCP, End, Options
 from appswitch.trap.epolls import release_items
-from appswitch.trap.handoff import Note
 from appswitch.trap.program import Borrowed, Program, as_int, cookie_of
-from appswitch.trap.sockets import TCP, End, Options
 from appswitch.trap.transports import dups
 from appswitch.trap.worker import Worker
 

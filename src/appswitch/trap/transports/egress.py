@@ -16,9 +16,10 @@ from socket import SOCK_STREAM, SOL_SOCKET
 from appswitch.linux import links, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.model.flow import Flow
-from appswitch.trap.handoff import Note
+from appswitch.peer.handoff import Note
+from appswitch.table.ends import EGRESS
 from appswitch.trap.program import Failure, Program, cookie_of
-from appswitch.trap.sockets import EGRESS, set_again
+from appswitch.trap.sockets import set_again
 from appswitch.trap.transports.attempt import Attempt, inside, raw_connect
 from appswitch.trap.waiting_calls import deadline_of
 from appswitch.trap.worker import Worker

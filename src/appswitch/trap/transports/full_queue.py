@@ -14,10 +14,10 @@ from appswitch.linux import pidfd, procfs, seccomp
 from appswitch.linux.seccomp import Call
 from appswitch.linux.view import view
 from appswitch.model.service import Service
-from appswitch.trap import handoff
-from appswitch.trap.handoff import Note
+from appswitch.peer import handoff
+from appswitch.peer.handoff import Note
+from appswitch.table.ends import UNIX, End
 from appswitch.trap.program import Borrowed, Program, as_int, cookie_of
-from appswitch.trap.sockets import UNIX, End
 from appswitch.trap.transports import tcp, unix
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.waiting_calls import WaitingCall, deadline_of

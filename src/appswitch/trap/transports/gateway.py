@@ -21,10 +21,10 @@ from appswitch.model.flow import Flow
 from appswitch.model.gateway import NO_WAY_OUT
 from appswitch.model.party import outsider
 from appswitch.model.service import TCP, Place
-from appswitch.trap.handoff import Note
+from appswitch.peer.handoff import Note
+from appswitch.table.ends import REMOTE
 from appswitch.trap.program import Failure, cookie_of
 from appswitch.trap.remote_connect import PATIENCE
-from appswitch.trap.sockets import REMOTE
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.egress import confirm
 from appswitch.trap.transports.remote import carry

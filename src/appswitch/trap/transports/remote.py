@@ -18,10 +18,12 @@ from socket import IPPROTO_IPV6, IPPROTO_TCP, SOCK_STREAM
 from appswitch.linux.seccomp import Call
 from appswitch.linux.view import release
 from appswitch.model.service import Service
-from appswitch.trap.handoff import Note
+from appswitch.peer.handoff import Note
+from appswitch.peer.tcp import has_failed, is_under_way
+from appswitch.table.ends import REMOTE, End, Options
 from appswitch.trap.program import Borrowed, Failure, Program, cookie_of
-from appswitch.trap.remote_connect import PATIENCE, RemoteConnect, has_failed, is_under_way
-from appswitch.trap.sockets import REMOTE, End, Options, set_again
+from appswitch.trap.remote_connect import PATIENCE, RemoteConnect
+from appswitch.trap.sockets import set_again
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.egress import CONNECTED, confirm
 from appswitch.trap.transports.full_queue import Holder

@@ -14,10 +14,10 @@ from socket import AF_INET, AF_INET6, IPPROTO_TCP, SO_RCVBUF, SOL_SOCKET, TCP_DE
 from appswitch.launch.namespace_setup import ACCEPTOR_PORT
 from appswitch.linux.sockopt import SO_BUF_LOCK
 from appswitch.model.address import is_v4
-from appswitch.trap import handoff
-from appswitch.trap.handoff import Note
+from appswitch.peer import handoff
+from appswitch.peer.handoff import Note
+from appswitch.table.ends import TCP
 from appswitch.trap.program import Borrowed, Failure
-from appswitch.trap.sockets import TCP
 from appswitch.trap.transports.attempt import Attempt, inside
 
 _LOOPBACK_MS = 50

@@ -9,10 +9,13 @@ from collections.abc import Callable
 from socket import IPPROTO_TCP, SOCK_STREAM, SOL_SOCKET
 
 from appswitch.linux.sockopt import SO_RCVLOWAT, SO_TIMESTAMPS, SO_ZEROCOPY, TCP_INQ, TCP_MD5SIG, TCP_ULP
-from appswitch.trap import handoff, options, sigpipe
-from appswitch.trap.handoff import Note
+from appswitch.peer import handoff
+from appswitch.peer.handoff import Note
+from appswitch.peer.tcp import RESET_AT_CLOSE
+from appswitch.table.ends import UNIX, End, Options
+from appswitch.trap import options, sigpipe
 from appswitch.trap.program import cookie_of
-from appswitch.trap.sockets import KEPT_BY_UNIX, UNIX, End, Options, set_again
+from appswitch.trap.sockets import KEPT_BY_UNIX, set_again
 from appswitch.trap.transports import tcp
 from appswitch.trap.transports.attempt import Attempt
 
@@ -29,7 +32,7 @@ TCP_ONLY = {
     *((SOL_SOCKET, name) for name in SO_TIMESTAMPS),
 }
 _QUICKACK = (IPPROTO_TCP, socket.TCP_QUICKACK)  # not permanent (tcp(7))
-_RESET_AT_CLOSE = (socket.SO_LINGER, handoff.RESET_AT_CLOSE)
+_RESET_AT_CLOSE = (socket.SO_LINGER, RESET_AT_CLOSE)
 
 
 def fits(attempt: Attempt, asked_by_service: str) -> bool:

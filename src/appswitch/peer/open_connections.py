@@ -14,7 +14,7 @@ from contextlib import suppress
 from appswitch.linux import sock_diag
 from appswitch.model.address import pack
 from appswitch.model.service import TCP, Service
-from appswitch.trap.sockets import REMOTE, read_ends_among
+from appswitch.table.ends import REMOTE, read_ends_among
 
 #: Seconds that a sample holds at least; the part of its time that a worker may spend on samples.
 _FRESH, _SHARE = 0.005, 0.1

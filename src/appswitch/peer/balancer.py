@@ -1,4 +1,4 @@
-"""What a worker remembers for model.balance: whose turn it is, and how many connections are open."""
+"""What a process remembers for model.balance: whose turn it is, and how many connections are open."""
 
 from __future__ import annotations
 
@@ -7,13 +7,9 @@ from functools import partial
 from random import Random
 
 from appswitch.model import balance
-from appswitch.model.address import is_loopback
-from appswitch.model.health import COMMAND
-from appswitch.model.resolve import Reach
 from appswitch.model.service import Service
-from appswitch.trap.hosts import Hosts
-from appswitch.trap.open_connections import OpenConnections
-from appswitch.trap.program import Program
+from appswitch.peer.hosts import Hosts
+from appswitch.peer.open_connections import OpenConnections
 
 
 class Balancer:
@@ -23,15 +19,6 @@ class Balancer:
         self._hosts, self._connections = hosts, connections
         self._turns: dict[tuple[bytes, int], int] = {}
         self._random = Random()
-
-    def order(self, reach: Reach, program: Program) -> Sequence[Service]:
-        """For a program's connect()."""
-        rows, check = reach.instances, program.options.health
-        if check is not None and check.kind == COMMAND and is_loopback(reach.destination):
-            # `curl localhost` is to check this instance, and no other
-            rows = [row for row in rows if not row.remote and row.program == program.number] or rows
-        # All can be drained only where a program reaches its own address (model.resolve).
-        return self.order_for(rows, program.identity.vip, program.number) or rows
 
     def order_for(self, rows: Sequence[Service], client: bytes, program: int = 0) -> Sequence[Service]:
         """For a client with this address."""

@@ -22,7 +22,9 @@ from typing import NamedTuple
 from appswitch.linux import features
 from appswitch.linux.sockopt import SO_PASSRIGHTS, SO_SNDBUFFORCE
 from appswitch.linux.view import view
+from appswitch.peer.tcp import RESET_AT_CLOSE
 from appswitch.table.counters import Counters
+from appswitch.table.ends import TCP
 
 log = logging.getLogger("appswitch.worker")
 
@@ -37,14 +39,11 @@ _AT_ONCE = int(socket.MSG_DONTWAIT | socket.MSG_CMSG_CLOEXEC)
 _PEEK, _CUT_SHORT = int(socket.MSG_PEEK), int(socket.MSG_CTRUNC)
 _UNIX, _CARRIER = int(socket.AF_UNIX), int(socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
 _count = bytearray(4)  # an int
-#: SO_LINGER values.
-RESET_AT_CLOSE, END_AT_CLOSE = struct.pack("ii", 1, 0), bytes(8)
-_TCP = 2  # sockets.TCP
 _polls: dict[int, select.poll] = {}
 
 
 class Note(NamedTuple):
-    """What the server's side must know of an end: its kind (sockets.UNIX, TCP) and the two virtual addresses.
+    """What the server's side must know of an end: its kind (ends.UNIX, TCP) and the two virtual addresses.
 
     `word`: not 0 where a byte of ours lies in a Unix end, to be read when it is accepted (`reset_unless_accepted`).
     """
@@ -144,7 +143,7 @@ def reset_unless_accepted(client: _socket.socket, note: Note) -> Note:
 
 def send(carrier: _socket.socket, end: int, note: Note) -> None:
     """Put another end on its way and let the carrier go."""
-    if note.kind == _TCP:
+    if note.kind == TCP:
         # until it is accepted, closing its listener resets it: as natively
         view(end).setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
     carrier.sendmsg([_NOTE.pack(*note)], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, end.to_bytes(4, "little"))])

@@ -1,4 +1,4 @@
-"""What a worker knows of its cluster: what the supervisor said of this host, and what connecting to others taught."""
+"""What a process knows of its cluster: this host's keys and address, and how connects to other hosts have fared."""
 
 from __future__ import annotations
 
