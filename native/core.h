@@ -19,7 +19,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-/* As in trap/sockets.py. */
+/* As in table/ends.py. */
 enum kind { UNIX = 1, TCP, EGRESS, REMOTE, INGRESS };
 /* In the order of core_support.COUNTERS. */
 enum counter { TRAPS, BY_CORE, OVER_UNIX, OVER_TCP, TO_REMOTE, ACCEPTED, ARRIVED, ARRIVED_BY_CORE, COUNTER_COUNT };
@@ -54,7 +54,7 @@ struct __attribute__((packed)) name {
     uint16_t port;
 };
 
-/* As trap/handoff.py sends it. */
+/* As peer/handoff.py sends it. */
 struct __attribute__((packed)) note {
     uint8_t kind;
     struct name client, server;

@@ -1,4 +1,4 @@
-/* New ends of connections, for Ends of trap/sockets.py and for its file that outlives the worker. */
+/* New ends of connections, for Ends of table/ends.py and for its file that outlives the worker. */
 #include "core.h"
 
 enum { SERVER = 1, CLOSED = 2 };
@@ -10,7 +10,7 @@ struct record {
     uint16_t flags, local_port, peer_port;
     uint8_t local[16], peer[16], unused[12];
 };
-_Static_assert(sizeof(struct record) == 64, "as sockets._RECORD");
+_Static_assert(sizeof(struct record) == 64, "as ends._RECORD");
 
 /* Good until Python runs again, which may map the file anew. */
 static struct record *record_at(long slot)

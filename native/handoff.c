@@ -1,4 +1,4 @@
-/* Carriers, which bring the server's end into a listener's queue. trap/handoff.py has the reasons. */
+/* Carriers, which bring the server's end into a listener's queue. peer/handoff.py has the reasons. */
 #include "core.h"
 
 #include <sys/un.h>

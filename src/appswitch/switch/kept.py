@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 
 #: Of the documents, and of all that outlives a process in the run directory: the table, `state/`, `stats/`, what waits
 #: in listeners' queues. A new version of AppSwitch that changes one of them so that the one before it could not have
-#: written it takes the next number. 2: a byte of ours may lie in a connection that waits (trap.handoff.Note).
+#: written it takes the next number. 2: a byte of ours may lie in a connection that waits (peer.handoff.Note).
 #: 3: programs have health checks and publish at gateways; the table has records, marks and a policy.
 #: 4: workers have an epoll kept for each server (trap.accepted_sockets).
 FORMAT = 4

@@ -19,18 +19,20 @@ from appswitch.linux.view import view
 from appswitch.model import resolve
 from appswitch.model.address import pack
 from appswitch.model.service import Service
-from appswitch.table import counters
-from appswitch.trap import epolls, handoff, options, real_port, remote_connect, sigpipe, sockets, waiting_calls
+from appswitch.peer import handoff
+from appswitch.peer.tcp import socket_of
+from appswitch.table import counters, ends
+from appswitch.table.ends import Options
+from appswitch.trap import epolls, options, remote_connect, sigpipe, waiting_calls
 from appswitch.trap import memory as worker_memory
 from appswitch.trap.calls import accept, connect, listen, waiting
 from appswitch.trap.program import Program, as_int, read_options
-from appswitch.trap.sockets import Options
 from appswitch.trap.transports import dups, remote, tcp, unix
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.worker import Worker
 
 Call = seccomp.Call
-End = sockets.End
+End = ends.End
 Note = handoff.Note
 Reach = resolve.Reach
 WaitingCall = waiting_calls.WaitingCall
@@ -50,7 +52,7 @@ SHORTEST = listen.SHORTEST
 TCP_ONLY = unix.TCP_ONLY
 
 acceptor_for = tcp.acceptor_for
-arrival = real_port.socket_of
+arrival = socket_of
 at_accept = sigpipe.at_accept
 exchange_dups = dups.exchange
 host_family = remote_connect.host_family

@@ -28,7 +28,8 @@ from appswitch.model.exposure import Place
 from appswitch.model.identity import Identity
 from appswitch.model.node import Node
 from appswitch.table.counters import Counters
-from appswitch.trap import accepted_sockets, core, core_support, inheritance, sockets, waiting_calls
+from appswitch.table.ends import RESERVED, TCP
+from appswitch.trap import accepted_sockets, core, core_support, inheritance, waiting_calls
 from appswitch.trap.calls import HANDLERS
 from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.health.monitor import Monitor
@@ -77,7 +78,7 @@ class Loop:
         #: The cookies of local TCP connections that a predecessor accepted, by program.
         self._accepted_before: dict[int, list[int]] = {}
         for end in self._worker.ends:
-            if end.server and end.kind == sockets.TCP:
+            if end.server and end.kind == TCP:
                 self._accepted_before.setdefault(end.program, []).append(end.cookie)
 
     def end_at(self, fd: int) -> None:
@@ -219,7 +220,7 @@ class Loop:
         if fds := kept.pop(inheritance.key_of(program.number), None):
             ends, threads = inheritance.read(*fds)
             for end in ends:
-                if end.server and end.kind == sockets.TCP and program.accepted < 0:
+                if end.server and end.kind == TCP and program.accepted < 0:
                     worker.untracked.add(end.cookie)
                 if worker.ends.get(end.cookie) is None:
                     worker.ends.add(end)
@@ -295,7 +296,7 @@ def reserve_files(settings: WorkerSettings) -> None:
     core.why_not()  # loads it now: all workers have the same one, whatever is installed later
     Counters(settings.counters)
     reserve(settings.pending, waiting_calls.RESERVED)
-    reserve(settings.ends, sockets.RESERVED)
+    reserve(settings.ends, RESERVED)
 
 
 def run(control: socket.socket, settings: WorkerSettings) -> NoReturn:

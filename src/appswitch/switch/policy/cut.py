@@ -24,12 +24,12 @@ from appswitch.switch.policy.cut_verdict import outcomes
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Entry
 from appswitch.table import changes
+from appswitch.table.ends import OF_HOST, End, read_ends
 from appswitch.table.policy import CUT
 from appswitch.table.store import Table
 from appswitch.trap import queue_export
 from appswitch.trap.options import ProgramOptions
 from appswitch.trap.program import cookie_of
-from appswitch.trap.sockets import OF_HOST, End, read_ends
 
 _DNS = 53
 

@@ -25,9 +25,9 @@ from appswitch.switch.policy.cut_verdict import Peer
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Entry
 from appswitch.table import gateways
+from appswitch.table.ends import EGRESS, INGRESS, REMOTE, End
 from appswitch.table.store import Table
 from appswitch.trap.options import GATEWAY
-from appswitch.trap.sockets import EGRESS, INGRESS, REMOTE, End
 
 #: A `Peer.doubt`.
 EXITED = "the other program has exited"

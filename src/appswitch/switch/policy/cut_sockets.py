@@ -11,8 +11,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
 from appswitch.linux import libc, namespace, pidfd, program_processes, sock_diag, sockaddr
+from appswitch.peer.tcp import has_failed
 from appswitch.switch.queries.view import View, ask_programs
-from appswitch.trap.remote_connect import has_failed
 
 Address = tuple[bytes, int]
 

@@ -21,8 +21,9 @@ from appswitch.switch.kept import EARLIER, FORMAT, Item, Kept, below, descriptor
 from appswitch.switch.paths import RunDir
 from appswitch.switch.registry import Entry
 from appswitch.table.codec import encode_service, read_service
+from appswitch.table.ends import read_ends
 from appswitch.table.store import Table
-from appswitch.trap import inheritance, sockets, waiting_calls
+from appswitch.trap import inheritance, waiting_calls
 
 #: Descriptors in one message (SCM_MAX_FD, unix(7)).
 _MAX_FDS = 253
@@ -50,7 +51,7 @@ class Snapshot:
             pids = memoryview(Path(run_dir.pids).read_bytes()).cast("Q")
             items["pids"] = Item({"pids": [pid for pid in pids if pid]})
             for path in Path(run_dir.state).glob("ends-*"):
-                for end in sockets.read_ends(str(path)):
+                for end in read_ends(str(path)):
                     ends[end.program].append(inheritance.encode(end))
             for path in Path(run_dir.state).glob("pending-*[0-9]"):
                 for thread, number in waiting_calls.unanswered(str(path)).items():

@@ -14,10 +14,10 @@ from appswitch.linux.view import release, view
 from appswitch.model.address import show
 from appswitch.model.identity import behind
 from appswitch.model.resolve import Deny, Reach, Refuse
+from appswitch.table.ends import KINDS, REMOTE, End
 from appswitch.trap import options
 from appswitch.trap.namespaces import is_nested
 from appswitch.trap.program import Failure, Program, as_int, cookie_of
-from appswitch.trap.sockets import KINDS, REMOTE, End
 from appswitch.trap.tracing import words
 from appswitch.trap.tracing.sink import Sink
 from appswitch.trap.worker import Worker
