@@ -113,7 +113,7 @@ def play_headers(bench, rng):
             ready.register(listener.real, select.POLLIN)
             assert ready.poll(1000 * DEADLINE)
             bench.core.arrive(arrivals, worker, listener)
-            while arrivals._all:
+            while arrivals.headers.waiting:
                 worker.events.wait()
         return bench.count("arrived") > before
 

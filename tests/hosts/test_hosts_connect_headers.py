@@ -191,7 +191,7 @@ def giving(
     lab = Hosts(2, appswitch_command)
 
     def make(seconds: float) -> tuple[Host, Caller, Service]:
-        change = f"from appswitch.trap import arrivals\narrivals.HEADER_TIME = {seconds}\n"
+        change = f"from appswitch.peer import header_reader\nheader_reader.HEADER_TIMEOUT = {seconds}\n"
         (tmp_path / "sitecustomize.py").write_text(change)
         environment = lab[0].environment() | {"PYTHONPATH": str(tmp_path)}
         with pytest.MonkeyPatch.context() as patch:

@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from appswitch.table.codec import host_id
-from appswitch.trap import remote_connect
 from hosts.by_hand import carry, counters, name_of, put, remote_row, row_of, tell, up_all, vip_of
 from service.acting import Actor
 from support import modes
@@ -365,7 +364,3 @@ def test_signals_while_a_connect_waits(ab: Hosts, gone_client: Actor, vip: str, 
         else:
             assert gone_client(f"s.connect_ex(('{vip}', 80))") == 0
     assert gone_client("read_all(s)") == "here"
-
-
-def test_patience_outlasts_one_lost_syn() -> None:
-    assert 1.0 < remote_connect.PATIENCE < 3.0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _socket
 import logging
 import os
 import resource
@@ -16,6 +17,7 @@ from appswitch.model.address import unpack
 from appswitch.model.gateway import GatewaySettings
 from appswitch.model.party import Party, outsider
 from appswitch.model.service import Service
+from appswitch.peer.header_reader import Callback
 from appswitch.peer.hosts import Hosts
 from appswitch.peer.open_connections import OpenConnections
 from appswitch.table.counters import Counters
@@ -54,6 +56,17 @@ class Context:
     def before_rules(self) -> str:
         """So a denial names the host that said no."""
         return f"gateway {self.hosts.node.host}: "
+
+    def wait(self, sock: _socket.socket, events: int, ready: Callback, timeout: float, expired: Callback) -> Callback:
+        """Watch a socket, with a timeout in seconds. Returns the function that stops both."""
+        self.loop.watch(sock.fileno(), events, lambda _: ready())
+        timer = self.loop.after(timeout, expired)
+
+        def stop() -> None:
+            self.loop.cancel(timer)
+            self.loop.forget(sock.fileno())
+
+        return stop
 
     def has_room(self) -> bool:
         """For one more connection. One through which nothing has passed makes room."""

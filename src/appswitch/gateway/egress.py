@@ -13,7 +13,6 @@ from contextlib import suppress
 from functools import partial
 
 from appswitch.gateway import accepting
-from appswitch.gateway.accepting import Headers
 from appswitch.gateway.context import Context, outward_socket
 from appswitch.gateway.destinations import Destinations
 from appswitch.gateway.kept import Kept
@@ -23,6 +22,7 @@ from appswitch.header.refused import Malformed, Stale, Truncated
 from appswitch.model.address import unpack
 from appswitch.model.service import TCP, Place
 from appswitch.peer import listening
+from appswitch.peer.header_reader import HeaderReader, Inbound
 from appswitch.peer.replay_memory import LastingWindows
 from appswitch.peer.tcp import is_under_way, reset
 
@@ -39,7 +39,7 @@ class Egress:
 
     def __init__(self, context: Context, kept: Kept, destinations: Destinations, moved: Callable[[], None]) -> None:
         self._context, self._kept, self._destinations, self._moved = context, kept, destinations, moved
-        self.headers = Headers(context)
+        self.headers = HeaderReader()
         self.place: Place | None = None
         self._key = ""
         self._listener: socket.socket | None = None
@@ -80,7 +80,9 @@ class Egress:
             self._listener.close()
 
     def _admit(self, sock: _socket.socket, _host: str, _port: int) -> None:
-        self.headers.read(sock, self._parse, lambda said: self._begin(sock, *said))
+        self.headers.read(
+            Inbound(self._context, sock, self._parse, lambda said: self._begin(sock, *said), accepting.log_rejection)
+        )
 
     def _parse(self, data: bytes) -> tuple[int, tuple[Header, bool]]:
         size, ring = proxy2.size(data), self._context.hosts.ring

@@ -19,6 +19,12 @@ class Truncated(Refused):
         self.needs = needs
 
 
+class Timeout(Refused):
+    """The header did not arrive in time."""
+
+    reason = "timeout"
+
+
 class Malformed(Refused):
     """Not a header that this version writes: the caller's software is another, or the bytes were damaged."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import time
 from collections import OrderedDict
@@ -10,6 +11,7 @@ from typing import Final
 
 from appswitch.header.connection import Sender
 from appswitch.header.keys import KeyRing
+from appswitch.model.balance import endpoint
 from appswitch.model.identity import Tags
 from appswitch.model.node import Node
 from appswitch.model.party import Party
@@ -92,13 +94,22 @@ class Hosts:
         self._silent[address] = now + _SILENT
         self.peer(address).unanswered = True
 
-    def pass_over(self, what: str, now: float, seconds: float = _SILENT) -> None:
-        """Try an address, or a `balance.endpoint`, last for a while."""
-        self._silent[what] = now + seconds
+    def dialing(self, row: Service, until: float) -> None:
+        """If its host timed out before, only this connect finds out whether it is back. Others avoid it `until`."""
+        peer = self.peer(row.real[0])
+        if peer.unanswered:
+            peer.unanswered = False
+            self._silent[row.real[0]] = until
 
-    def has_answered(self, address: str) -> None:
+    def failed(self, row: Service, code: int, now: float) -> None:
+        """Try the instance last for a while, unless the error is this host's own."""
+        if code in (errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH):
+            self._silent[endpoint(row)] = now + _SILENT
+
+    def connected(self, row: Service) -> None:
         if self._silent:
-            self._silent.pop(address, None)
+            self._silent.pop(row.real[0], None)
+            self._silent.pop(endpoint(row), None)
 
     def silent(self) -> Collection[str]:
         """The addresses that did not answer lately."""

@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 import _socket
+import errno
 import socket
 import struct
-from socket import IPPROTO_TCP
+from socket import AF_INET6, IPPROTO_TCP, SOL_SOCKET
+
+from appswitch.linux import libc
 
 #: SO_LINGER values.
 RESET_AT_CLOSE, END_AT_CLOSE = struct.pack("ii", 1, 0), bytes(8)
 _INET, _STREAM = int(socket.AF_INET), int(socket.SOCK_STREAM)  # which family it is matters to nobody here
 _SYN_SENT, _CLOSE = 2, 7
+_TOTAL_RETRANS_AT = 100  # tcpi_total_retrans of struct tcp_info
+_U32 = struct.Struct("=I")
+_MSG_FASTOPEN = 0x20000000
+_WITH_SYN = int(_MSG_FASTOPEN | socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
+_AT_ONCE = int(socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
+_UNSPEC = bytes(16)
 
 
 def state_of(sock: _socket.socket) -> int:
@@ -25,6 +34,49 @@ def is_under_way(sock: _socket.socket) -> bool:
 
 def has_failed(sock: _socket.socket) -> bool:
     return state_of(sock) == _CLOSE
+
+
+def is_connected(sock: _socket.socket) -> bool:
+    """False while the connect is in progress. Raises the socket's error if it has failed."""
+    state = state_of(sock)
+    if state == _CLOSE:
+        raise OSError(sock.getsockopt(SOL_SOCKET, socket.SO_ERROR) or errno.ECONNREFUSED, "connect")
+    return state != _SYN_SENT
+
+
+def connect(sock: _socket.socket, real: tuple[str, int]) -> None:
+    """Start connecting a non-blocking socket. Raises OSError if that fails immediately."""
+    if (code := sock.connect_ex(_address_for(sock, real))) not in (0, errno.EINPROGRESS):
+        raise OSError(code, "connect")
+
+
+def fast_open(sock: _socket.socket, real: tuple[str, int], header: bytes) -> bytes:
+    """Start connecting with the header in the SYN (RFC 7413). Returns the part that did not fit."""
+    return header[sock.sendto(header, _WITH_SYN, _address_for(sock, real)) :]
+
+
+def _address_for(sock: _socket.socket, real: tuple[str, int]) -> tuple[str, int]:
+    return (f"::ffff:{real[0]}", real[1]) if sock.family == AF_INET6 and ":" not in real[0] else real
+
+
+def send_header(sock: _socket.socket, header: bytes) -> None:
+    """Raises BlockingIOError while the connect is in progress, and the socket's error if it has failed."""
+    if sock.send(header, _AT_ONCE) < len(header):
+        raise OSError(errno.ENOBUFS, "no room for the header")
+
+
+def disconnect(sock: _socket.socket) -> None:
+    """Make a socket that failed, or is connecting, one that can be connected again."""
+    try:
+        libc.call("connect", sock.fileno(), _UNSPEC, len(_UNSPEC))
+    except OSError:
+        pass  # what comes next says why
+    sock.getsockopt(SOL_SOCKET, socket.SO_ERROR)
+
+
+def retransmissions(sock: _socket.socket) -> int:
+    info: bytes = sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, _TOTAL_RETRANS_AT + 4)
+    return int(_U32.unpack_from(info, _TOTAL_RETRANS_AT)[0]) if len(info) >= _TOTAL_RETRANS_AT + 4 else 0
 
 
 def socket_of(fd: int) -> _socket.socket:

@@ -5,6 +5,7 @@ Nothing here may block: not on a program's descriptor, not on another process.
 
 from __future__ import annotations
 
+import _socket
 import errno
 import itertools
 import logging
@@ -24,6 +25,7 @@ from appswitch.linux.seccomp import Call
 from appswitch.model.egress import Virtual
 from appswitch.model.service import Service, instance_number
 from appswitch.peer import handoff
+from appswitch.peer.header_reader import Callback
 from appswitch.peer.hosts import Hosts
 from appswitch.peer.open_connections import OpenConnections
 from appswitch.table.counters import Counters
@@ -196,6 +198,17 @@ class Worker:
         if now - self._table_failed_at > _SHORT_TOLD_EVERY:
             log.error("the service table cannot be written (%s): listen() fails until something is deleted", error)
         self._table_failed_at = now
+
+    def wait(self, sock: _socket.socket, events: int, ready: Callback, timeout: float, expired: Callback) -> Callback:
+        """Watch a socket, with a timeout in seconds. Returns the function that stops both."""
+        handle = self.events.watch(sock.fileno(), lambda _: ready(), events)
+        timer = self.events.after(time.monotonic() + timeout, expired)
+
+        def stop() -> None:
+            self.events.cancel(timer)
+            self.events.unwatch(sock, handle)
+
+        return stop
 
     def new_instance(self, program: Program) -> int:
         return instance_number(program.number, next(self._instances))

@@ -13,7 +13,7 @@ import select
 import socket
 import time
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 
 from appswitch.header import egress
 from appswitch.linux.view import release
@@ -21,10 +21,12 @@ from appswitch.model.flow import Flow
 from appswitch.model.gateway import NO_WAY_OUT
 from appswitch.model.party import outsider
 from appswitch.model.service import TCP, Place
+from appswitch.peer import tcp
+from appswitch.peer.dialer import CONNECT_TIMEOUT, LAST_TIMEOUT, Dialer, State
 from appswitch.peer.handoff import Note
 from appswitch.table.ends import REMOTE
 from appswitch.trap.program import Failure, cookie_of
-from appswitch.trap.remote_connect import PATIENCE
+from appswitch.trap.remote_connect import host_family
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.egress import confirm
 from appswitch.trap.transports.remote import carry
@@ -32,8 +34,9 @@ from appswitch.trap.waiting_calls import deadline_of
 
 #: Another gateway may fare better.
 _OF_THE_GATEWAY = (errno.ENETUNREACH, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.ENOBUFS, errno.EMFILE)
-#: Seconds for the last gateway to be heard; and for a gateway's own connect(), which the kernel gives up before.
-_LAST_PATIENCE, _CONNECT_MOST = 10.0, 150.0
+#: Seconds for a gateway's own connect(), which the kernel gives up before.
+_OUTSIDE_TIMEOUT = 150.0
+_EVENTS = select.EPOLLOUT | select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET
 #: Seconds for which an outcome waits for a call that a signal has interrupted.
 _KEPT = 1.0
 
@@ -54,13 +57,19 @@ def join(attempt: Attempt, destination: bytes, port: int, flow: Flow, denied: De
     _ByGateway(attempt, gateways, Note(REMOTE, *source, destination, port), flow, denied)
 
 
-class _ByGateway:
+class _Declined(OSError):
+    """This gateway cannot take this connection, but is not at fault."""
+
+
+class _ByGateway(Dialer):
     """One connect(), which tries one gateway after the other."""
 
     def __init__(self, attempt: Attempt, gateways: list[Place], note: Note, flow: Flow, denied: Denied) -> None:
-        self._gateways, self._note, self._flow, self._denied = gateways, note, flow, denied
+        rows = [egress.row(gateway, note.server, note.server_port) for gateway in gateways]
+        super().__init__(attempt.worker.hosts, rows, LAST_TIMEOUT)
+        self._note, self._flow, self._denied = note, flow, denied
         self._hurried = bool(attempt.describe() & os.O_NONBLOCK)
-        self._deadline = math.inf if self._hurried else deadline_of(attempt.sock, socket.SO_SNDTIMEO)
+        self._call_deadline = math.inf if self._hurried else deadline_of(attempt.sock, socket.SO_SNDTIMEO)
         self._options = attempt.options()
         attempt.keep_options(self._options)
         self._worker, self._events = attempt.worker, attempt.worker.events
@@ -70,7 +79,7 @@ class _ByGateway:
         self._attempt = attempt.detach()
         self._worker.held[attempt.cookie] = self
         self._waiting = self._worker.park(attempt.program, attempt.call)
-        self._next(errno.ENETUNREACH)
+        self._enter(self.next())
 
     def again(self, attempt: Attempt, target: tuple[bytes, int]) -> bool:
         """The call was interrupted and is made again. False when it goes elsewhere; Failure when it still waits."""
@@ -86,72 +95,73 @@ class _ByGateway:
             self._within(0, lambda: self._finish(*outcome))
         return True
 
-    def _next(self, code: int) -> None:
-        self._close()
-        if not self._gateways:
-            self._finish(code)
-            return
-        self._gateway = self._gateways.pop(0)
-        host, port = self._gateway.address
-        family = socket.AF_INET6 if ":" in host else self._attempt.family
+    def _enter(self, state: State) -> None:
+        if state is State.CONNECTING:
+            self._within(self.deadline - self._clock(), self._resume)
+        elif state is State.FAILED:
+            self._finish(self.code if self.code == errno.ENOBUFS else errno.ENETUNREACH)
+        else:
+            self._finish(self._reply.code, self._reply.rule)
+
+    def _resume(self, _events: int = 0) -> None:
+        self._enter(self.poll())
+
+    def _open(self) -> bool:
+        family = host_family(self._attempt.family, [self.row])
         try:
             sock = self._sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
             if self._attempt.program.identity.uid != os.geteuid():
                 os.fchown(sock.fileno(), self._attempt.program.identity.uid, -1)
             carry(self._options, sock)
-            sock.connect_ex((f"::ffff:{host}" if family == socket.AF_INET6 and ":" not in host else host, port))
-        except OSError:
-            self._next(errno.ENOBUFS)
-            return
-        self._handle = self._events.watch(sock.fileno(), lambda _: self._ask(sock), select.EPOLLOUT)
-        self._within(PATIENCE if self._gateways else _LAST_PATIENCE, self._pass_over)
+        except OSError as error:
+            raise _Declined(errno.ENOBUFS, "no socket") from error
+        with suppress(OSError):  # the watch reports it
+            tcp.connect(sock, self.row.real)
+        self._header_sent = False
+        self._handle = self._events.watch(sock.fileno(), self._resume, _EVENTS)
+        return False
 
-    def _pass_over(self) -> None:
-        self._worker.egress_gateways.failed(self._gateway)
-        self._worker.counters.add("passed_over")
-        self._next(errno.ENETUNREACH)
+    def _is_ready(self) -> bool:
+        """Ready means that the gateway has reported the outcome of its own connect(), good or bad."""
+        assert self._sock is not None
+        if self._header_sent:
+            with suppress(BlockingIOError):
+                return self._read_reply(self._sock)
+        elif tcp.is_connected(self._sock):
+            tcp.send_header(self._sock, self._header() + (egress.HURRIED if self._hurried else egress.PATIENT))
+            self._header_sent = True
+        return False
 
-    def _ask(self, sock: socket.socket) -> None:
-        worker, who, note = self._worker, self._attempt.program.identity, self._note
+    def _header(self) -> bytes:
+        if not self._hosts.reaches(self.row):
+            raise ConnectionError("the cluster was left meanwhile")
+        who, note = self._attempt.program.identity, self._note
         client, server = (note.client, note.client_port), (note.server, note.server_port)
-        row = egress.row(self._gateway, *server)
-        try:
-            if not worker.hosts.reaches(row):
-                raise ConnectionError("the cluster was left meanwhile")
-            header = worker.hosts.header(row, client, server, who.tags, worker.table.policy.access().party(who))
-            sock.sendall(header + (egress.HURRIED if self._hurried else egress.PATIENT), socket.MSG_NOSIGNAL)
-        except OSError:
-            self._pass_over()
-            return
-        self._events.unwatch(sock, self._handle)
-        events = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET
-        self._handle = self._events.watch(sock.fileno(), lambda _: self._hear(sock), events)
+        return self._hosts.header(self.row, client, server, who.tags, self._worker.table.policy.access().party(who))
 
-    def _hear(self, sock: socket.socket) -> None:
-        try:
-            while True:
-                if not (data := sock.recv(egress.REPLY_MOST, socket.MSG_PEEK)):
-                    raise ConnectionResetError
-                if (reply := egress.read_reply(data)) is None:
-                    return
-                sock.recv(reply.size)
-                if reply.code != egress.HEARD:
-                    break
-                self._within(egress.HURRIED_WAIT + PATIENCE if self._hurried else _CONNECT_MOST, self._pass_over)
-        except BlockingIOError:
-            return
-        except OSError:
-            self._pass_over()
-            return
-        if reply.code in _OF_THE_GATEWAY:
-            self._next(reply.code if reply.code == errno.ENOBUFS else errno.ENETUNREACH)
-        else:
-            self._finish(reply.code, reply.rule)
+    def _read_reply(self, sock: socket.socket) -> bool:
+        while data := sock.recv(egress.REPLY_MOST, socket.MSG_PEEK):
+            if (reply := egress.read_reply(data)) is None:
+                return False
+            sock.recv(reply.size)
+            if reply.code in _OF_THE_GATEWAY:
+                raise _Declined(reply.code, "declined by the gateway")
+            if reply.code != egress.HEARD:
+                self._reply = reply
+                return True
+            self.extend(egress.HURRIED_WAIT + CONNECT_TIMEOUT if self._hurried else _OUTSIDE_TIMEOUT)
+        raise ConnectionResetError
+
+    def _abort(self, error: OSError) -> None:
+        self._close()
+        if not isinstance(error, _Declined):
+            self._worker.egress_gateways.failed(Place(self.row.real, self.row.epoch))
+            self._worker.counters.add("passed_over")
 
     def _within(self, seconds: float, late: Callable[[], None]) -> None:
         self._events.cancel(self._timer)
-        if self._outcome is None and time.monotonic() + seconds > self._deadline:
-            self._timer = self._events.after(self._deadline, lambda: self._finish(errno.ETIMEDOUT))
+        if self._outcome is None and time.monotonic() + seconds > self._call_deadline:
+            self._timer = self._events.after(self._call_deadline, lambda: self._finish(errno.ETIMEDOUT))
         else:
             self._timer = self._events.after(time.monotonic() + seconds, late)
 

@@ -18,11 +18,12 @@ from socket import IPPROTO_IPV6, IPPROTO_TCP, SOCK_STREAM
 from appswitch.linux.seccomp import Call
 from appswitch.linux.view import release
 from appswitch.model.service import Service
+from appswitch.peer.dialer import CONNECT_TIMEOUT, State
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import has_failed, is_under_way
 from appswitch.table.ends import REMOTE, End, Options
 from appswitch.trap.program import Borrowed, Failure, Program, cookie_of
-from appswitch.trap.remote_connect import PATIENCE, RemoteConnect
+from appswitch.trap.remote_connect import RemoteConnect
 from appswitch.trap.sockets import set_again
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.egress import CONNECTED, confirm
@@ -60,11 +61,11 @@ def join(attempt: Attempt, rows: Sequence[Service], note: Note) -> None:
                 os.fchown(new.fileno(), program.identity.uid, -1)  # for rules that go by a socket's user
             carry(options, new)
             new.setsockopt(IPPROTO_TCP, _FASTOPEN_NO_COOKIE, 1)
-            failed = not trial.next(new)
+            failed = trial.start(new) is State.FAILED
         if failed:
             attempt.keep_options(options)
             raise Failure(trial.code)
-        if trial.header_waits:
+        if trial.unsent:
             attempt.keep_options(options)
             _Held(attempt, trial, new, note, nonblocking)
             return
@@ -184,7 +185,7 @@ def _look_when_silent(
             _look_when_silent(worker, trial, look, wanted)
 
     if wanted():
-        worker.events.after(trial.began + PATIENCE, tick)
+        worker.events.after(trial.began + CONNECT_TIMEOUT, tick)
 
 
 class _Held:
@@ -288,8 +289,8 @@ def answer_error(worker: Worker, program: Program, call: Call, sock: Borrowed, a
     ours = _copy(trial, sock)
     code = trial.code
     try:
-        if not trial.spent:
-            if not (trial.passed if is_under_way(ours) else has_failed(ours) and trial.more):
+        if trial.state is not State.FAILED:
+            if not (trial.attempts > 1 if is_under_way(ours) else has_failed(ours) and trial.more):
                 _see(worker, cookie, ours, trial)  # it asks too early, or hears the truth
                 return False
             outcome = trial.look(ours)
@@ -329,10 +330,10 @@ def connect_again(worker: Worker, program: Program, call: Call, sock: Borrowed, 
         raise Failure(errno.EALREADY)
     ours = _copy(trial, sock)
     try:
-        if not trial.spent and not is_under_way(ours) and not (has_failed(ours) and trial.more):
+        if trial.state is not State.FAILED and not is_under_way(ours) and not (has_failed(ours) and trial.more):
             _see(worker, end.cookie, ours, trial)
             return False
-        outcome = trial.code if trial.spent else trial.look(ours)
+        outcome = trial.look(ours)
         if outcome:
             worker.remote_connects.forget(end.cookie)
             raise Failure(outcome)

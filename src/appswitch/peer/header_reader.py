@@ -1,0 +1,117 @@
+"""Reads the header at the start of an incoming connection, and not one byte of what follows it.
+
+Nobody is authenticated yet, so the time for a header and the number of waiting connections are limited.
+"""
+
+from __future__ import annotations
+
+import _socket
+import select
+import socket
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Generic, Protocol, TypeVar
+
+from appswitch.header import proxy2
+from appswitch.header.refused import Missing, Refused, Timeout, Truncated
+from appswitch.peer.tcp import reset
+from appswitch.table.counters import Counters
+
+T = TypeVar("T")
+Callback = Callable[[], None]
+
+#: Seconds. A header that is lost three times arrives after 7 s (RFC 6298).
+HEADER_TIMEOUT = 10.0
+MAX_WAITING = 1024
+_NO_WAIT, _PEEK = int(socket.MSG_DONTWAIT), int(socket.MSG_DONTWAIT | socket.MSG_PEEK)
+
+
+class Process(Protocol):
+    """The worker or the gateway."""
+
+    @property
+    def counters(self) -> Counters: ...
+
+    def wait(self, sock: _socket.socket, events: int, ready: Callback, timeout: float, expired: Callback) -> Callback:
+        """Watch a socket, with a timeout in seconds. Returns the function that stops both."""
+
+
+@dataclass(slots=True, eq=False)
+class Inbound(Generic[T]):
+    process: Process
+    sock: _socket.socket
+    #: Returns the header's size and content. Raises Truncated if it needs more bytes, or another Refused.
+    parse: Callable[[bytes], tuple[int, T]]
+    #: Receives the content, and owns the socket from then on.
+    accept: Callable[[T], None]
+    #: Receives the reason why the connection was reset.
+    rejected: Callable[[Refused], None]
+    #: Connections of one group share a limit.
+    group: int = 0
+    received: bytes = b""
+
+    def receive(self) -> T:
+        """Raises Truncated if the header is still incomplete, or another Refused."""
+        try:
+            if not (piece := self.sock.recv(proxy2.LARGEST + 1, _PEEK)):
+                raise ConnectionResetError
+            try:
+                size, content = self.parse(self.received + piece)
+            except Truncated:
+                self.received += self.sock.recv(len(piece), _NO_WAIT)
+                raise
+            self.sock.recv(size - len(self.received), _NO_WAIT)
+        except BlockingIOError:
+            raise Truncated(len(self.received) + 1) from None
+        except OSError:
+            raise Missing("it ended before its header did") from None
+        return content
+
+
+class HeaderReader:
+    """At either limit, the connection that has waited longest is reset."""
+
+    def __init__(self, limit: int = MAX_WAITING, group_limit: int = MAX_WAITING) -> None:
+        self._limit, self._group_limit = limit, group_limit
+        #: Oldest first, each with the function that stops its wait.
+        self.waiting: dict[Inbound[Any], Callback] = {}
+        self._groups: dict[int, dict[Inbound[Any], None]] = {}
+
+    def read(self, inbound: Inbound[T]) -> None:
+        """Ends with one call of `accept` or `rejected`, now or later."""
+        try:
+            content = inbound.receive()
+        except Truncated:
+            if inbound not in self.waiting:
+                self._wait(inbound)
+        except Refused as refused:
+            self._reject(inbound, refused)
+        else:
+            self._stop_waiting(inbound)
+            inbound.accept(content)
+
+    def _wait(self, inbound: Inbound[T]) -> None:
+        for waiting, limit in ((self._groups.get(inbound.group, {}), self._group_limit), (self.waiting, self._limit)):
+            if len(waiting) >= limit:
+                self._reject(next(iter(waiting)), Timeout("too many connections wait with unfinished headers"))
+        self.waiting[inbound] = inbound.process.wait(
+            inbound.sock,
+            select.EPOLLIN | select.EPOLLRDHUP,
+            lambda: self.read(inbound),
+            HEADER_TIMEOUT,
+            lambda: self._reject(inbound, Timeout("its header did not come in time")),
+        )
+        self._groups.setdefault(inbound.group, {})[inbound] = None
+
+    def _stop_waiting(self, inbound: Inbound[T]) -> None:
+        if stop := self.waiting.pop(inbound, None):
+            stop()
+            del self._groups[inbound.group][inbound]
+            if not self._groups[inbound.group]:
+                del self._groups[inbound.group]
+
+    def _reject(self, inbound: Inbound[T], refused: Refused) -> None:
+        self._stop_waiting(inbound)
+        inbound.process.counters.add(f"header_{refused.reason}")  # first: whoever sees the reset finds it counted
+        reset(inbound.sock)
+        inbound.rejected(refused)
