@@ -51,7 +51,9 @@ def test_another_hosts_datagram_needs_an_identity_a_socket_and_no_loopback() -> 
     program.id, program.balance, program.since, program.weight = 1, "", 0.0, 1
     program.identity = Identity("web", THERE, (), 0)
     program.diag = SimpleNamespace(takes=lambda *ends: ends[-1] == 80)
-    remote = SimpleNamespace(_table=SimpleNamespace(policy=SimpleNamespace(access=Access)))
+    remote = SimpleNamespace(
+        _outcomes=SimpleNamespace(audit=lambda *_: None), _table=SimpleNamespace(policy=SimpleNamespace(access=Access))
+    )
 
     def refusal(**changes: object) -> object:
         said = Datagram(DATA, 0, b"", b"another!", 1, 1 << 24, HERE, THERE, 1000, 80, (), b"")

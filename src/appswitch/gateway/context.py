@@ -13,7 +13,6 @@ from glob import glob
 from appswitch.gateway.loop import Loop
 from appswitch.gateway.splice import PIPES, Splices
 from appswitch.linux import sock_diag
-from appswitch.model.address import unpack
 from appswitch.model.gateway import GatewaySettings
 from appswitch.model.party import Party, outsider
 from appswitch.model.service import Service
@@ -21,7 +20,7 @@ from appswitch.peer.header_reader import Callback
 from appswitch.peer.hosts import Hosts
 from appswitch.peer.open_connections import OpenConnections
 from appswitch.table.counters import Counters
-from appswitch.table.flows import Recorder
+from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.gateway")
@@ -34,7 +33,7 @@ class Context:
 
     def __init__(self, settings: GatewaySettings, table: Table, counters: Counters) -> None:
         self.settings, self.table, self.counters = settings, table, counters
-        self.flows = Recorder(table.directory)
+        self.flows = Outcomes(table, counters.add)
         self.loop = Loop(counters)
         self.splices = Splices(self.loop, counters)
         self.hosts = Hosts()
@@ -85,16 +84,7 @@ class Context:
     def deny(self, client: Party, service: str, destination: bytes, port: int, rule: str) -> str:
         """Record a denial; its rule with the name of this host."""
         rule = self.before_rules + rule
-        self.counters.add("denied")
-        self.table.add_denial(
-            client=client.label,
-            program=0,
-            tags=client.tags,
-            service=service,
-            destination=unpack(destination),
-            port=port,
-            rule=rule,
-        )
+        self.flows.denied(client, service, (destination, port), rule)
         return rule
 
 

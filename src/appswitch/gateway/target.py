@@ -12,7 +12,6 @@ from appswitch.model.flow import Flow
 from appswitch.model.publication import Publication
 from appswitch.model.service import Service
 from appswitch.peer.balancer import Balancer
-from appswitch.table import outsiders
 
 
 class Target:
@@ -52,9 +51,8 @@ class Target:
             context.counters.add("gateway_refused")
             context.flows.add(self._flow(client).refused())
             return []
-        rows = outsiders.allowed(context.table, client, rows, context.before_rules, context.flows)
+        rows = context.flows.admit_outsider(client, rows, context.before_rules)
         if not rows:
-            context.counters.add("denied")
             return []
         ordered = self._balancer.order_for(rows, client)
         self._balancer.count(ordered)

@@ -6,7 +6,6 @@ host is written into that one's device as it is; its source is a virtual address
 
 from __future__ import annotations
 
-import logging
 import random
 import struct
 import time
@@ -17,7 +16,7 @@ from appswitch.dns.forward import Poller, Stats
 from appswitch.header.datagram import ANSWER, DATA, LIFE_SIZE, Datagram
 from appswitch.linux.routes import is_routed
 from appswitch.model import balance
-from appswitch.model.address import is_any, is_link_local, is_loopback, is_multicast, unpack
+from appswitch.model.address import is_any, is_link_local, is_loopback, is_multicast
 from appswitch.model.egress import OUTSIDE, Nobody, Outside, Virtual, leave
 from appswitch.model.gateway import NO_WAY_OUT, RESOLVER
 from appswitch.model.identity import Tags, behind
@@ -44,10 +43,8 @@ from appswitch.relay.recording import Recording
 from appswitch.relay.remote_conversations import ASKED, DENIED, OTHERS, RemoteConversations
 from appswitch.relay.who_listens import ABOUT_TCP, ListenerQuestions
 from appswitch.relay.who_takes import Question, TakerQuestions
-from appswitch.table import audit
+from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
-
-log = logging.getLogger("appswitch.relay")
 
 _FRAGMENTS = 8
 _TURNS = 65536
@@ -66,7 +63,8 @@ class Datagrams:
         self, poller: Poller, table: Table, stats: Stats, virtual_range: str, run_dir: str, write: Write
     ) -> None:
         self._table, self._stats, self._write = table, stats, write
-        self._recording = Recording(table)
+        self._outcomes = Outcomes(table, stats.add)
+        self._recording = Recording(table, self._outcomes)
         self._offload = Offload(poller, stats)
         self._flows = Flows(
             lambda to: self._egress.ended(to),
@@ -80,7 +78,7 @@ class Datagrams:
         self._listening = ListenerQuestions(self._hosts, table, stats)
         self._cuts = Cuts(poller, table, self._flows)
         self._loopback = Loopback(run_dir)
-        self._engine_ports = EnginePorts(poller, table, self._flows, write, self._is_virtual)
+        self._engine_ports = EnginePorts(poller, self._outcomes, self._flows, write, self._is_virtual)
         self._bound = BoundPorts(
             poller,
             table,
@@ -104,6 +102,7 @@ class Datagrams:
             self._hosts,
             table,
             stats,
+            self._outcomes,
             lambda address: self._under.get(behind(address), ()),
             write,
             self._refuse,
@@ -294,7 +293,7 @@ class Datagrams:
             rows, known = self._rows(program, destination, source_port, port)
         decision = resolve(who, destination, port, rows, known=known, access=self._table.policy.access())
         if isinstance(decision, Audited):
-            audit.record_reach(self._table, decision, program.id, port)
+            self._outcomes.audit_reach(decision, program.id, port)
         if isinstance(decision, Reach):
             instances = decision.instances
             if len(instances) > 1:
@@ -321,7 +320,7 @@ class Datagrams:
                 return None
         here = is_loopback(destination) or is_any(destination) or is_multicast(destination)
         if isinstance(outcome, Outside) and not here:
-            audit.record(self._table, verdict, access.party(who), program.id, OUTSIDE, (destination, port))
+            self._outcomes.audit(verdict, access.party(who), program.id, OUTSIDE, (destination, port))
             hop = (self._by_gateway if program.by_gateway else self._egress.begin)(program, packet, key, now)
             if hop is not None:
                 hop.flow.allowed = program, outsider(destination), port
@@ -369,22 +368,7 @@ class Datagrams:
         return turn
 
     def _deny(self, program: Program, packet: Packet, key: bytes, denial: Deny, now: float) -> Hop:
-        who = program.identity
-        assert who is not None
-        self._stats.add("denied")
-        self._recording.denied(program, packet, denial.rule)
-        try:
-            self._table.add_denial(
-                client=who.label,
-                program=program.id,
-                tags=who.tags,
-                service=denial.service,
-                destination=unpack(packets.stored(packet.destination)),
-                port=packet.port,
-                rule=denial.rule,
-            )
-        except Exception as error:  # a table that cannot be written is no reason to let anything pass
-            log.error("a denial could not be written down: %s", error)
+        self._recording.denied(program, packet, denial)
         return self._denied(program, key, now)
 
     def _denied(self, program: Program, key: bytes, now: float) -> Hop:

@@ -19,8 +19,7 @@ from appswitch.model.party import outsider
 from appswitch.relay import packets
 from appswitch.relay.flows import Flows
 from appswitch.relay.program import Program, Write
-from appswitch.table import outsiders
-from appswitch.table.store import Table
+from appswitch.table.outcomes import Outcomes
 
 log = logging.getLogger("appswitch.relay")
 
@@ -45,10 +44,10 @@ class EnginePorts:
     """`is_virtual`: whether an address (16 bytes) is or may be a program's."""
 
     def __init__(
-        self, poller: Poller, table: Table, flows: Flows, write: Write, is_virtual: Callable[[bytes], bool]
+        self, poller: Poller, outcomes: Outcomes, flows: Flows, write: Write, is_virtual: Callable[[bytes], bool]
     ) -> None:
         self._poller, self._flows, self._write, self._is_virtual = poller, flows, write, is_virtual
-        self._table = table
+        self._outcomes = outcomes
         self._sockets: dict[Program, dict[int, socket.socket]] = {}
 
     def follow(self, program: Program, bound: Iterable[int]) -> None:
@@ -85,7 +84,8 @@ class EnginePorts:
                 continue
             key, now = own + client + struct.pack("!HH", port, address[1]), time.monotonic()
             if self._flows.find(program.id, key, now) is None:
-                if not outsiders.allowed(self._table, MAPPED + client, [program.row(port, MAPPED + own)]):
+                row = program.row(port, MAPPED + own)
+                if not self._outcomes.admit_outsider(MAPPED + client, [row], per_datagram=True):
                     continue
                 # Under an owner of their own: a flood of them must not push the program's own conversations out.
                 flow = self._flows.begin(("outside", program.id), now)

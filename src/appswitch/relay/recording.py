@@ -1,4 +1,4 @@
-"""Records how programs' conversations begin (table.flows)."""
+"""Records how programs' conversations begin (table.outcomes)."""
 
 from __future__ import annotations
 
@@ -6,17 +6,17 @@ from appswitch.linux import clock
 from appswitch.model.address import unpack
 from appswitch.model.flow import NO_LISTENER, NO_OWNER, Flow, reached
 from appswitch.model.policy import Verdict
-from appswitch.model.resolve import Reach, where
+from appswitch.model.resolve import Deny, Reach, where
 from appswitch.model.service import UDP, Service
 from appswitch.relay.packets import Packet, Reason, stored
 from appswitch.relay.program import Program
-from appswitch.table.flows import Recorder
+from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
 
 
 class Recording:
-    def __init__(self, table: Table) -> None:
-        self._table, self._recorder, self._began = table, Recorder(table.directory), 0
+    def __init__(self, table: Table, outcomes: Outcomes) -> None:
+        self._table, self._recorder, self._began = table, outcomes, 0
 
     def begin(self) -> None:
         """The relay begins to decide."""
@@ -33,12 +33,14 @@ class Recording:
         """Another host was asked who takes it."""
         self._recorder.add(self._flow(program, packet)._replace(transport="remote", host=host, instance=instance))
 
-    def denied(self, program: Program, packet: Packet, rule: str) -> None:
-        self._recorder.add(self._flow(program, packet).denied(rule))
+    def denied(self, program: Program, packet: Packet, denial: Deny) -> None:
+        assert program.identity is not None
+        to = stored(packet.destination), packet.port
+        self._recorder.denied(program.identity, denial.service, to, denial.rule, self._flow(program, packet))
 
     def refused(self, program: Program, packet: Packet, reason: Reason) -> None:
         if reason is Reason.POLICY:
-            self.denied(program, packet, "the policy of the server's host")
+            self._recorder.add(self._flow(program, packet).denied("the policy of the server's host"))
         else:
             self._recorder.add(self._flow(program, packet).refused(NO_LISTENER if reason is Reason.PORT else NO_OWNER))
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
 from random import Random
@@ -15,7 +14,7 @@ from appswitch.header.datagram import Datagram
 from appswitch.linux import device
 from appswitch.model import balance
 from appswitch.model.access import caller
-from appswitch.model.address import is_loopback, is_v4, unpack
+from appswitch.model.address import is_loopback, is_v4
 from appswitch.model.identity import behind
 from appswitch.model.party import Party
 from appswitch.model.resolve import Reach, arrives
@@ -27,8 +26,8 @@ from appswitch.relay.packets import Packet, Reason, packed
 from appswitch.relay.program import Program, Write
 from appswitch.relay.who_listens import ABOUT_TCP, listens
 from appswitch.relay.who_takes import QUESTION
-from appswitch.table import audit
 from appswitch.table.codec import service_key
+from appswitch.table.outcomes import Outcomes
 
 if TYPE_CHECKING:
     from appswitch.dns.forward import Stats
@@ -54,12 +53,13 @@ class RemoteConversations:
         hosts: PeerRelays,
         table: Table,
         stats: Stats,
+        outcomes: Outcomes,
         programs: Callable[[bytes], Iterable[Program]],
         deliver: Write,
         refuse: Callable[[Program, Packet, Reason], None],
         random: Random,
     ) -> None:
-        self._flows, self._hosts, self._table, self._stats = flows, hosts, table, stats
+        self._flows, self._hosts, self._table, self._stats, self._outcomes = flows, hosts, table, stats, outcomes
         self._programs, self._deliver, self._refuse, self._random = programs, deliver, refuse, random
         #: Called with what other hosts say to questions (`who_takes`).
         self.told: Callable[[Datagram, float], None] = lambda found, now: None
@@ -269,25 +269,14 @@ class RemoteConversations:
             return Reason.PORT, ""
         access = self._table.policy.access()
         verdict = access.verdict(_sender(found), access.party(program.identity), found.port, UDP)
-        audit.record(self._table, verdict, _sender(found), 0, row.name, (found.destination, found.port))
+        self._outcomes.audit(verdict, _sender(found), 0, row.name, (found.destination, found.port))
         return None if verdict.allowed else (Reason.POLICY, verdict.rule)
 
     def _note(self, program: Program, found: Datagram, rule: str) -> None:
         """Policy forbids this."""
         assert program.identity is not None
-        self._stats.add("denied")
-        client = _sender(found)
-        names = self._table.names_of(behind(found.source)) if client.groups_only else None
-        with suppress(Exception):  # a table that cannot be written is no reason to let anything pass
-            self._table.add_denial(
-                client=names[0] if names else client.name or unpack(found.source),
-                program=0,  # none of this host
-                tags=client.tags,
-                service=program.identity.label,
-                destination=unpack(found.destination),
-                port=found.port,
-                rule=rule,
-            )
+        client = self._outcomes.named(_sender(found), found.source)
+        self._outcomes.denied(client, program.identity.label, (found.destination, found.port), rule)
 
     def _answer(self, found: Datagram, address: tuple[str, int]) -> None:
         """Another host asks who takes such datagrams."""

@@ -2,5 +2,6 @@
 
 `store` is the table itself, `claims` its names and addresses, `codec` its keys and values. `writing` and `turns` order
 the writers, `poke` tells the router of a write, and `generations` tells readers what has changed. `counters` has the
-switch's counters. It touches files in the run directory and nothing else.
+switch's counters, `outcomes` records what became of each connection, and `ends` has the open ones.
+It touches files in the run directory and nothing else.
 """

@@ -17,15 +17,13 @@ from appswitch.header.connection import Header, pattern, verify
 from appswitch.header.keys import KeyRing
 from appswitch.header.refused import Refused, Truncated
 from appswitch.model.access import caller
-from appswitch.model.address import show, unpack
+from appswitch.model.address import show
 from appswitch.model.flow import to_instance
-from appswitch.model.identity import behind
 from appswitch.model.party import Party
 from appswitch.model.service import TCP
 from appswitch.peer.handoff import Note
 from appswitch.peer.header_reader import MAX_WAITING, HeaderReader, Inbound
 from appswitch.peer.tcp import reset
-from appswitch.table import audit
 from appswitch.table.ends import INGRESS, REMOTE
 from appswitch.trap import core, memory, real_port
 from appswitch.trap.calls import accept
@@ -88,7 +86,7 @@ class Arrivals:
             _deny(worker, listener, header, client, verdict.rule)
             reset(sock)
             return
-        audit.record(worker.table, verdict, client, 0, listener.row.name, (header.server, header.server_port))
+        worker.flows.audit(verdict, client, 0, listener.row.name, (header.server, header.server_port))
         if core.why_not() is None and not verdict.audit:
             _remember(listener, header, ring, version)
         if listener.row.uid != os.geteuid():
@@ -172,17 +170,6 @@ def _turn_off(worker: Worker, sock: _socket.socket) -> None:
 
 
 def _deny(worker: Worker, listener: Listener, header: Header, client: Party, rule: str) -> None:
-    row = listener.row
-    worker.counters.add("denied")
-    names = worker.table.names_of(behind(header.client)) if client.groups_only else None
-    label = names[0] if names else client.name or unpack(header.client)
-    worker.flows.add(to_instance(label, row).denied(rule))
-    worker.table.add_denial(
-        client=label,
-        program=0,  # none of this host
-        tags=client.tags,
-        service=row.name or show(row.vip, row.port),
-        destination=unpack(header.server),
-        port=header.server_port,
-        rule=rule,
-    )
+    row, client = listener.row, worker.flows.named(client, header.client)
+    service = row.name or show(row.vip, row.port)
+    worker.flows.denied(client, service, (header.server, header.server_port), rule, to_instance(client.label, row))

@@ -31,7 +31,6 @@ from appswitch.model.states import OPEN, STALLED
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import reset, reset_when_lost
-from appswitch.table import outsiders
 from appswitch.table.ends import INGRESS
 from appswitch.trap.backlog_waiters import RETRY
 from appswitch.trap.calls import accept
@@ -223,8 +222,7 @@ class PublishedPorts:
         client = pack(host)
         full: Service | None = None
         takers = self._takers(worker, gate)
-        if takers and not (takers := outsiders.allowed(worker.table, client, takers, flows=worker.flows)):
-            worker.counters.add("denied")
+        if takers and not (takers := worker.flows.admit_outsider(client, takers)):
             reset(sock)
             return True
         ordered = worker.balancer.order_for(takers, client)

@@ -30,7 +30,7 @@ from appswitch.peer.hosts import Hosts
 from appswitch.peer.open_connections import OpenConnections
 from appswitch.table.counters import Counters
 from appswitch.table.ends import OF_HOST, TCP, UNIX, End, Ends
-from appswitch.table.flows import Recorder
+from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
 from appswitch.trap import engine_network
 from appswitch.trap.accepted_sockets import AcceptedSockets
@@ -94,7 +94,7 @@ class Worker:
         self.settings = settings
         self.table: Final = _open_table(settings.table)
         self.counters: Final = Counters(settings.counters)
-        self.flows: Final = Recorder(settings.table)
+        self.flows: Final = Outcomes(self.table, self.counters.add)
         self.events: Final = Events(self.counters)
         self.pending: Final = Pending(settings.pending, self.events)
         self.binding = Binding(settings.pending + ".bind")

@@ -19,7 +19,7 @@ from socket import AF_INET, AF_INET6, IPPROTO_TCP, SOL_SOCKET
 from appswitch.linux import sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_ERROR
-from appswitch.model.address import is_loopback, is_v4, unpack
+from appswitch.model.address import is_loopback, is_v4
 from appswitch.model.egress import OUTSIDE, Nobody, Outside, leave
 from appswitch.model.flow import NO_OWNER
 from appswitch.model.party import outsider
@@ -28,7 +28,6 @@ from appswitch.model.service import Service
 from appswitch.model.states import STALLED
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
-from appswitch.table import audit
 from appswitch.table.ends import TCP, UNIX, End
 from appswitch.trap import memory, options, receive_windows
 from appswitch.trap.calls import waiting
@@ -212,7 +211,7 @@ def _go(attempt: Attempt, destination: bytes, port: int) -> None:
         return
     decision = attempt.worker.decide(attempt.program, destination, port)
     if isinstance(decision, Audited):
-        audit.record_reach(attempt.worker.table, decision, attempt.program.number, port)
+        attempt.worker.flows.audit_reach(decision, attempt.program.number, port)
     if isinstance(decision, Reach):
         _reach(attempt, decision, port)
     elif isinstance(decision, Refuse):
@@ -230,7 +229,7 @@ def _leave(attempt: Attempt, destination: bytes, port: int) -> None:
     decision = leave(destination, attempt.worker.virtual, denied=way == options.DENY, verdict=verdict)
     flow = attempt.flow(destination, port)
     if isinstance(decision, Outside):
-        audit.record(attempt.worker.table, verdict, client, attempt.program.number, OUTSIDE, (destination, port))
+        attempt.worker.flows.audit(verdict, client, attempt.program.number, OUTSIDE, (destination, port))
     if isinstance(decision, Deny):
         _deny(attempt, decision.service, destination, port, decision.rule)
     elif isinstance(decision, Nobody):
@@ -256,21 +255,8 @@ def _refuse(attempt: Attempt, destination: bytes, port: int) -> None:
 
 
 def _deny(attempt: Attempt, service: str, destination: bytes, port: int, rule: str) -> None:
-    worker, identity = attempt.worker, attempt.program.identity
-    worker.counters.add("denied")
-    attempt.record(attempt.flow(destination, port).denied(rule))
-    try:
-        worker.table.add_denial(
-            client=identity.label,
-            program=attempt.program.number,
-            tags=identity.tags,
-            service=service,
-            destination=unpack(destination),
-            port=port,
-            rule=rule,
-        )
-    except OSError as error:
-        worker.table_failed(error)
+    flow = attempt.flow(destination, port)
+    attempt.worker.flows.denied(attempt.program.identity, service, (destination, port), rule, flow, attempt.began)
     raise Failure(errno.EACCES)
 
 

@@ -1,0 +1,97 @@
+"""Records what became of a connection: its flow and, if policy denied or audited it, the entry in `denials`."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from functools import lru_cache
+
+from appswitch.model.address import unpack
+from appswitch.model.flow import Flow, to_instance
+from appswitch.model.identity import Identity, behind
+from appswitch.model.party import Party, outsider
+from appswitch.model.policy import Verdict
+from appswitch.model.resolve import Audited
+from appswitch.model.service import Service
+from appswitch.table.flows import Recorder
+from appswitch.table.store import Table
+
+log = logging.getLogger("appswitch.flows")
+_Address = tuple[bytes, int]
+
+
+class Outcomes(Recorder):
+    """One per process. `count` increments a counter. `program` is the client's number on this host, or 0."""
+
+    def __init__(self, table: Table, count: Callable[[str], object]) -> None:
+        super().__init__(table.directory)
+        self._table, self._count = table, count
+
+    def denied(
+        self, client: Party | Identity, service: str, to: _Address, rule: str, flow: Flow | None = None, began: int = 0
+    ) -> None:
+        """Count and list a denial. Pass no `flow` if only the client's host is to list one."""
+        self._count("denied")
+        if flow is not None:
+            self.add(flow.denied(rule), began)
+        _list(self._table, client, (flow.program or 0) if flow else 0, service, to, rule)
+
+    def audit(self, verdict: Verdict, client: Party, program: int, service: str | None, to: _Address) -> None:
+        """List a connection if an `audit` rule allowed it; equal ones at most once a second."""
+        if verdict.audit:
+            _list_audit(int(time.monotonic()), self._table, client, program, service, to, verdict.rule)
+
+    def audit_reach(self, reach: Audited, program: int, port: int) -> None:
+        for row, verdict in zip(reach.instances, reach.verdicts, strict=True):
+            self.audit(verdict, reach.client, program, row.name, (reach.destination, port))
+
+    def named(self, client: Party, source: bytes) -> Party:
+        """Another host's client, with the name to record it under. Version 0.1.0 sends no name."""
+        names = self._table.names_of(behind(source)) if client.groups_only else None
+        return client._replace(name=names[0] if names else client.name or unpack(source))
+
+    def admit_outsider(
+        self, address: bytes, rows: list[Service], rule_prefix: str = "", *, per_datagram: bool = False
+    ) -> list[Service]:
+        """The instances that policy lets an outside client reach. If it allows none, that is recorded.
+
+        A check that repeats `per_datagram` is listed, but adds neither a flow nor a count.
+        """
+        access = self._table.policy.access()
+        if access.policy is None or not rows:
+            return rows
+        client, first = outsider(address), rows[0]
+        verdicts = [(row, access.verdict(client, access.party(row), row.port, row.proto)) for row in rows]
+        for row, verdict in verdicts:
+            self.audit(verdict, client, 0, row.name, (row.vip, row.port))
+        allowed = [row for row, verdict in verdicts if verdict.allowed]
+        if not allowed:
+            denial = access.party(first).label, (first.vip, first.port), rule_prefix + verdicts[0][1].rule
+            if per_datagram:
+                _list(self._table, client, 0, *denial)
+            else:
+                self.denied(client, *denial, to_instance(client.label, first))
+        return allowed
+
+
+@lru_cache(maxsize=1024)
+def _list_audit(
+    second: int, table: Table, client: Party, program: int, service: str | None, to: _Address, rule: str
+) -> None:
+    _list(table, client, program, service or unpack(to[0]), to, f"audit: allowed by {rule}")
+
+
+def _list(table: Table, client: Party | Identity, program: int, service: str, to: _Address, rule: str) -> None:
+    try:
+        table.add_denial(
+            client=client.label,
+            program=program,
+            tags=client.tags,
+            service=service,
+            destination=unpack(to[0]),
+            port=to[1],
+            rule=rule,
+        )
+    except Exception as error:  # the caller must still enforce the verdict
+        log.error("cannot record a denial: %s", error)
