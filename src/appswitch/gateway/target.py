@@ -31,8 +31,13 @@ class Target:
         if self._as_of != (version := table.version()):
             first, own = self._held[0], self._context.hosts.node.host
             rows, _ = table.lookup(first.vip, first.port.inner, first.port.proto)
+            access = table.policy.access()
             choose = partial(
-                publication.instances, self._held, rows, own, cannot_publish=table.policy.access().groups_only
+                publication.instances,
+                self._held,
+                rows,
+                own,
+                cannot_publish=lambda host: "gateways" not in access.capabilities(host),
             )
             self._rows = {v4: choose(v4=v4) for v4 in (False, True)}
             self._as_of = version

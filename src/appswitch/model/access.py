@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from appswitch.model.address import is_link_local, is_loopback
+from appswitch.model.capabilities import CURRENT
 from appswitch.model.identity import Identity, Tags, behind
 from appswitch.model.party import Party
 from appswitch.model.policy import GROUP, Verdict, check
@@ -51,8 +52,8 @@ def decide(policy: Policy | None, client: Party, server: Party, port: int, proto
 class Access:
     """As of one moment. `host`: this one's name.
 
-    `user_name` gives the name that a user has on a host ("": this one), if that is known. `groups_only` tells whether
-    a host is of a version that knows no policy: its relay drops datagrams that carry a party.
+    `user_name` gives the name that a user has on a host ("": this one), if that is known. `capabilities` gives what a
+    host supports.
     """
 
     def __init__(
@@ -60,10 +61,14 @@ class Access:
         policy: Policy | None = None,
         host: str = "",
         user_name: Callable[[str, int], str | None] = lambda host, uid: None,
-        groups_only: Callable[[str], bool] = lambda host: False,
+        capabilities: Callable[[str], Collection[str]] = lambda host: CURRENT,
     ) -> None:
-        self.policy, self.host, self.user_name, self.groups_only = policy, host, user_name, groups_only
+        self.policy, self.host, self.user_name, self.capabilities = policy, host, user_name, capabilities
         self._verdicts: dict[tuple[Party, Party, int, int], Verdict] = {}
+
+    def groups_only(self, host: str) -> bool:
+        """Whether the host knows no policy. Its relay drops datagrams that carry a party."""
+        return "policy" not in self.capabilities(host)
 
     def verdict(self, client: Party, server: Party, port: int, protocol: int) -> Verdict:
         question = client, server, port, protocol

@@ -1,6 +1,6 @@
 """What a running switch can do. It may be older than the command, and it ignores options that it does not know.
 
-A switch announces its capabilities in `status`. Add one for each new request field that an older switch would ignore.
+A switch announces its capabilities in `status`. The names are in `model.capabilities`.
 """
 
 from __future__ import annotations
@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-_ADDED_IN_0_2 = ("api", "balancing", "containers", "drain", "flows", "gateways", "health", "hostname", "policy")
-CURRENT = (*_ADDED_IN_0_2, "settings")
+from appswitch.model.capabilities import ADDED_IN_0_2
+from appswitch.model.capabilities import CURRENT as CURRENT
 
 
 def release(status: Mapping[str, Any]) -> str:
@@ -18,7 +18,7 @@ def release(status: Mapping[str, Any]) -> str:
 
 
 def of(status: Mapping[str, Any]) -> set[str]:
-    return set(status.get("capabilities", _ADDED_IN_0_2 if release(status) == "0.2.0" else ()))
+    return set(status.get("capabilities", ADDED_IN_0_2 if release(status) == "0.2.0" else ()))
 
 
 def needed_to_run(request: Mapping[str, Any]) -> dict[str, str]:

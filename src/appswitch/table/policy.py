@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import cache
 from typing import Any
 
+from appswitch.model import capabilities
 from appswitch.model.access import Access, Policy
 from appswitch.model.rule_index import RuleIndex
 from appswitch.table.codec import pack, unpack
@@ -14,8 +15,11 @@ from appswitch.table.generations import Generations
 from appswitch.table.records import Records
 from appswitch.table.writing import Writer
 
-#: A kind of records: the names of users, by their numbers. Each host that knows of policies has the key "", too.
+#: A kind of records: the names of users, by their numbers.
 USERS = "users"
+#: The key, among USERS, of a host's capabilities. 0.2.0 takes any value there to mean that the host knows policies.
+#: With one record for both, a host is never mistaken for 0.2.0 while its records arrive or the policy gate is closed.
+CAPABILITIES = ""
 #: Who watches this kind (`changes`) is woken when established connections are to be judged again.
 CUT = "policy-cut"
 _HEAD, _RULES = b"head", b"rules"
@@ -50,7 +54,7 @@ class PolicyTable:
                     _, title, *default = unpack(head)
                     policy = Policy(title, RuleIndex(txn.get(_RULES, db=self.database)), *default)
                 host = self._own_name(txn) or os.uname().nodename.partition(".")[0]
-                self._access = Access(policy, host, cache(self._user_name), cache(self._groups_only))
+                self._access = Access(policy, host, cache(self._user_name), cache(self._capabilities))
                 self._as_of, self._head = generation, head
         return self._access
 
@@ -70,5 +74,5 @@ class PolicyTable:
         name = self._records.get(USERS, str(uid), host)
         return name if isinstance(name, str) else None
 
-    def _groups_only(self, host: str) -> bool:
-        return bool(host) and self._records.get(USERS, "", host) is None
+    def _capabilities(self, host: str) -> Collection[str]:
+        return capabilities.of_host(self._records.get(USERS, CAPABILITIES, host)) if host else capabilities.CURRENT

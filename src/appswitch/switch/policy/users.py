@@ -1,4 +1,4 @@
-"""Tells all hosts the names of this host's users. So every host judges a program by the same name."""
+"""Announces this host's capabilities, and its users' names so that every host judges a program by the same name."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ import pwd
 from collections.abc import Iterable
 from contextlib import suppress
 
-from appswitch.table.policy import USERS
+from appswitch.model import capabilities
+from appswitch.table.policy import CAPABILITIES, USERS
 from appswitch.table.store import Table
 
 _NAME_MOST = 256  # LOGIN_NAME_MAX
@@ -14,7 +15,7 @@ _NAME_MOST = 256  # LOGIN_NAME_MAX
 
 def enter(table: Table, uids: Iterable[int]) -> bool:
     """From /etc/passwd alone, which never blocks. Whether all names are known now. OSError without room."""
-    _put(table, "", True)
+    _put(table, CAPABILITIES, list(capabilities.CURRENT))
     missing = set(map(str, uids))
     for uid, name in _local_names(missing).items():
         _put(table, uid, name)

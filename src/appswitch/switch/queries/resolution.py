@@ -121,7 +121,7 @@ def _access(table: Table) -> Access:
         known.policy,
         known.host,
         lambda host, uid: known.user_name(host, uid) if host else users.name_of(uid),
-        known.groups_only,
+        known.capabilities,
     )
 
 

@@ -1,0 +1,14 @@
+"""What a switch supports. It announces the same names to commands (`status`) and to the other hosts.
+
+Add a name for each feature that an older switch would ignore or misread.
+"""
+
+ADDED_IN_0_2 = ("api", "balancing", "containers", "drain", "flows", "gateways", "health", "hostname", "policy")
+CURRENT = (*ADDED_IN_0_2, "settings")
+
+
+def of_host(announcement: object) -> frozenset[str]:
+    """Read another host's announcement. Released versions list no names: 0.1.0 sends nothing, and 0.2.0 sends True."""
+    if isinstance(announcement, list):
+        return frozenset(name for name in announcement if isinstance(name, str))
+    return frozenset(() if announcement is None else ADDED_IN_0_2)
