@@ -18,7 +18,7 @@ from appswitch.model.identity import Refusal, check_address, check_name, check_t
 from appswitch.switch import membership
 from appswitch.switch.membership import Wish
 from appswitch.switch.paths import RunDir, SwitchError
-from appswitch.switch.registry import check_request
+from appswitch.switch.program_request import check_request
 
 COMMANDS: list[Command] = [
     __import__(f"appswitch.cli.{name}", fromlist=["COMMAND"]).COMMAND for name in cli_main.COMMANDS

@@ -320,7 +320,8 @@ def test_starting_a_program_imports_no_library() -> None:
     assert "appswitch.launch.confine" in loaded
     heavy = {"lmdb", "msgpack", "dnslib", "argparse", "dataclasses", "asyncio", "logging", "subprocess", "shutil"}
     assert not loaded & heavy
-    assert not loaded & {"random", "appswitch.trap", "appswitch.model", "appswitch.table"}
+    assert not loaded & {"random", "appswitch.trap", "appswitch.table"}
+    assert {name for name in loaded if name.startswith("appswitch.model.")} == {"appswitch.model.program_spec"}
 
 
 def _source() -> str:

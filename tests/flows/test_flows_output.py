@@ -6,7 +6,7 @@ import pytest
 
 from appswitch.cli import following, logs
 from appswitch.cli.listing import selector
-from appswitch.cli.options import UsageError
+from appswitch.cli.options import UsageError, Values
 from appswitch.cli.output import GrowingTable
 from appswitch.cli.services import COLUMNS
 from appswitch.switch import logfile
@@ -36,10 +36,9 @@ def test_mistakes_are_told():
     for text, said in (("web", "COLUMN=VALUE"), ("nmae=web", "did you mean name")):
         with pytest.raises(UsageError, match=said):
             selector(COLUMNS, [text])
-    for text in ("10", "-1m", "1y", "", "9" * 99 + "s"):
-        with pytest.raises(UsageError, match="such as 30s"):
-            following.seconds(text)
-    assert [following.seconds(text) for text in ("10m", " 1H30M", "1.5 min")] == [600, 5400, 90]
+    for text in ("-1m", "1y", "", "9" * 99 + "s"):
+        with pytest.raises(UsageError, match="--since takes a number of seconds, or a time such as"):
+            following.main(Values({"--since": [text]}, []), COLUMNS, {"op": "flows"})
 
 
 @pytest.mark.parametrize("name", ["web", "n" * 63])

@@ -19,7 +19,7 @@ from appswitch.model.party import Party
 from appswitch.model.publication import ALL, Port, Publication
 from appswitch.model.service import TCP, UDP
 from appswitch.switch.paths import RunDir, SwitchError
-from appswitch.switch.registry import check_request
+from appswitch.switch.program_request import check_request
 from appswitch.table import gateways
 from appswitch.table.records import Record
 from appswitch.table.store import Table

@@ -18,6 +18,7 @@ from appswitch.model import balance, health
 from appswitch.model.accept_queue import AcceptQueue
 from appswitch.model.draining import Request
 from appswitch.model.identity import Refusal
+from appswitch.model.program_spec import ProgramSpec
 from appswitch.model.service import Service
 from appswitch.table.counters import Counters
 from appswitch.trap.hosts import Hosts
@@ -82,7 +83,7 @@ def test_one_connect_finds_out_whether_a_silent_host_is_back(tmp_path: Path) -> 
 
 
 def test_thresholds() -> None:
-    check, now, seen = health.check_of({"health": "tcp"}), health.Health(), ""
+    check, now, seen = health.check_of(ProgramSpec.from_request({"options": {"health": "tcp"}})), health.Health(), ""
     assert check is not None
     for result in "-+--+---+-++":
         now = now.after(check, passed=result == "+")
@@ -112,7 +113,13 @@ def test_checks_as_people_write_them() -> None:
         "http:8080:/ä\r\nX: y": ("http", 8080, "/%C3%A4%0D%0AX:%20y"),
         "cmd:pg_isready -h ::1": ("cmd", 0, "pg_isready -h ::1"),
     }.items():
-        assert health.check_of({"health": text, "health_interval": "500ms"}) == (*meant, 0.5, 0.5, 3, 2)
+        assert health.check_of(ProgramSpec.from_request({"options": {"health": text, "health_interval": "500ms"}})) == (
+            *meant,
+            0.5,
+            0.5,
+            3,
+            2,
+        )
 
 
 @pytest.mark.parametrize(
@@ -127,7 +134,7 @@ def test_checks_as_people_write_them() -> None:
 )
 def test_wrong_checks_are_refused(options: dict[str, object]) -> None:
     with pytest.raises(Refusal, match="--health"):
-        health.check_of(options)
+        health.check_of(ProgramSpec.from_request({"options": options}))
 
 
 def test_answers() -> None:

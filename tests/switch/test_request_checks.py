@@ -6,7 +6,8 @@ import pytest
 
 from appswitch.model.identity import Refusal
 from appswitch.switch import wire
-from appswitch.switch.registry import COMMAND_KEPT, WAITS, Registry, check_request
+from appswitch.switch.program_request import COMMAND_KEPT, WAITS, check_request
+from appswitch.switch.registry import Registry
 from support.modes import MYSELF
 from switch.test_switch_registry import RANGE, claim
 

@@ -12,7 +12,8 @@ from appswitch.model.exposure import Place
 from appswitch.switch import wire
 from appswitch.switch.kept import Item, below
 from appswitch.switch.loop import Loop
-from appswitch.switch.registry import Entry, Registry, check_request
+from appswitch.switch.program_request import check_request
+from appswitch.switch.registry import Entry, Registry
 from appswitch.switch.supervisor.child import Deaths, receive
 from appswitch.switch.supervisor.forks import Forks
 

@@ -9,7 +9,8 @@ from hypothesis import strategies as st
 
 from appswitch.model.address import pack, unpack
 from appswitch.model.identity import Claim, Refusal, derived_vip
-from appswitch.switch.registry import COMMAND_KEPT, Registry, check_request
+from appswitch.switch.program_request import COMMAND_KEPT, check_request
+from appswitch.switch.registry import Registry
 
 RANGE = ipaddress.IPv4Network("100.64.0.0/10")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import math
 import os
 import shlex
 import shutil
@@ -12,11 +13,10 @@ from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.container import install
 from appswitch.container.engine_settings import ENGINES, edited
 from appswitch.model.identity import Refusal
-from appswitch.model.number import whole
 from appswitch.switch import client, paths
 from appswitch.switch.paths import SwitchError
 
-_FOLDER, _WAIT, _WAIT_MOST = "/usr/local/libexec/appswitch", "20", 600
+_FOLDER, _WAIT, _WAIT_MOST = "/usr/local/libexec/appswitch", 20, 600
 
 
 def main(values: Values) -> int:
@@ -62,9 +62,7 @@ def _change(values: Values, name: str, *, adding: bool) -> None:
 
 
 def _runtime_files(values: Values, folder: Path) -> dict[Path, bytes]:
-    wait = whole(values.one("--wait") or _WAIT, 0, _WAIT_MOST)
-    if wait is None:
-        raise UsageError(f"--wait takes a number of seconds from 0 to {_WAIT_MOST}")
+    wait = math.ceil(values.seconds("--wait", _WAIT, _WAIT_MOST)) if values.one("--wait") else _WAIT
     runc = shutil.which(values.one("--runc") or "runc", path=f"{os.environ.get('PATH') or os.defpath}:/usr/sbin")
     if runc is None or os.path.basename(runc) == install.RUNTIME:
         raise SwitchError("runc is not found: install it, or give its path with --runc")
@@ -87,7 +85,7 @@ COMMAND = Command(
         Option("--config", "FILE", "the engine's settings (default: its usual file in /etc)"),
         Option("--dir", "DIR", f"where the runtime goes (default: {_FOLDER})"),
         Option("--runc", "FILE", "the runc that it calls (default: the one on the path)"),
-        Option("--wait", "SECONDS", f"how long a container waits for a switch that is not up (default: {_WAIT})"),
+        Option("--wait", "TIME", f"how long a container waits for a switch that is not up (default: {_WAIT}s)"),
         Option("--dry-run", help="show the change, and write nothing"),
         RUN_DIR,
     ),

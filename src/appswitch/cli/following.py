@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Sequence
-from contextlib import suppress
 
 from appswitch.cli import listing, output
 from appswitch.cli.ask import ask
@@ -27,17 +25,7 @@ OPTIONS = (
 )
 #: Seconds between two looks.
 EVERY = 0.25
-_UNITS = {"ms": 0.001, "s": 1, "sec": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
-_PART = r"([0-9]{1,6}(?:\.[0-9]{1,6})?) ?([a-z]+) ?"
-
-
-def seconds(text: str) -> float:
-    """UsageError."""
-    plain = text.strip().lower()
-    if re.fullmatch(f"(?:{_PART}){{1,4}}", plain):
-        with suppress(KeyError):
-            return sum(float(number) * _UNITS[unit] for number, unit in re.findall(_PART, plain))
-    raise UsageError(f"--since takes a length of time with its unit, such as 30s, 10m or 1h30m, not {text!r}")
+_MAX_SINCE = 1e12
 
 
 def last(values: Values, default: int) -> int:
@@ -60,7 +48,8 @@ def some_of(values: Values, option: str, known: Sequence[str]) -> list[str]:
 def main(values: Values, columns: Columns, request: Row) -> int:
     what, since, as_json = request["op"], values.one("--since"), values.one("--output") == "json"
     limit = last(values, LIMIT if since is None else LIMIT_MOST)
-    found = ask(values, request | {"seconds": None if since is None else seconds(since), "limit": limit})
+    seconds = None if since is None else values.seconds("--since", 0, _MAX_SINCE)
+    found = ask(values, request | {"seconds": seconds, "limit": limit})
     if len(found[what]) == LIMIT_MOST:
         found["warnings"].append(f"only the last {LIMIT_MOST:,} {what} are shown: ask for fewer by the options")
     if not values.flag(FOLLOW.name):

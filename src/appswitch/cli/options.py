@@ -42,6 +42,16 @@ class Values:
     def all(self, name: str) -> list[str]:
         return self._found.get(name, [])
 
+    def seconds(self, name: str, default: float, maximum: float) -> float:
+        """The value of an option that takes a duration. Raises UsageError if it is invalid."""
+        from appswitch.model import duration  # `run` does not need it
+
+        given = self.one(name)
+        try:
+            return default if given is None else duration.parse(given, 0, maximum)
+        except ValueError as error:
+            raise UsageError(f"{name} {error}") from None
+
     def put(self, name: str, value: str) -> None:
         """As if it had been given, too."""
         self._found.setdefault(name, []).append(value)

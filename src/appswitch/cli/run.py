@@ -6,18 +6,19 @@ import errno
 import os
 import sys
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from appswitch.cli import health_options
 from appswitch.cli.main import complain, leave_out_features, warn
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.launch import confine
 from appswitch.launch.namespace_setup import Plan
+from appswitch.model.program_spec import FIELDS, Field, ProgramSpec, Repeated
 from appswitch.switch import capabilities, client, wire
 from appswitch.switch.client import Connection
 from appswitch.switch.paths import SwitchError
 
 if TYPE_CHECKING:
+    from appswitch.launch.check_runner import Runner
     from appswitch.linux.user import User
 
 _OURS, _NOT_EXECUTABLE, _NOT_FOUND = 125, 126, 127
@@ -39,8 +40,9 @@ def main(values: Values) -> int:
     try:
         path = confine.find_program(argv[0], os.environ)
         confine.check_nested()
-        request = _request(values, user)
-        runner = health_options.runner(values)
+        spec = _spec(values)
+        request = {"op": "register", **spec.request(), "argv": _shown(argv)} | ({"user": user.uid} if user else {})
+        runner = _runner(spec)
         switch, ours = _register(values.one("--run-dir"), request, user)
         for sentence in ours.get("warnings", ()):
             warn(sentence)
@@ -50,7 +52,7 @@ def main(values: Values) -> int:
                 environment = _become(user, environment)
                 path = confine.find_program(argv[0], os.environ)  # by this user's rights
             _check_readable(path, switch)
-            _enter(switch, ours, request["hostname"], values.one("--trace"), [runner.fd] if runner else [])
+            _enter(switch, ours, spec.hostname, values.one("--trace"), [runner.fd] if runner else [])
             if runner is not None:
                 runner.start(environment)
             confine.become(path, argv, environment)
@@ -91,23 +93,24 @@ def _become(who: User, environment: Mapping[bytes, bytes]) -> dict[bytes, bytes]
     return user.environment(who, environment)
 
 
-def _request(values: Values, user: User | None) -> wire.Message:
-    """What is asked of the switch: an identity."""
-    return {
-        "op": "register",
-        "name": values.one("--name"),
-        "ip": values.one("--ip"),
-        "hostname": _hostname(values),
-        "tags": values.all("--tag"),
-        "options": {
-            name.replace("-", "_"): given
-            for name in ("transport", "egress", "wait-timeout")
-            if (given := values.one(f"--{name}")) is not None
-        }
-        | health_options.wanted(values)
-        | {"wait_for": values.all("--wait-for"), "expose": values.all("--expose"), "at": values.all("--at")},
-        "argv": _shown(values.words),
-    } | ({} if user is None else {"user": user.uid})
+def _option(field: Field[Any]) -> Option:
+    many, optional = isinstance(field, Repeated), field is ProgramSpec.hostname
+    return Option(field.flag, field.metavar, field.help, field.choices, many, optional=optional)
+
+
+def _spec(values: Values) -> ProgramSpec:
+    given = {field: (values.all if isinstance(field, Repeated) else values.one)(field.flag) for field in FIELDS}
+    return ProgramSpec({**given, ProgramSpec.hostname: _hostname(values)})
+
+
+def _runner(spec: ProgramSpec) -> Runner | None:
+    """For --health cmd:COMMAND."""
+    kind, _, command = (spec.health or "").strip().partition(":")
+    if kind.lower() != "cmd":
+        return None
+    from appswitch.launch.check_runner import Runner  # here, for few programs have one
+
+    return Runner(command)
 
 
 def _register(run_dir: str | None, request: wire.Message, user: User | None) -> tuple[Connection, wire.Message]:
@@ -231,7 +234,7 @@ def _switch(run_dir: str | None, request: wire.Message) -> Connection:
 
 def _check(request: wire.Message) -> None:
     from appswitch.model.identity import Refusal  # here, for a switch that is up does it
-    from appswitch.switch.registry import check_request
+    from appswitch.switch.program_request import check_request
 
     try:
         check_request(request)
@@ -265,30 +268,14 @@ COMMAND = Command(
     "[OPTIONS] [--] CMD [ARG]...",
     "Start a program with an identity of its own: this process becomes the program.",
     (
-        Option("--name", "NAME", "the program's name, by which others reach it"),
-        Option("--ip", "VIP", "its virtual IPv4 or IPv6 address (default: derived from the name)"),
-        Option(
-            "--hostname", "NAME", "a hostname of its own, by which others reach it too (default: --name)", optional=True
-        ),
-        Option("--tag", "KEY=VALUE", "a tag; those with `group` tags must share a value to connect", many=True),
-        *health_options.OPTIONS,
-        Option("--transport", "KIND", "how it connects on this host: auto, tcp or unix", ("auto", "tcp", "unix")),
-        Option("--wait-for", "NAME[:PORT]", "hold its connects to this service until it is there", many=True),
-        Option("--wait-timeout", "SECONDS", "how long a connect is held at most (default: 60)"),
-        Option("--expose", "[[ADDRESS:]HOSTPORT:]PORT", "publish its port at a port of this host", many=True),
-        Option("--at", "gateways|HOST", "publish at all gateways, or at this one, instead of this host", many=True),
+        *map(_option, FIELDS),
         Option("--trace", "FILE", "show its trapped calls on standard error, or write them to a file", optional=True),
-        Option(
-            "--egress",
-            "RULE",
-            "to addresses outside AppSwitch: allow, gateway or deny (default: as `up --egress`)",
-            ("allow", "gateway", "deny"),
-        ),
         Option("--user", "USER[:GROUP]", "as root: run it as this user, by name or number"),
         RUN_DIR,
     ),
     main,
     """
+A TIME is a number of seconds, or has units: 500ms, 90s, 1m30s, 2h, 1d.
 With neither --name nor --ip the program is a client only: it gets a link-local address.
 Without --hostname the hostname is the host's, as many programs name their data by it; inside the program it stands for
 the program's own address.

@@ -7,17 +7,15 @@ import time
 from appswitch.cli import draining
 from appswitch.cli.draining import Selection
 from appswitch.cli.fanout import Row
-from appswitch.cli.options import Command, Option, UsageError, Values
+from appswitch.cli.options import Command, Option, Values
 from appswitch.model.draining import LONGEST, SHOW, STOP, Request
-from appswitch.model.health import seconds
-from appswitch.model.identity import Refusal
 from appswitch.model.states import DEFAULT_GRACE, STOPPING
 
 _ASK_EVERY = 0.1
 
 
 def main(values: Values) -> int:
-    drain, timeout = _seconds(values, "--drain", "10"), _seconds(values, "--timeout", "30")
+    drain, timeout = values.seconds("--drain", 10.0, LONGEST), values.seconds("--timeout", 30.0, LONGEST)
     selection = Selection(values, STOP, drain, timeout / 2 or DEFAULT_GRACE)
     rows, latest = selection.carry_out(), time.monotonic() + drain + timeout
     outcome: list[Row] = []
@@ -40,13 +38,6 @@ def _await_end(selection: Selection, rows: list[Row], latest: float) -> list[Row
             return rows
         if time.monotonic() >= latest or all(row["state"] != STOPPING for row in left.values()):
             return [left.get(row["program"], row | {"state": "ended"}) for row in rows]
-
-
-def _seconds(values: Values, option: str, default: str) -> float:
-    try:
-        return seconds(option, values.one(option) if values.flag(option) else default, 0, LONGEST)
-    except Refusal as refusal:
-        raise UsageError(str(refusal)) from None
 
 
 COMMAND = Command(

@@ -8,16 +8,17 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from appswitch.model import health, policy
+from appswitch.model import duration, health, policy
 from appswitch.model.address import unpack
 from appswitch.model.container import Container
 from appswitch.model.identity import Identity, Refusal, check_name, check_tags
 from appswitch.model.number import whole
+from appswitch.model.program_spec import FIELDS, ProgramSpec, Repeated
 
 _PREFIX, _TAG = "appswitch.", "tag."
-_LISTS = ("wait-for", "expose", "at")
-_SINGLE = ("transport", "balance", "egress", "wait-timeout", "weight", "health", *health.SETTINGS)
-_KEYS = ("name", "ip", "ports", "drain", *_SINGLE, *_LISTS)
+#: The fields that a label of the same name sets. Tags have one label each, and the engine sets the hostname.
+_LABELS = {field.option: field for field in FIELDS if field not in (ProgramSpec.tags, ProgramSpec.hostname)}
+_KEYS = (*_LABELS, "ports", "drain")
 _PORTS_MOST = 2048
 POD = "pod "
 #: Seconds that open connections are given before a container gets its stop signal; and the most.
@@ -79,21 +80,31 @@ def decide(facts: Facts) -> Wishes:
     for key in said:
         if key not in _KEYS and not key.startswith(_TAG):
             raise Refusal(f"{_PREFIX}{key[:80]} is not known: after {_PREFIX} write tag.KEY, {', '.join(_KEYS)}")
-    tags = [f"{key[len(_TAG) :]}={value}" for key in said if key.startswith(_TAG) for value in _split(said[key])]
-    options: dict[str, Any] = {"egress": "deny"} if facts.internal else {}
-    options |= {key.replace("-", "_"): said[key] for key in _SINGLE if key in said}
-    options |= {key.replace("-", "_"): _split(said.get(key, "")) for key in _LISTS}
-    if options["at"] and facts.expose:
-        raise Refusal("with --at, the ports of -p would be opened at gateways: give them as --expose instead")
-    options["expose"] += facts.expose
-    if (check := health.check_of(options)) is not None and check.kind == health.COMMAND:
+    spec = _spec(said, facts)
+    if (check := health.check_of(spec)) is not None and check.kind == health.COMMAND:
         raise Refusal("--health cannot run a command within a container's limits: give tcp or http:/PATH")
-    request = {"name": said.get("name", facts.name), "ip": said.get("ip"), "tags": tags, "options": options}
     # Any program can connect to the engine's address: with all ports open there, a group would keep nobody out.
     ports = said.get("ports", "none" if _TAG + policy.GROUP in said else "all")
-    drain = health.seconds(_PREFIX + "drain", said.get("drain", _DRAIN), 0, _DRAIN_MOST)
+    try:
+        drain = duration.parse(said["drain"], 0, _DRAIN_MOST) if "drain" in said else _DRAIN
+    except ValueError as error:
+        raise Refusal(f"{_PREFIX}drain {error}") from None
     stop_signal = facts.stop_signal or facts.annotations.get("org.opencontainers.image.stopSignal", "")
-    return Wishes(request, "name" in said, facts.owner, _ports(ports, facts.published), drain, stop_signal)
+    return Wishes(spec.request(), "name" in said, facts.owner, _ports(ports, facts.published), drain, stop_signal)
+
+
+def _spec(labels: Mapping[str, str], facts: Facts) -> ProgramSpec:
+    """Combine the labels with the engine's own settings. Raises Refusal if they conflict."""
+    spec = ProgramSpec({ProgramSpec.name: facts.name, ProgramSpec.egress: "deny" if facts.internal else None})
+    tags: list[str] = []
+    for key, text in labels.items():
+        if key.startswith(_TAG):
+            tags += (f"{key.removeprefix(_TAG)}={value}" for value in _split(text))
+        elif key in _LABELS:
+            spec.given[_LABELS[key]] = _split(text) if isinstance(_LABELS[key], Repeated) else text
+    if spec.at and facts.expose:
+        raise Refusal("with --at, the ports of -p would be opened at gateways: give them as --expose instead")
+    return ProgramSpec({**spec.given, ProgramSpec.tags: tags, ProgramSpec.expose: [*spec.expose, *facts.expose]})
 
 
 def _said(facts: Facts) -> dict[str, str]:

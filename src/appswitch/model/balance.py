@@ -10,18 +10,14 @@ from hashlib import blake2b
 from itertools import accumulate, count
 from random import Random
 
+from appswitch.model.program_spec import ProgramSpec
 from appswitch.model.service import Service
 from appswitch.model.states import HEALTHY, OPEN, SLOW, STALLED
 
-ROUND_ROBIN = "round-robin"
-RANDOM = "random"
-SPREAD = "spread"
-LEAST_CONNECTIONS = "least-connections"
-HASH = "hash"
-METHODS = (ROUND_ROBIN, RANDOM, SPREAD, LEAST_CONNECTIONS, HASH)
+ROUND_ROBIN, RANDOM, SPREAD, LEAST_CONNECTIONS, HASH = METHODS = ProgramSpec.balance.choices
 #: These take this host's instances first.
 _NEAR_FIRST = (ROUND_ROBIN, RANDOM)
-WEIGHT_MOST = 1000
+WEIGHT_MOST = ProgramSpec.weight.maximum
 _GOLDEN = (math.sqrt(5) - 1) / 2
 
 Connections = Callable[[Service], int]

@@ -3,21 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
 from typing import NamedTuple
 
-from appswitch.model.balance import WEIGHT_MOST
 from appswitch.model.identity import Refusal
 from appswitch.model.number import whole
+from appswitch.model.program_spec import ProgramSpec
 from appswitch.model.states import STARTING, UNHEALTHY, UP
 
 TCP, HTTP, COMMAND = "tcp", "http", "cmd"
-#: Options of `run` that only --health gives a meaning.
-SETTINGS = ("health-interval", "health-timeout", "health-failures", "health-successes")
-_INTERVAL, _TIMEOUT, _FAILURES, _SUCCESSES = 5.0, 2.0, 3, 2
-_SHORTEST, _LONGEST = 0.1, 3600.0
-_TEXT_MOST, _COUNT_MOST = 2000, 100
-_UNITS = {"ms": 0.001, "": 1, "s": 1, "m": 60, "h": 3600}
+_TEXT_MOST = 2000
 
 
 class Check(NamedTuple):
@@ -45,31 +39,21 @@ class Health(NamedTuple):
         return Health(UNHEALTHY if -streak >= check.failures else self.state, streak)
 
 
-def check_of(options: Mapping[str, object]) -> Check | None:
-    """From the options of a request, which may be anything. Refusal."""
-    given = {name: value for name in SETTINGS if (value := options.get(name.replace("-", "_"))) is not None}
-    if options.get("health") is None:
-        if given:
-            raise Refusal(f"--{next(iter(given))} needs a check: give one with --health, such as tcp")
+def check_of(spec: ProgramSpec) -> Check | None:
+    """Return the spec's health check, if it has one. Raises Refusal if its options are invalid."""
+    if spec.health is None:
+        for field in spec.given:
+            if field.key.startswith("health_"):
+                raise Refusal(f"{field.flag} needs a check: give one with --health, such as tcp")
         return None
-    interval, timeout = (
-        seconds(f"--{name}", given[name], _SHORTEST, _LONGEST) if name in given else 0.0 for name in SETTINGS[:2]
-    )
-    interval = interval or max(_INTERVAL, timeout)
+    interval, timeout = spec.health_interval, spec.health_timeout
+    if ProgramSpec.health_interval not in spec.given:
+        interval = max(interval, timeout)
+    if ProgramSpec.health_timeout not in spec.given:
+        timeout = min(interval, timeout)
     if timeout > interval:
         raise Refusal("--health-timeout is longer than --health-interval: a check must end before the next begins")
-    return Check(
-        *_what(str(options["health"])),
-        interval,
-        timeout or min(_TIMEOUT, interval),
-        _count("--health-failures", given.get("health-failures", _FAILURES), _COUNT_MOST),
-        _count("--health-successes", given.get("health-successes", _SUCCESSES), _COUNT_MOST),
-    )
-
-
-def weight_of(options: Mapping[str, object]) -> int:
-    """Likewise."""
-    return _count("--weight", options.get("weight", 1), WEIGHT_MOST)
+    return Check(*_what(spec.health), interval, timeout, spec.health_failures, spec.health_successes)
 
 
 def _what(text: str) -> tuple[str, int, str]:
@@ -88,23 +72,6 @@ def _what(text: str) -> tuple[str, int, str]:
     raise Refusal(
         f"--health takes tcp[:PORT], http[:PORT]:/PATH or cmd:COMMAND, such as http:8080:/ready, not {text[:80]!r}"
     )
-
-
-def _count(option: str, given: object, most: int) -> int:
-    number = whole(str(given).strip(), 1, most)
-    if number is None:
-        raise Refusal(f"{option} takes a whole number from 1 to {most}, not {str(given)[:80]!r}")
-    return number
-
-
-def seconds(option: str, given: object, least: float, most: float) -> float:
-    """A length of time such as 10, 1.5s, 500ms or 2m. Refusal."""
-    found = re.fullmatch(r"([0-9]{0,9}\.?[0-9]{1,9}) ?(ms|s|m|h|)", str(given).strip().lower())
-    if found is None or not least <= (value := float(found[1]) * _UNITS[found[2]]) <= most:
-        raise Refusal(
-            f"{option} takes a time from {least:g}s to {most:g}s such as 5s or 500ms, not {str(given)[:80]!r}"
-        )
-    return value
 
 
 def http_request(check: Check, host: str, port: int) -> bytes:

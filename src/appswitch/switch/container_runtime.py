@@ -19,13 +19,15 @@ from appswitch.container import command_line, engines, init, network, spec, wish
 from appswitch.container.spec import Document
 from appswitch.launch import host_files
 from appswitch.launch.namespace_setup import Plan, SetupError
-from appswitch.model import draining
+from appswitch.model import draining, duration
 from appswitch.model.address import pack, unpack
 from appswitch.model.container import Container
 from appswitch.model.identity import Refusal, link_local
+from appswitch.model.program_spec import ProgramSpec
 from appswitch.switch import client, wire
 from appswitch.switch.paths import RunDir, SwitchError
-from appswitch.switch.registry import Entry, check_request
+from appswitch.switch.program_request import check_request
+from appswitch.switch.registry import Entry
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -194,17 +196,21 @@ class _Call:
 
 
 def _request_like(entry: Entry) -> wire.Message:
-    """For one more program of this one's container."""
-    who, options = entry.identity, entry.options
-    waits = [f"{wanted.name}:{wanted.port}" if wanted.port else wanted.name for wanted in options.wait_for]
-    return {
-        "name": who.name,
-        "tags": entry.record()["tags"],
-        "options": options.message()
-        | {"wait_for": waits, "wait_timeout": f"{options.wait_timeout:.9f}", "expose": [], "at": []}
-        | {"health": None},
-        "container": entry.container,
-    }
+    """Return the request for an exec in the entry's container. It inherits neither ports nor the health check."""
+    options = entry.options
+    spec = ProgramSpec(
+        {
+            ProgramSpec.name: entry.identity.name,
+            ProgramSpec.tags: entry.record()["tags"],
+            ProgramSpec.transport: options.transport,
+            ProgramSpec.balance: options.balance,
+            ProgramSpec.weight: options.weight,
+            ProgramSpec.egress: options.egress,
+            ProgramSpec.wait_for: [f"{name}:{port}" if port else name for name, port, _ in options.wait_for],
+            ProgramSpec.wait_timeout: duration.decimal(options.wait_timeout),
+        }
+    )
+    return spec.request() | {"container": entry.container}
 
 
 def _hosts_mount(config: Document, path: str, *, on_disk: bool) -> Document:

@@ -5,64 +5,32 @@ from __future__ import annotations
 import ipaddress
 import itertools
 import os
-import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any, Protocol
 
-from appswitch.model import balance, exposure, health
 from appswitch.model.address import unpack
 from appswitch.model.container import Container
 from appswitch.model.exposure import Place
 from appswitch.model.identity import (
-    TAG_COUNT_MOST,
     Claim,
     Identity,
     Refusal,
-    Tags,
     assign,
-    check_address,
-    check_name,
-    check_tags,
     derived_vip,
     is_shared,
     resolver_address,
 )
-from appswitch.model.number import whole
+from appswitch.model.publication import Port, Publication
 from appswitch.switch import publishing
 from appswitch.switch.kept import Kept, below
+from appswitch.switch.program_request import Request
 from appswitch.table.records import Records
 from appswitch.trap import options as trap_options
-from appswitch.trap.options import ProgramOptions, WaitFor
+from appswitch.trap.options import ProgramOptions
 
-#: What is kept of a command line, for `appswitch ps`.
-COMMAND_KEPT = 4096
-#: The number that means nobody (setresuid(2)).
-_NO_USER = 2**32 - 1
-_SECONDS = re.compile(r"[0-9]{1,9}(\.[0-9]{1,9})?")
-#: Characters of a hostname (HOST_NAME_MAX of <limits.h>).
-_HOSTNAME_MOST = 64
 #: Programs of one user at a time, but root's and those of the switch's own; listeners may be so many times as many.
 PER_USER, LISTENERS_EACH = 1000, 4
-#: Services that a program may wait for.
-WAITS = 64
-#: Ports of this host that a program may publish.
-EXPOSURES = 64
-
-
-@dataclass(frozen=True, slots=True)
-class Request:
-    """What `appswitch run` asks for, checked. `user`: for whom, if not for who asks; `hostname`: its own, if any."""
-
-    name: str | None
-    ip: bytes | None
-    tags: Tags
-    options: ProgramOptions
-    argv: tuple[str, ...]
-    user: int | None = None
-    hostname: str | None = None
-    #: Else the host's default holds.
-    chose_egress: bool = False
 
 
 @dataclass(slots=True)
@@ -127,6 +95,10 @@ class Entry:
         entry.fds = {kind: list(itertools.islice(rest, count)) for kind, count in document["fds"].items()}
         return entry
 
+    def publications(self, host: str) -> list[Publication]:
+        who, at = self.identity, self.options.at
+        return [Publication(host, self.number, who.name, who.vip, who.uid, at, port) for port in self.options.publish]
+
     def record(self) -> dict[str, Any]:
         """The table's record of the program."""
         who = self.identity
@@ -141,124 +113,6 @@ class Entry:
             "worker": self.worker,
             "options": self.options.message(),
         }
-
-
-def check_request(message: dict[str, Any]) -> Request:
-    """The request in a client's message, which may be anything; Refusal when it is not right."""
-    name, ip = message.get("name"), message.get("ip")
-    tags, argv = message.get("tags", []), message.get("argv", [])
-    wanted = message.get("options", {})
-    if not (name is None or isinstance(name, str)) or not (ip is None or isinstance(ip, str)):
-        raise Refusal("the request's name or address is not a text: use `appswitch run` of the same version")
-    if not _texts(tags) or not _texts(argv) or not isinstance(wanted, dict):
-        raise Refusal("the request is not as this switch knows it: use `appswitch run` of the same version")
-    user = message.get("user")
-    if user is not None and (type(user) is not int or not 0 <= user < _NO_USER):
-        raise Refusal("the request's user is no number of a user: use `appswitch run` of the same version")
-    if len(tags) > TAG_COUNT_MOST:
-        raise Refusal(f"{len(tags)} tags are too many: give at most {TAG_COUNT_MOST}")
-    checked = check_tags(tags)
-    options = _options(wanted)
-    if (options.expose or options.publish) and name is None and ip is None:
-        raise Refusal("--expose publishes a service, and a program without a name offers none: give it one with --name")
-    hostname = _hostname(message.get("hostname"))
-    if name is None and ip is None:
-        name = hostname  # others are to reach it by that
-    return Request(
-        check_name(name) if name is not None else None,
-        check_address(ip) if ip is not None else None,
-        checked,
-        options,
-        _shortened(argv),
-        user,
-        hostname,
-        "egress" in wanted,
-    )
-
-
-def _hostname(given: object) -> str | None:
-    """A program's own hostname, as the name that it is to others."""
-    if given is None:
-        return None
-    if not isinstance(given, str):
-        raise Refusal("the request's hostname is not a text: use `appswitch run` of the same version")
-    if len(given) > _HOSTNAME_MOST:
-        raise Refusal(f"a hostname has {_HOSTNAME_MOST} characters at most: give a shorter one with --hostname=NAME")
-    return check_name(given)
-
-
-def _texts(value: object) -> bool:
-    return isinstance(value, list) and all(isinstance(item, str) for item in value)
-
-
-def _options(wanted: dict[str, Any]) -> ProgramOptions:
-    known = {
-        "transport": (trap_options.TRANSPORTS, trap_options.AUTO),
-        "balance": (balance.METHODS, balance.ROUND_ROBIN),
-        "egress": (trap_options.EGRESS, trap_options.ALLOW),
-    }
-    values = {}
-    for option, (choices, default) in known.items():
-        values[option] = wanted.get(option, default)
-        if values[option] not in choices:
-            raise Refusal(f"{values[option]!r} is no value of --{option}: give one of {', '.join(choices)}")
-    waits = wanted.get("wait_for", [])
-    if not _texts(waits) or len(waits) > WAITS:
-        raise Refusal(f"--wait-for: give at most {WAITS} names, as NAME or NAME:PORT")
-    exposed = wanted.get("expose", [])
-    if not _texts(exposed) or len(exposed) > EXPOSURES:
-        raise Refusal(f"--expose: give at most {EXPOSURES}, each as HOSTPORT:PORT")
-    if not _texts(wanted.get("at", [])):
-        raise Refusal("the request's gateways are no texts: use `appswitch run` of the same version")
-    at = publishing.check_at(wanted.get("at", []))
-    if not at and any(text.lower().endswith("/udp") for text in exposed):
-        raise Refusal("--expose publishes UDP at gateways only: add --at gateways")
-    return ProgramOptions(
-        **values,
-        weight=health.weight_of(wanted),
-        health=health.check_of(wanted),
-        wait_for=tuple(map(_wait_for, waits)),
-        wait_timeout=_timeout(wanted.get("wait_timeout")),
-        expose=() if at else tuple(dict.fromkeys(map(exposure.parse, exposed))),
-        publish=publishing.check_ports(exposed) if at else (),
-        at=at,
-    )
-
-
-def _wait_for(text: str) -> WaitFor:
-    """A service as NAME or NAME:PORT; the address is not known yet."""
-    name, colon, port = text.partition(":")
-    number = whole(port, 1, 65535) if colon else 0
-    if number is None:
-        raise Refusal(f"--wait-for takes NAME or NAME:PORT with a port from 1 to 65535, not {text[:80]!r}")
-    try:
-        return WaitFor(check_name(name), number, b"")
-    except Refusal as refusal:
-        raise Refusal(f"--wait-for: {refusal}") from None
-
-
-def _timeout(text: object) -> float:
-    if text is None:
-        return trap_options.WAIT_TIMEOUT
-    seconds = float(text) if isinstance(text, str) and _SECONDS.fullmatch(text) else -1.0
-    if not 0 < seconds <= trap_options.WAIT_MOST:
-        raise Refusal(f"--wait-timeout takes a number of seconds such as 60, not {str(text)[:80]!r}")
-    return seconds
-
-
-def _shortened(argv: list[str]) -> tuple[str, ...]:
-    """So much of it as is kept, as texts that can be stored: an argument may be any bytes."""
-    kept, room = [], COMMAND_KEPT
-    for word in argv:
-        text = word[:room].encode(errors="backslashreplace").decode()
-        if len(word) > room:
-            kept.append(text + "…")
-            break
-        kept.append(text)
-        room -= len(word) + 1
-        if room < 0:
-            break
-    return tuple(kept)
 
 
 def _check_hostname(hostname: str, vip: bytes, live: dict[bytes, list[Claim]], hosts: Hosts | None) -> None:
@@ -346,9 +200,16 @@ class Registry:
         if not request.chose_egress:
             entry.options = replace(entry.options, egress=self._egress)
         if entry.options.publish:
-            entry.options = replace(entry.options, publish=publishing.claim(entry, self.entries.values(), hosts))
+            entry.options = replace(entry.options, publish=self._claim_ports(entry, hosts))
         self.entries[number] = entry
         return entry
+
+    def _claim_ports(self, entry: Entry, hosts: Hosts | None) -> tuple[Port, ...]:
+        if hosts is None:
+            raise Refusal("--at needs a cluster, and this switch is in none: join one, or leave --at out")
+        own = hosts.own_name()
+        local = [each for other in self.entries.values() for each in other.publications(own)]
+        return publishing.claim(entry.publications(own), local, hosts.records, own)
 
     def _live(self, request: Request, hosts: Hosts | None) -> dict[bytes, list[Claim]]:
         """The identities that the request must respect, by virtual IP; the address of its name comes last."""

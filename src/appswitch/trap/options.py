@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from typing import Any, NamedTuple
 
-from appswitch.model.balance import ROUND_ROBIN
 from appswitch.model.exposure import Exposure
 from appswitch.model.health import Check
 from appswitch.model.identity import DEFAULT_RANGE
+from appswitch.model.program_spec import ProgramSpec
 from appswitch.model.publication import Port
 
-AUTO, TCP, UNIX = "auto", "tcp", "unix"
-TRANSPORTS = (AUTO, TCP, UNIX)
-ALLOW, GATEWAY, DENY = "allow", "gateway", "deny"
-EGRESS = (ALLOW, GATEWAY, DENY)
-#: Seconds that a connect() waits for a service, unless something else was said; and the most.
-WAIT_TIMEOUT, WAIT_MOST = 60.0, 366 * 86400.0
+AUTO, TCP, UNIX = ProgramSpec.transport.choices
+ALLOW, GATEWAY, DENY = EGRESS = ProgramSpec.egress.choices
 
 
 def unix_is_wanted(by_client: str, by_service: str, roomy: bool) -> bool:
@@ -35,33 +31,28 @@ class WaitFor(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ProgramOptions:
-    """Of one program: transport on this host, order of its instances, and whether it may leave the table.
+    """A `ProgramSpec`'s options once they are validated and resolved, as workers use them and the keeper stores them.
 
     `wait_for`: services to which its connects wait, each at most `wait_timeout` seconds. `expose`: where its services
     are to be reached from outside; `publish`: the same `at` gateways.
     """
 
-    transport: str = AUTO
-    balance: str = ROUND_ROBIN
-    egress: str = ALLOW
+    transport: str = ProgramSpec.transport.default
+    balance: str = ProgramSpec.balance.default
+    egress: str = ProgramSpec.egress.default
     wait_for: tuple[WaitFor, ...] = ()
-    wait_timeout: float = WAIT_TIMEOUT
+    wait_timeout: float = ProgramSpec.wait_timeout.default
     expose: tuple[Exposure, ...] = ()
-    weight: int = 1
+    weight: int = ProgramSpec.weight.default
     health: Check | None = None
     publish: tuple[Port, ...] = ()
     at: tuple[str, ...] = ()
 
     def message(self) -> dict[str, Any]:
         """As the supervisor tells it to a worker."""
-        return {
-            "transport": self.transport,
-            "balance": self.balance,
-            "weight": self.weight,
+        return {field.name: getattr(self, field.name) for field in fields(self)} | {
             "health": self.health and list(self.health),
-            "egress": self.egress,
             "wait_for": [[name, port, vip.hex()] for name, port, vip in self.wait_for],
-            "wait_timeout": self.wait_timeout,
             "expose": [list(item) for item in self.expose],
             "publish": [list(item) for item in self.publish],
             "at": list(self.at),

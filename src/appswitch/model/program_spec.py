@@ -1,0 +1,169 @@
+"""A program's options, declared once: the flags of `run`, a container's labels, and the `register` request.
+
+Every `appswitch run` imports this module, so whatever only validation needs is imported on use.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Generic, Self, TypeVar, overload
+
+T = TypeVar("T")
+
+
+class Field(Generic[T]):
+    """One option. On the class it is this declaration; on a spec it is the parsed value, or the default.
+
+    `key` names it in the request, and `option` after `--` or `appswitch.`.
+    """
+
+    default: T
+    choices: tuple[str, ...] = ()
+
+    def __init__(self, metavar: str, help: str, option: str = "") -> None:
+        self.metavar, self.help, self.option = metavar, help, option
+
+    def __set_name__(self, owner: type, key: str) -> None:
+        self.key, self.option = key, self.option or key.replace("_", "-")
+        self.flag = f"--{self.option}"
+
+    @overload
+    def __get__(self, spec: None, owner: type) -> Self: ...
+    @overload
+    def __get__(self, spec: ProgramSpec, owner: type) -> T: ...
+    def __get__(self, spec: ProgramSpec | None, owner: type) -> Self | T:
+        if spec is None:
+            return self
+        try:
+            return self.parse(spec.given[self]) if self in spec.given else self.default
+        except ValueError as error:
+            from appswitch.model.identity import Refusal
+
+            raise Refusal(f"{self.flag} {error}") from None
+
+    def parse(self, given: object) -> T:
+        """Raises ValueError with a message that continues the option's name."""
+        raise NotImplementedError
+
+    def encode(self, given: object) -> object:
+        """Return the value as a request carries it."""
+        return given
+
+
+class Text(Field[str | None]):
+    default = None
+
+    def parse(self, given: object) -> str:
+        if not isinstance(given, str):
+            raise ValueError("is not a text in the request: use `appswitch run` of the same version")
+        return given
+
+
+class Repeated(Field[tuple[str, ...]]):
+    default = ()
+
+    def parse(self, given: object) -> tuple[str, ...]:
+        if not isinstance(given, list) or not all(isinstance(item, str) for item in given):
+            raise ValueError("is not a list of texts in the request: use `appswitch run` of the same version")
+        return tuple(given)
+
+
+class Choice(Field[str]):
+    """The first choice is the default."""
+
+    def __init__(self, metavar: str, help: str, choices: tuple[str, ...]) -> None:
+        super().__init__(metavar, help)
+        self.choices, self.default = choices, choices[0]
+
+    def parse(self, given: object) -> str:
+        if given not in self.choices:
+            raise ValueError(f"takes one of {', '.join(self.choices)}, not {str(given)[:80]!r}")
+        return str(given)
+
+
+class Count(Field[int]):
+    def __init__(self, help: str, *, default: int, maximum: int) -> None:
+        super().__init__("N", f"{help} (default: {default})")
+        self.default, self.maximum = default, maximum
+
+    def parse(self, given: object) -> int:
+        from appswitch.model.number import whole
+
+        if (number := whole(str(given).strip(), 1, self.maximum)) is None:
+            raise ValueError(f"takes a whole number from 1 to {self.maximum}, not {str(given)[:80]!r}")
+        return number
+
+
+class Duration(Field[float]):
+    """In seconds."""
+
+    def __init__(self, help: str, *, default: float, limits: tuple[float, float]) -> None:
+        super().__init__("TIME", f"{help} (default: {default:g}s)")
+        self.default, self.limits = default, limits
+
+    def parse(self, given: object) -> float:
+        from appswitch.model import duration
+
+        return duration.parse(str(given), *self.limits)
+
+    def encode(self, given: object) -> object:
+        from appswitch.model import duration
+
+        try:
+            return duration.decimal(self.parse(given))
+        except ValueError:
+            return given  # the switch reports it
+
+
+class ProgramSpec:
+    """What was asked for one program. Reading an attribute raises Refusal if its value is invalid.
+
+    `switch.program_request` checks names, addresses, and how the options combine.
+    """
+
+    name = Text("NAME", "the program's name, by which others reach it")
+    ip = Text("VIP", "its virtual IPv4 or IPv6 address (default: derived from the name)")
+    hostname = Text("NAME", "a hostname of its own, by which others reach it too (default: --name)")
+    tags = Repeated("KEY=VALUE", "a tag; those with `group` tags must share a value to connect", option="tag")
+    balance = Choice(
+        "METHOD",
+        "round-robin or random, this host's instances first; spread, least-connections or hash, over all hosts",
+        ("round-robin", "random", "spread", "least-connections", "hash"),
+    )
+    weight = Count("its share of its service's connections, 1 to 1000", default=1, maximum=1000)
+    health = Text("CHECK", "pass it over while this fails: tcp[:PORT], http[:PORT]:/PATH or cmd:COMMAND")
+    health_interval = Duration("from one check to the next", default=5.0, limits=(0.1, 3600))
+    health_timeout = Duration("how long a check may take, at most the interval", default=2.0, limits=(0.1, 3600))
+    health_failures = Count("so many failures in a row take it out", default=3, maximum=100)
+    health_successes = Count("so many passes in a row bring it back", default=2, maximum=100)
+    transport = Choice("KIND", "how it connects on this host: auto, tcp or unix", ("auto", "tcp", "unix"))
+    wait_for = Repeated("NAME[:PORT]", "hold its connects to this service until it is there")
+    wait_timeout = Duration("how long a connect is held at most", default=60.0, limits=(1e-9, 366 * 86400))
+    expose = Repeated("[[ADDRESS:]HOSTPORT:]PORT", "publish its port at a port of this host")
+    at = Repeated("gateways|HOST", "publish at all gateways, or at this one, instead of this host")
+    egress = Choice(
+        "RULE",
+        "to addresses outside AppSwitch: allow, gateway or deny (default: as `up --egress`)",
+        ("allow", "gateway", "deny"),
+    )
+
+    def __init__(self, given: Mapping[Field[Any], object]) -> None:
+        """`given`: the values as written, not yet validated. None means not given."""
+        self.given = {field: value for field, value in given.items() if value is not None}
+
+    @classmethod
+    def from_request(cls, request: Mapping[str, Any]) -> ProgramSpec:
+        """Unknown keys are ignored: see `switch.capabilities`."""
+        options = request.get("options", {})
+        return cls({field: (request if field in _TOP_LEVEL else options).get(field.key) for field in FIELDS})
+
+    def request(self) -> dict[str, Any]:
+        """Return the spec's part of a `register` request."""
+        options: dict[str, object] = {field.key: [] for field in FIELDS if isinstance(field, Repeated)}
+        options |= {field.key: field.encode(value) for field, value in self.given.items()}
+        return {field.key: options.pop(field.key, None) for field in _TOP_LEVEL} | {"options": options}
+
+
+FIELDS: tuple[Field[Any], ...] = tuple(field for field in vars(ProgramSpec).values() if isinstance(field, Field))
+#: A request has all other fields under "options".
+_TOP_LEVEL = (ProgramSpec.name, ProgramSpec.ip, ProgramSpec.hostname, ProgramSpec.tags)

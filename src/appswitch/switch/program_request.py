@@ -1,0 +1,126 @@
+"""Validates a `register` request: its `ProgramSpec`, command line and user. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from appswitch.model import exposure, health
+from appswitch.model.identity import (
+    TAG_COUNT_MOST,
+    Refusal,
+    Tags,
+    check_address,
+    check_name,
+    check_tags,
+)
+from appswitch.model.number import whole
+from appswitch.model.program_spec import ProgramSpec
+from appswitch.switch import publishing
+from appswitch.trap.options import ProgramOptions, WaitFor
+
+#: What is kept of a command line, for `appswitch ps`.
+COMMAND_KEPT = 4096
+#: The number that means nobody (setresuid(2)).
+_NO_USER = 2**32 - 1
+#: Characters of a hostname (HOST_NAME_MAX of <limits.h>).
+_HOSTNAME_MOST = 64
+#: Services that a program may wait for.
+WAITS = 64
+#: Ports of this host that a program may publish.
+EXPOSURES = 64
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """What `appswitch run` asks for, checked. `user`: for whom, if not for who asks; `hostname`: its own, if any."""
+
+    name: str | None
+    ip: bytes | None
+    tags: Tags
+    options: ProgramOptions
+    argv: tuple[str, ...]
+    user: int | None = None
+    hostname: str | None = None
+    #: Else the host's default holds.
+    chose_egress: bool = False
+
+
+def check_request(message: dict[str, Any]) -> Request:
+    """Validate a client's message, which may contain anything. Raises Refusal if it is invalid."""
+    argv, user = message.get("argv", []), message.get("user")
+    is_command = isinstance(argv, list) and all(isinstance(word, str) for word in argv)
+    if not is_command or not isinstance(message.get("options", {}), dict):
+        raise Refusal("the request is not as this switch knows it: use `appswitch run` of the same version")
+    if user is not None and (type(user) is not int or not 0 <= user < _NO_USER):
+        raise Refusal("the request's user is no number of a user: use `appswitch run` of the same version")
+    spec = ProgramSpec.from_request(message)
+    if len(spec.tags) > TAG_COUNT_MOST:
+        raise Refusal(f"{len(spec.tags)} tags are too many: give at most {TAG_COUNT_MOST}")
+    tags, options = check_tags(spec.tags), _options(spec)
+    anonymous = spec.name is None and spec.ip is None
+    if spec.expose and anonymous:
+        raise Refusal("--expose publishes a service, and a program without a name offers none: give it one with --name")
+    if len(spec.hostname or "") > _HOSTNAME_MOST:
+        raise Refusal(f"a hostname has {_HOSTNAME_MOST} characters at most: give a shorter one with --hostname=NAME")
+    hostname = None if spec.hostname is None else check_name(spec.hostname)
+    name = hostname if anonymous else spec.name
+    return Request(
+        None if name is None else check_name(name),
+        None if spec.ip is None else check_address(spec.ip),
+        tags,
+        options,
+        _shortened(argv),
+        user,
+        hostname,
+        ProgramSpec.egress in spec.given,
+    )
+
+
+def _options(spec: ProgramSpec) -> ProgramOptions:
+    if len(spec.wait_for) > WAITS:
+        raise Refusal(f"--wait-for: give at most {WAITS} names, as NAME or NAME:PORT")
+    if len(spec.expose) > EXPOSURES:
+        raise Refusal(f"--expose: give at most {EXPOSURES}, each as HOSTPORT:PORT")
+    at = publishing.check_at(spec.at)
+    if not at and any(text.lower().endswith("/udp") for text in spec.expose):
+        raise Refusal("--expose publishes UDP at gateways only: add --at gateways")
+    return ProgramOptions(
+        transport=spec.transport,
+        balance=spec.balance,
+        egress=spec.egress,
+        weight=spec.weight,
+        health=health.check_of(spec),
+        wait_for=tuple(map(_wait_for, spec.wait_for)),
+        wait_timeout=spec.wait_timeout,
+        expose=() if at else tuple(dict.fromkeys(map(exposure.parse, spec.expose))),
+        publish=publishing.check_ports(spec.expose) if at else (),
+        at=at,
+    )
+
+
+def _wait_for(text: str) -> WaitFor:
+    """A service as NAME or NAME:PORT; the address is not known yet."""
+    name, colon, port = text.partition(":")
+    number = whole(port, 1, 65535) if colon else 0
+    if number is None:
+        raise Refusal(f"--wait-for takes NAME or NAME:PORT with a port from 1 to 65535, not {text[:80]!r}")
+    try:
+        return WaitFor(check_name(name), number, b"")
+    except Refusal as refusal:
+        raise Refusal(f"--wait-for: {refusal}") from None
+
+
+def _shortened(argv: list[str]) -> tuple[str, ...]:
+    """So much of it as is kept, as texts that can be stored: an argument may be any bytes."""
+    kept, room = [], COMMAND_KEPT
+    for word in argv:
+        text = word[:room].encode(errors="backslashreplace").decode()
+        if len(word) > room:
+            kept.append(text + "…")
+            break
+        kept.append(text)
+        room -= len(word) + 1
+        if room < 0:
+            break
+    return tuple(kept)

@@ -1,0 +1,61 @@
+"""Flags, labels and requests mean the same, and all durations are written alike."""
+
+import json
+
+import pytest
+
+from appswitch.cli import options, run
+from appswitch.container import wishes
+from appswitch.model import duration
+from appswitch.model.identity import DEFAULT_RANGE, Refusal, check_range
+from appswitch.switch.container_runtime import _request_like
+from appswitch.switch.program_request import check_request
+from appswitch.switch.registry import Registry
+
+INHERITED = {"name": "web", "balance": "hash", "weight": "7", "transport": "tcp", "egress": "deny"}
+INHERITED |= {"wait-for": "db:5432", "wait-timeout": "1m30s"}
+GIVEN = INHERITED | {"expose": "8080:80", "health": "tcp", "health-timeout": "10 sec", "health-failures": "4"}
+
+
+def from_flags(given):
+    return run._spec(options.read(run.COMMAND, [f"--{key}={value}" for key, value in given.items()])).request()
+
+
+def from_labels(given):
+    return wishes.decide(wishes.Facts("unnamed", {f"appswitch.{key}": value for key, value in given.items()}))
+
+
+def test_flags_and_labels_make_the_request_that_released_switches_read():
+    expected = {"balance": "hash", "weight": "7", "transport": "tcp", "egress": "deny", "at": [], "expose": ["8080:80"]}
+    expected |= {"wait_for": ["db:5432"], "wait_timeout": "90"}
+    expected |= {"health": "tcp", "health_timeout": "10", "health_failures": "4"}
+    request = {"name": "web", "ip": None, "hostname": None, "tags": ["a=b"], "options": expected}
+    assert from_flags(GIVEN | {"tag": "a=b"}) == from_labels(GIVEN | {"tag.a": "b"}).request == request
+
+
+def test_options_are_stored_in_the_released_format():
+    expected = {"balance": "hash", "weight": 7, "transport": "tcp", "egress": "deny", "at": [], "publish": []}
+    expected |= {"wait_for": [["db", 5432, ""]], "wait_timeout": 90, "expose": [["", 8080, 80]]}
+    assert check_request(from_flags(GIVEN)).options.message() == expected | {"health": ["tcp", 0, "", 10, 10, 4, 2]}
+
+
+def test_an_exec_inherits_all_but_ports_and_health_check():
+    entry = Registry(check_range(DEFAULT_RANGE)).claim(check_request(from_flags(GIVEN)), uid=0, pid=1)
+    assert check_request(json.loads(json.dumps(_request_like(entry)))) == check_request(from_flags(INHERITED))
+
+
+@pytest.mark.parametrize("text", ["30", "30.0", " 30S ", "30 sec", ".5m", "0.5 min", "29s 1000ms", "0d0h0m30s"])
+def test_every_duration_takes_every_spelling(text):
+    checked = check_request({"options": {"wait_timeout": text, "health": "tcp", "health_interval": text}}).options
+    assert checked.wait_timeout == checked.health.interval == from_labels({"drain": text}).drain == 30
+    assert options.Values({"--since": [text]}, []).seconds("--since", 0, 60) == 30
+
+
+def test_long_units():
+    assert duration.parse("2d1h", 0, 1e6) == 49 * 3600
+
+
+@pytest.mark.parametrize("text", ["", "s", "-1", "nan", "1e3", "1m30", "1 2", "1.2.3s", "3w", "1s" * 5, "0", "367d"])
+def test_an_invalid_duration_is_reported_as_written(text):
+    with pytest.raises(Refusal, match=f"^--wait-timeout takes .*, not {text!r}$"):
+        check_request(from_flags({"wait-timeout": text}))
