@@ -17,7 +17,8 @@ from appswitch.model.service import program_of
 from appswitch.switch import published_ports, publishing, unit_filters, wire
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.policy import exchange, users
-from appswitch.switch.registry import Entry, Request, check_request
+from appswitch.switch.program_request import Request, check_request
+from appswitch.switch.registry import Entry
 from appswitch.switch.supervisor import containers, descriptors, introductions
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.cluster import Cluster
@@ -98,7 +99,7 @@ class Programs:
         self._keeper.put("numbers", {"next": entry.number + 1})
         self._control.renew(client)
         warnings = slips(key for key, _ in entry.identity.tags)
-        warnings += publishing.warnings(entry, self._run_dir.table)
+        warnings += publishing.warnings(entry.options.at, self._run_dir.table)
         warnings += unit_filters.warnings(systemd_units.of_process(pid), entry.options)
         for sentence in warnings if container else ():  # no engine would show it
             log.warning("%s: %s", entry.identity.label, sentence)
