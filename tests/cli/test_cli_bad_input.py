@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from appswitch.cli import config, options, plan, up
 from appswitch.cli import main as cli_main
 from appswitch.cli.options import Command, UsageError
+from appswitch.cli.settings import SETTINGS
 from appswitch.model import number
 from appswitch.model.identity import Refusal, check_address, check_name, check_tags
 from appswitch.switch import membership
@@ -99,7 +100,7 @@ def test_any_wish_for_a_cluster_is_granted_or_refused(given: dict[str, str]) -> 
     told(lambda: membership.resolve(Wish(**given), None, lambda: "this-host"))
 
 
-SETTINGS = [option.name.removeprefix("--") for option in config.SETTINGS]
+SETTINGS = [option.name.removeprefix("--") for option in SETTINGS]
 
 
 @given(st.dictionaries(st.sampled_from(SETTINGS), NEARLY))

@@ -5,10 +5,11 @@ from pathlib import Path
 import pytest
 
 from appswitch.cli import config, options, plan, running_settings, saved_settings, up
+from appswitch.cli.settings import SWITCH_OPTIONS, Settings
 from appswitch.switch.paths import RunDir
 
 
-def given(folder: Path, text: str) -> config.Settings:
+def given(folder: Path, text: str) -> Settings:
     """`text` has flags, VARIABLE=value, and setting=value for the file, or other:setting=value for another file."""
     flags = [word for word in text.split() if word.startswith("--")]
     pairs = dict(word.removeprefix("other:").split("=") for word in text.split() if word not in flags)
@@ -47,7 +48,7 @@ def test_every_option_is_restored_and_compared(tmp_path: Path) -> None:
         "--resolver=127.0.0.9 --egress-gateway --gateway=lo --gateway-allow=7 --gateway-connections=3 --metrics=9742 "
         "--proxy-protocol=192.0.2.0/24 --log-level=debug"
     )
-    run_dir, names = RunDir(str(tmp_path)), {option.name[2:] for option in config.SWITCH_OPTIONS}
+    run_dir, names = RunDir(str(tmp_path)), {option.name[2:] for option in SWITCH_OPTIONS}
 
     def start(text: str, saved: dict) -> running_settings.Running:
         settings, saved, *_ = saved_settings.merge(given(tmp_path, text), saved)

@@ -9,6 +9,7 @@ import pytest
 
 from appswitch.cli import config, options
 from appswitch.cli.options import UsageError
+from appswitch.cli.settings import SETTINGS, Settings, meaning_of
 from appswitch.cluster.token import Token, encode
 from appswitch.switch.paths import SwitchError
 from support import modes
@@ -67,9 +68,7 @@ def file(tmp_path: Path) -> Path:
     return path
 
 
-def collect(
-    file: Path, flags: dict[str, list[str]] | None = None, environ: dict[str, str] | None = None
-) -> config.Settings:
+def collect(file: Path, flags: dict[str, list[str]] | None = None, environ: dict[str, str] | None = None) -> Settings:
     words = [f"--{name}={text}" for name, texts in (flags or {}).items() for text in texts]
     values = options.read(config.COMMAND, [f"--config={file}", *words, "show"])
     assert values is not None
@@ -161,7 +160,7 @@ def test_a_secret_that_others_can_read_is_told(
 
 
 def test_every_setting_has_a_meaning() -> None:
-    assert all(config._meaning(option.name.removeprefix("--")).takes for option in config.SETTINGS)
+    assert all(meaning_of(option.name.removeprefix("--")).takes for option in SETTINGS)
 
 
 # by real processes ---------------------------------------------------------------------------------------------

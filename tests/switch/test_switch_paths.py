@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.switch import client, daemon, paths
+from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.paths import RunDir, SwitchError
 
 UID = os.geteuid()
@@ -104,7 +105,7 @@ def test_a_new_switch_clears_what_a_dead_one_left_and_keeps_its_log(tmp_path: Pa
     assert lock is not None
     assert sorted(os.listdir(run_dir.path)) == ["notes", "switch.lock", "switch.log.old"]
     assert Path(run_dir.log + ".old").read_text() == "last words"
-    paths.remove(run_dir, lock)
+    remove_run_dir(run_dir, lock)
     assert os.listdir(run_dir.path) == ["notes"]
     os.close(lock)
 
@@ -113,11 +114,11 @@ def test_a_directory_that_is_another_switchs_by_now_is_left_alone(tmp_path: Path
     run_dir = RunDir(str(tmp_path / "run"))
     old = daemon.occupy(run_dir, UID)
     assert old is not None
-    paths.remove(run_dir, old)
+    remove_run_dir(run_dir, old)
     assert not os.path.exists(run_dir.path)
     new = daemon.occupy(run_dir, UID)
     assert new is not None
-    paths.remove(run_dir, old)
+    remove_run_dir(run_dir, old)
     assert os.path.exists(run_dir.lock)
     os.close(old)
     os.close(new)
@@ -215,6 +216,6 @@ def test_a_file_that_a_query_makes_meanwhile_goes_too(tmp_path: Path, monkeypatc
         os.rmdir(path)
 
     monkeypatch.setattr(os, "rmdir", too_late)
-    paths.remove(run_dir, lock)
+    remove_run_dir(run_dir, lock)
     os.close(lock)
     assert not os.path.exists(run_dir.path)

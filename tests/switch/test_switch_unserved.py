@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from appswitch.switch import daemon, paths
+from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.paths import RunDir
 from appswitch.switch.unserved_programs import match
 from appswitch.table import store
@@ -46,7 +47,7 @@ def test_a_table_that_a_crash_has_damaged_is_in_nobodys_way(tmp_path: Path) -> N
         os.close(lock)
     lock = daemon.occupy(run_dir, os.geteuid())
     assert lock is not None
-    paths.remove(run_dir, lock)
+    remove_run_dir(run_dir, lock)
     os.close(lock)
     assert list(tmp_path.iterdir()) == []
 

@@ -11,11 +11,11 @@ from importlib import import_module
 import appswitch
 from appswitch import __version__
 from appswitch.cli import plan, running_settings
-from appswitch.cli.config import Settings
 from appswitch.cli.main import tell, warn
 from appswitch.cli.options import Values
 from appswitch.cli.running_settings import Comparison, Running
 from appswitch.cli.saved_settings import shown
+from appswitch.cli.settings import Settings
 from appswitch.cluster import token
 from appswitch.switch import client
 from appswitch.switch.kept import EARLIER, FORMAT

@@ -14,6 +14,7 @@ from pathlib import Path
 from appswitch.cli import config
 from appswitch.cli.main import warn
 from appswitch.cli.options import RUN_DIR, Command, Values
+from appswitch.cli.settings import Settings
 from appswitch.cli.starting import own_command
 from appswitch.linux import journal, storage
 from appswitch.switch import client, logfile, membership, paths
@@ -68,7 +69,7 @@ def _start(values: Values, run_dir: RunDir) -> str:
     return f"up in {run_dir}"
 
 
-def _up_options(settings: config.Settings, run_dir: RunDir) -> list[str]:
+def _up_options(settings: Settings, run_dir: RunDir) -> list[str]:
     if (connection := client.connect(run_dir, uid=os.geteuid())) is not None:
         connection.close()
         return ["--keep-settings"]

@@ -6,9 +6,10 @@ import os
 from dataclasses import asdict, replace
 
 from appswitch.cli.ask import switch
-from appswitch.cli.config import CONFIG, NODE_OPTIONS, collect
+from appswitch.cli.config import CONFIG, collect
 from appswitch.cli.main import tell
 from appswitch.cli.options import RUN_DIR, Command, UsageError, Values
+from appswitch.cli.settings import NODE_OPTIONS
 
 
 def main(values: Values) -> int:

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from importlib import import_module
 
 from appswitch.cli import options, which_switch
-from appswitch.cli.options import Command, UsageError
+from appswitch.cli.options import VARIABLES, Command, UsageError
 from appswitch.linux import arch, features
 from appswitch.switch import paths
 from appswitch.switch.paths import SwitchError
@@ -60,8 +60,6 @@ _ELSEWHERE = {
     "dig": "resolve",
     "lookup": "resolve",
 }
-#: What the names of AppSwitch's variables in the environment begin with.
-VARIABLES = "APPSWITCH_"
 _DEBUG = f"{VARIABLES}DEBUG"
 #: Those that are no setting's.
 OTHER_VARIABLES = frozenset({paths.ENVIRONMENT, features.ENVIRONMENT, f"{VARIABLES}CONFIG", _DEBUG})
@@ -141,9 +139,9 @@ def _tell_mistyped_variables(command: Command) -> None:
     """Not by `run`, whose standard error is its program's; the `up` that it starts does."""
     there = {name for name in os.environ if name.startswith(VARIABLES)} - OTHER_VARIABLES
     if there and command.name != "run":
-        from appswitch.cli.config import mistyped  # here, for few have any
+        from appswitch.cli.settings import mistyped  # here, for few have any
 
-        for sentence in mistyped(there):
+        for sentence in mistyped(there, OTHER_VARIABLES):
             warn(sentence)
 
 

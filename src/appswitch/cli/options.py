@@ -6,6 +6,8 @@ Small, because `appswitch run` waits for its import.
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
+#: What the names of AppSwitch's variables in the environment begin with.
+VARIABLES = "APPSWITCH_"
 RUN_DIR_HELP = "directory of the switch (default: $APPSWITCH_RUN_DIR, else your own switch's)"
 
 

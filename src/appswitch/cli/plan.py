@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 from dataclasses import replace
 from ipaddress import IPv4Network
-from typing import TYPE_CHECKING
 
 from appswitch.cli.meanings import group_id
+from appswitch.cli.settings import Settings as Given
 from appswitch.cluster import token, underlay
 from appswitch.cluster.serf import OFF
 from appswitch.linux import addresses
@@ -20,9 +20,6 @@ from appswitch.switch.paths import RunDir
 from appswitch.switch.registry import PER_USER
 from appswitch.switch.settings import Settings
 from appswitch.trap.options import ALLOW
-
-if TYPE_CHECKING:
-    from appswitch.cli.config import Settings as Given
 
 _GROUP = "appswitch"
 

@@ -10,7 +10,7 @@ from ipaddress import IPv4Network
 from typing import Any, NamedTuple
 
 from appswitch.cli import plan, saved_settings
-from appswitch.cli.config import Settings as Given
+from appswitch.cli.settings import Settings as Given
 from appswitch.model.identity import DEFAULT_RANGE
 from appswitch.switch import address_range, capabilities, client, membership
 from appswitch.switch.membership import SavedOption

@@ -6,12 +6,10 @@ An option holds until it is given another value, is reset, or is removed from th
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
+from appswitch.cli.settings import Settings
 from appswitch.switch.membership import SavedOption
-
-if TYPE_CHECKING:
-    from appswitch.cli.config import Settings
 
 ALL = "all"
 

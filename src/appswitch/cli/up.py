@@ -10,10 +10,12 @@ from dataclasses import replace
 from appswitch.cli import already_up, config, plan, saved_settings, starting
 from appswitch.cli.main import leave_out_features, tell
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
+from appswitch.cli.settings import JOIN, NODE_OPTIONS, SETTINGS, SWITCH_OPTIONS
 from appswitch.launch import confine
 from appswitch.linux import features, probe
 from appswitch.linux.features import FEATURES
-from appswitch.switch import address_range, client, daemon, membership, paths, unserved_programs
+from appswitch.switch import address_range, client, daemon, membership, unserved_programs
+from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.paths import RunDir, SwitchError
 
 #: Seconds that another switch, on its way up or down, is waited for.
@@ -23,7 +25,7 @@ _RESET = Option(
     "--reset",
     "NAME",
     "do not restore this option of the last start, such as gateway; or all",
-    (*(option.name.removeprefix("--") for option in config.SWITCH_OPTIONS), saved_settings.ALL),
+    (*(option.name.removeprefix("--") for option in SWITCH_OPTIONS), saved_settings.ALL),
     many=True,
 )
 
@@ -47,7 +49,7 @@ def main(values: Values) -> int:
         switch = plan.member(plan.switch(settings, run_dir, uid), settings)
         switch = replace(switch, missing=_missing(uid), options=merged.options)
     except BaseException:
-        paths.remove(run_dir, lock)
+        remove_run_dir(run_dir, lock)
         raise
     if switch.cluster is not None:
         line += f" This host is {switch.cluster.name} in the cluster {switch.cluster.label}."
@@ -78,13 +80,13 @@ def main(values: Values) -> int:
     try:
         daemon.serve(switch, lock, level, ready)
     except SwitchError:
-        paths.remove(run_dir, lock)
+        remove_run_dir(run_dir, lock)
         raise
     return 0
 
 
 def _check_usage(values: Values) -> None:
-    for option in (*config.SETTINGS, _RESET):
+    for option in (*SETTINGS, _RESET):
         if values.flag("--keep-settings") and values.flag(option.name):
             raise UsageError(f"--keep-settings and {option.name} exclude each other")
 
@@ -136,9 +138,9 @@ COMMAND = Command(
         Option("--upgrade", "", "have this version replace the one that is up; programs do not notice"),
         Option("--keep-settings", "", "if a switch is up, do not compare it with the file and the environment"),
         _RESET,
-        *config.NODE_OPTIONS,
-        config.JOIN,
-        *config.SWITCH_OPTIONS,
+        *NODE_OPTIONS,
+        JOIN,
+        *SWITCH_OPTIONS,
         config.CONFIG,
         RUN_DIR,
     ),

@@ -14,6 +14,7 @@ from functools import partial
 from appswitch import __version__
 from appswitch.linux import priority
 from appswitch.switch import control_groups, logfile, paths, unserved_programs
+from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.keeper import Keeper, inherited, tell
 from appswitch.switch.kept import Item, Kept, Line
 from appswitch.switch.paths import RunDir, SwitchError
@@ -167,7 +168,7 @@ def _be_daemon(settings: Settings, lock: int, level: int, report: int) -> None:
         serve(settings, lock, level, ready)
         code = 0
     except SwitchError as error:
-        paths.remove(settings.run_dir, lock)
+        remove_run_dir(settings.run_dir, lock)
         _report(report, str(error))
     except Exception as error:
         log.exception("the switch has failed")

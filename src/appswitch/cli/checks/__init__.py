@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from appswitch.cli.config import Settings
+from appswitch.cli.settings import Settings
 from appswitch.switch.paths import RunDir
 
 OK, NOTE, PROBLEM = "ok", "note", "problem"
