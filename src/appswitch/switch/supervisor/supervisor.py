@@ -22,6 +22,7 @@ from appswitch import __version__
 from appswitch.model.identity import DOMAIN
 from appswitch.relay.resolver_file import ResolverFile
 from appswitch.switch import capabilities, paths, wire
+from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.kept import Kept, Line
 from appswitch.switch.loop import Loop
 from appswitch.switch.paths import SwitchError
@@ -192,7 +193,7 @@ class Supervisor:
         self._loop.call(partial(adoption.leave_programs, self._context))
         log.info("the switch is down")
         self._api.close()
-        paths.remove(self._run_dir, self._lock)
+        remove_run_dir(self._run_dir, self._lock)
         self._keeper.say("over")
 
     def _sign(self) -> None:
