@@ -26,7 +26,7 @@ struct call call_from(Object program, Object object)
         fields[at] = as_unsigned(item(object, at));
     struct call call = {
         .program = program,
-        .listener = (int)GET_INT(program, listener),
+        .listener = (int)GET_INT(GET(program, generator), fd),
         .raw = {fields[ID], (uint32_t)fields[THREAD], (uint32_t)fields[FLAGS],
                 {(int)fields[NUMBER], (uint32_t)fields[ARCH], fields[PLACE], {0}}},
     };

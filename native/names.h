@@ -7,7 +7,7 @@
         X(receiver) X(remote_connects) X(source_ports) X(table) X(table_waiters) X(accepted) \
     /* Events */ X(_at_rest) X(_begin) X(_callbacks) X(_epoll) X(_nothing) X(_serve_timers) X(_timers) X(guard) \
     /* Program */ X(_fdinfo) X(_groups) X(_namespace) X(_pidfds) X(acceptors) X(copy) X(description) X(epolls) \
-        X(group) X(identity) X(listener) X(number) X(options) X(refused) X(touch) X(touched) X(acting_uid) \
+        X(generator) X(group) X(identity) X(listener) X(number) X(options) X(refused) X(touch) X(touched) X(acting_uid) \
     /* Epolls */ X(_large) X(_round) X(spares) \
     /* ProgramOptions, Identity */ X(transport) X(wait_for) X(tags) X(uid) \
     /* Decisions, Balancer, Reach */ X(balancer) X(_known) X(count) X(order) X(destination) X(instances) X(source) \
@@ -33,4 +33,4 @@
         X(SEND_BUFFER) X(SHORTEST) X(TCP_ONLY) X(Call) X(End) X(Note) X(Reach) X(WaitingCall) X(acceptor_for) \
         X(arrival) X(at_accept) X(exchange_dups) X(follow_remote) X(go_on_remote) X(host_family) X(inherit) X(kills) \
         X(meant) X(memory) X(never_lent) X(pattern) X(put_back) X(real_address) X(remote_options) X(swap_dups) \
-        X(to_waiting_call) X(unix_is_wanted) X(unix_options) X(wait_in_accept) X(Program)
+        X(to_waiting_call) X(unix_is_wanted) X(unix_options) X(wait_in_accept) X(CoreGenerator)

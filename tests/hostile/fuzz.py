@@ -35,6 +35,7 @@ from appswitch.model.identity import Identity
 from appswitch.table import counters
 from appswitch.table.store import Table
 from appswitch.trap.calls import HANDLERS
+from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.options import DENY, ProgramOptions, WorkerSettings
 from appswitch.trap.program import Program
 from appswitch.trap.reactions import ListenerReactions
@@ -374,10 +375,10 @@ class Bench:
     def _program(self, **options: Any) -> Program:
         self._number += 1
         identity = Identity("fuzz", pack(VIP), (), os.geteuid(), True)
-        listener = os.open(os.devnull, os.O_RDONLY)
+        generator = SeccompGenerator(os.open(os.devnull, os.O_RDONLY))
         diag, *acceptors = (os.dup(fd) for fd in self.inhabitant.given)
         made = Program(
-            self._number, identity, replace(ProgramOptions(egress=DENY), **options), listener, diag, acceptors
+            self._number, identity, replace(ProgramOptions(egress=DENY), **options), generator, diag, acceptors
         )
         self.worker.programs[made.number] = made
         return made

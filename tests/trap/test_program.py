@@ -2,19 +2,24 @@
 
 import ctypes
 import os
+import re
 import threading
 from collections import OrderedDict
+from pathlib import Path
 
 import pytest
 
+from appswitch import trap
 from appswitch.linux.seccomp import Call
+from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.program import Program
 
 
 def test_nothing_is_taken_for_a_call_that_is_over() -> None:
     """Its thread may have another's id by then, or use that memory for something else."""
     program = Program.__new__(Program)
-    program.listener = -1  # nobody waits for an answer there
+    program.generator = SeccompGenerator(os.open(os.devnull, os.O_RDONLY))
+    program.generator.close()  # nobody waits for an answer there
     program._pidfds = OrderedDict()
     over = Call(1, threading.get_native_id(), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0)
     before = os.listdir("/proc/self/fd")
@@ -24,3 +29,9 @@ def test_nothing_is_taken_for_a_call_that_is_over() -> None:
     with pytest.raises(FileNotFoundError):
         program.read(over, ctypes.addressof(memory), 4)
     assert os.listdir("/proc/self/fd") == before
+
+
+def test_only_the_generator_uses_seccomp() -> None:
+    root = Path(trap.__file__).parent
+    direct = re.compile(r"seccomp\.[a-z_]+\(|procmem\.write\(|linux\.seccomp import (?!Call$)", re.MULTILINE)
+    assert [path for path in root.rglob("*.py") if direct.search(path.read_text())] == [root / "generators/seccomp.py"]

@@ -6,7 +6,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from appswitch.linux import seccomp
 from appswitch.table.counters import Counters
 from appswitch.trap.events import Events
 from appswitch.trap.waiting_calls import Pending, unanswered
@@ -22,11 +21,11 @@ ENDS = {
 
 
 @pytest.mark.parametrize("how", ENDS)
-def test_it_ends_once(tmp_path, monkeypatch, request, how):
+def test_it_ends_once(tmp_path, request, how):
     said, made, file = [], {1}, str(tmp_path / "pending")
-    monkeypatch.setattr(seccomp, "valid", lambda _, call_id: call_id in made)
+    generator = SimpleNamespace(valid=lambda call: call.id in made)
     program = SimpleNamespace(
-        number=1, listener=0, reply=lambda _: said.append(0), fail=lambda _, code: said.append(code)
+        number=1, generator=generator, reply=lambda _: said.append(0), fail=lambda _, code: said.append(code)
     )
     events, awake, ready = Events(Counters(str(tmp_path / "counters"))), os.eventfd(1), os.eventfd(1)
     request.addfinalizer(lambda: (os.close(awake), os.close(ready)))

@@ -23,6 +23,7 @@ from appswitch.table import counters
 from appswitch.trap import epolls, handoff, options, real_port, remote_connect, sigpipe, sockets, waiting_calls
 from appswitch.trap import memory as worker_memory
 from appswitch.trap.calls import accept, connect, listen, waiting
+from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.program import Program, as_int, read_options
 from appswitch.trap.sockets import Options
 from appswitch.trap.transports import dups, remote, tcp, unix
@@ -31,6 +32,7 @@ from appswitch.trap.worker import Worker
 
 Call = seccomp.Call
 End = sockets.End
+CoreGenerator = SeccompGenerator
 Note = handoff.Note
 Reach = resolve.Reach
 WaitingCall = waiting_calls.WaitingCall

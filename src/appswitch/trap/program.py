@@ -1,4 +1,4 @@
-"""One program under AppSwitch, as its trap worker knows it: its listener, its threads' descriptors, its answers."""
+"""One program under AppSwitch, as its trap worker knows it: its generator, its threads' descriptors, its answers."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from collections import OrderedDict
 from collections.abc import Iterable
 from socket import SOL_SOCKET, socket
 
-from appswitch.linux import pidfd, procfs, procmem, seccomp, sock_diag
+from appswitch.linux import pidfd, procfs, procmem, sock_diag
 from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_COOKIE, SO_NETNS_COOKIE
@@ -18,6 +18,7 @@ from appswitch.linux.view import View, view
 from appswitch.model.identity import Identity
 from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.epolls import Epolls
+from appswitch.trap.generators.base import Generator
 from appswitch.trap.options import ProgramOptions
 from appswitch.trap.port_range import open_range
 
@@ -71,21 +72,21 @@ class Program:
 
     # Those that the compiled core reads at each call.
     __slots__ = ("__dict__", "_fdinfo", "_groups", "_namespace", "_pidfds", "accepted", "acceptors", "epolls",
-                 "identity", "listener", "number", "options", "refused", "touched")  # fmt: skip
+                 "generator", "identity", "number", "options", "refused", "touched")  # fmt: skip
 
     def __init__(
         self,
         number: int,
         identity: Identity,
         options: ProgramOptions,
-        listener: int,
+        generator: Generator,
         diag: int,
         acceptors: list[int],
     ) -> None:
         self.number = number
         self.identity = identity
         self.options = options
-        self.listener = listener
+        self.generator = generator
         self.diag = socket(fileno=diag)
         self.acceptors: dict[tuple[int, bool], socket] = {}
         for fd in acceptors:
@@ -127,8 +128,7 @@ class Program:
         self.epolls.close()
         if self._port_range >= 0:
             os.close(self._port_range)
-        os.close(self.listener)
-        self.listener = -1
+        self.generator.close()
         for sock in (self.diag, *self.acceptors.values()):
             sock.close()
 
@@ -161,7 +161,7 @@ class Program:
             self._groups.pop(tid, None)
             self.epolls.forget(tid)
         handle = pidfd.open_thread(tid)
-        if not seccomp.valid(self.listener, call.id):
+        if not self.generator.valid(call):
             os.close(handle)
             raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))
         self._pidfds[tid] = handle
@@ -192,7 +192,7 @@ class Program:
     def read(self, call: Call, address: int, length: int) -> bytes:
         """Exactly so many bytes; OSError EFAULT when they are not there, ENOENT when the call is gone."""
         data = procmem.read(call.tid, address, length)
-        if not seccomp.valid(self.listener, call.id):
+        if not self.generator.valid(call):
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
         return data
 
@@ -208,7 +208,7 @@ class Program:
 
     def write(self, call: Call, address: int, data: bytes) -> None:
         """OSError EFAULT when there is no such memory, ENOENT when the call is gone."""
-        procmem.write(call.tid, self.listener, call.id, address, data)
+        self.generator.write(call, address, data)
 
     def write_sized(self, call: Call, address: int, size_address: int, data: bytes) -> None:
         """As the kernel returns addresses: truncated to the caller's size, the true size written back."""
@@ -219,7 +219,7 @@ class Program:
 
     def write_two(self, call: Call, address: int, data: bytes, address2: int, data2: bytes) -> None:
         """As `write`, at two places in one step."""
-        procmem.write(call.tid, self.listener, call.id, address, data, address2, data2)
+        self.generator.write(call, address, data, address2, data2)
 
     def status_flags(self, call: Call, number: int) -> int:
         """The open flags of the caller's descriptor, O_NONBLOCK and O_CLOEXEC among them."""
@@ -296,17 +296,17 @@ class Program:
     # answers ----------------------------------------------------------------------------------------
 
     def reply(self, call: Call, value: int = 0) -> bool:
-        return seccomp.answer(self.listener, call.id, value)
+        return self.generator.reply(call, value)
 
     def fail(self, call: Call, code: int) -> bool:
-        return seccomp.answer(self.listener, call.id, 0, code)
+        return self.generator.reply(call, 0, code)
 
     def proceed(self, call: Call) -> bool:
         """The kernel does it natively, on a socket of the program's own empty namespace or on none of ours."""
-        return seccomp.proceed(self.listener, call.id)
+        return self.generator.proceed(call)
 
     def replace(self, call: Call, ours: int, number: int, cloexec: bool) -> None:
-        seccomp.replace_fd(self.listener, call.id, ours, number, cloexec)
+        self.generator.replace(call, ours, number, cloexec)
 
     def exchange(self, call: Call, number: int, old: int, new: int) -> None:
         """Put `new` at the caller's `number` and at every other of its process that has `old`, also in its epolls."""
@@ -319,7 +319,7 @@ class Program:
             self.epolls.move(call, n, old, new)
 
     def hand_over(self, call: Call, ours: int, cloexec: bool) -> None:
-        seccomp.hand_over(self.listener, call.id, ours, cloexec)
+        self.generator.hand_over(call, ours, cloexec)
 
     def tcp_cookies(self) -> set[int] | None:
         """The TCP sockets in the program's namespace; None when that cannot be told now, or is kept from us."""

@@ -17,7 +17,6 @@ from dataclasses import dataclass
 from socket import SOL_SOCKET
 from typing import Final
 
-from appswitch.linux import seccomp
 from appswitch.linux.seccomp import Call
 from appswitch.linux.storage import reserve
 from appswitch.linux.view import View
@@ -76,7 +75,7 @@ class WaitingCall:
 
     def is_made(self) -> bool:
         """Does its thread still wait for the answer? If not, it is cancelled now."""
-        if not self.done and not seccomp.valid(self.program.listener, self.call.id):
+        if not self.done and not self.program.generator.valid(self.call):
             self.cancel()
         return not self.done
 

@@ -1,4 +1,4 @@
-"""A program that is traced: every answer passes here, be it at once or later, and becomes a line when it is given."""
+"""Wraps a program's generator: every answer passes here, at once or later, and becomes a line of the trace."""
 
 from __future__ import annotations
 
@@ -6,9 +6,8 @@ import datetime
 import errno
 import time
 from dataclasses import dataclass
-from typing import Any
 
-from appswitch.linux import procmem, seccomp, sockaddr
+from appswitch.linux import procmem, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.view import release, view
 from appswitch.model.address import show
@@ -49,57 +48,57 @@ class _Open:
     written: bytes = b""
 
 
-class TracedProgram(Program):
-    """Tells its calls to a sink. `begin` must be told of each before its handler is. `handle` is the worker's watch."""
+class TracingGenerator:
+    """A `Generator` that wraps the program's current one and writes its calls to a sink."""
 
-    handle: int
-
-    def __init__(self, *what: Any, worker: Worker, sink: Sink) -> None:
-        super().__init__(*what)
+    def __init__(self, program: Program, worker: Worker, sink: Sink) -> None:
+        self._program = program
+        self._inner = inner = program.generator
+        self.fd, self.has_unanswered = inner.fd, inner.has_unanswered
+        self.valid, self.replace = inner.valid, inner.replace
         self._worker = worker
         self._sink = sink
         self._open: dict[int, _Open] = {}
         self._looking = False
 
-    def begin(self, call: Call) -> None:
-        """A call was received."""
+    def receive(self) -> Call | None:
+        if (call := self._inner.receive()) is None:
+            return None
         self._is_over(call.tid)
         self._open[call.tid] = _Open(call, time.monotonic(), _given(call))
         if not self._looking:
             self._looking = True
             self._worker.events.after(time.monotonic() + _LOOK_EVERY, self._look)
+        return call
 
     def close(self) -> None:
         for tid in list(self._open):
             self._is_over(tid)
         self._sink.close()
-        super().close()
+        self._inner.close()
 
     # answers ----------------------------------------------------------------------------------------
 
-    def write_two(self, call: Call, address: int, data: bytes, address2: int, data2: bytes) -> None:
-        super().write_two(call, address, data, address2, data2)
-        if (found := self._found(call)) is not None:
+    def write(self, call: Call, address: int, data: bytes, address2: int = 0, data2: bytes = b"") -> None:
+        self._inner.write(call, address, data, address2, data2)
+        if data2 and (found := self._found(call)) is not None:  # a result with its length
             found.written = data
 
-    def reply(self, call: Call, value: int = 0) -> bool:
-        line = self._line(call, str(value), 0)
-        return self._answered(call, line, super().reply(call, value))
-
-    def fail(self, call: Call, code: int) -> bool:
-        line = self._line(call, words.error_text(code), code)
-        return self._answered(call, line, super().fail(call, code))
+    def reply(self, call: Call, value: int, error: int = 0) -> bool:
+        line = self._line(call, words.error_text(error) if error else str(value), error)
+        return self._answered(call, line, self._inner.reply(call, value, error))
 
     def proceed(self, call: Call) -> bool:
         line = self._line(call, "?", None)
-        return self._answered(call, line, super().proceed(call))
+        return self._answered(call, line, self._inner.proceed(call))
 
-    def hand_over(self, call: Call, ours: int, cloexec: bool) -> None:
+    def hand_over(self, call: Call, ours: int, cloexec: bool) -> int:
         end = self._worker.ends.get(cookie_of(view(ours)))
         line = self._line(call, "{number}", 0, end)
-        number = seccomp.hand_over(self.listener, call.id, ours, cloexec)
+        number = self._inner.hand_over(call, ours, cloexec)
         if line is not None:
             self._answered(call, line.replace("{number}", str(number)), True)
+        return number
 
     # lines ------------------------------------------------------------------------------------------
 
@@ -141,7 +140,7 @@ class TracedProgram(Program):
 
     def _look(self) -> None:
         for tid, found in list(self._open.items()):
-            if not seccomp.valid(self.listener, found.call.id):
+            if not self.valid(found.call):
                 self._is_over(tid)
         self._looking = bool(self._open)
         if self._looking:
@@ -162,20 +161,20 @@ class TracedProgram(Program):
             return "answered by the switch"
         if code in (0, errno.EINPROGRESS) and (way := self._way(found.call, address)):
             return way
-        decision = self._worker.decide(self, *address)
+        decision = self._worker.decide(self._program, *address)
         if isinstance(decision, Deny):
             return f"denied: {decision.rule}"
         if isinstance(decision, Reach):
             return "all instances failed" if code not in (0, errno.EINPROGRESS) else ""
         if isinstance(decision, Refuse):
             return "nothing listens there"
-        if self.options.egress == options.DENY:
+        if self._program.options.egress == options.DENY:
             return "denied: --egress deny"
         return "nobody has this virtual IP" if address[0] in self._worker.virtual else "egress"
 
     def _is_nested(self, call: Call) -> bool:
         try:
-            sock = self.borrow(call, call.a0)
+            sock = self._program.borrow(call, call.a0)
         except (Failure, OSError):
             return False
         try:
@@ -188,7 +187,7 @@ class TracedProgram(Program):
     def _way(self, call: Call, address: tuple[bytes, int]) -> str:
         """By what transport, and to whom; "" when it is no connection of ours."""
         try:
-            sock = self.borrow(call, call.a0)
+            sock = self._program.borrow(call, call.a0)
         except (Failure, OSError):
             return ""
         try:

@@ -1,0 +1,48 @@
+"""The interface between the call handlers and the mechanism that traps calls."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from appswitch.linux.seccomp import Call
+
+
+class Generator(Protocol):
+    """Delivers one program's calls and their answers. No method may block the worker.
+
+    A call is gone once its thread is interrupted or ends, which can happen at any moment.
+    """
+
+    @property
+    def fd(self) -> int:
+        """Readable while there is a call to receive; hangs up when the program's last process has ended."""
+
+    def receive(self) -> Call | None:
+        """Return the next call, or None if it is already gone. Raises OSError."""
+
+    def has_unanswered(self) -> bool:
+        """Whether any worker, including a dead one, has received a call and not answered it."""
+
+    def valid(self, call: Call) -> bool:
+        """Whether the thread still waits for the answer."""
+
+    def write(self, call: Call, address: int, data: bytes, address2: int = 0, data2: bytes = b"") -> None:
+        """Write to one or two places in the caller's memory. Raises OSError: EFAULT, or ENOENT if the call is gone."""
+
+    def reply(self, call: Call, value: int, error: int = 0) -> bool:
+        """Answer with a value or an errno. Returns False if the call is gone."""
+
+    def proceed(self, call: Call) -> bool:
+        """Let the kernel execute the call. Returns False if the call is gone."""
+
+    def replace(self, call: Call, ours: int, number: int, cloexec: bool) -> None:
+        """Put a copy of our descriptor at the caller's `number`, without answering. Raises OSError."""
+
+    def hand_over(self, call: Call, ours: int, cloexec: bool) -> int:
+        """Atomically give the caller a copy of our descriptor and answer with its number, which is returned.
+
+        Raises OSError if nothing was given: EMFILE, or ENOENT or ESRCH if the call is gone.
+        """
+
+    def close(self) -> None:
+        """Afterwards every call counts as gone."""

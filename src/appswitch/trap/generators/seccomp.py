@@ -1,0 +1,46 @@
+"""Traps by seccomp user notification. native/notify.c does the same for the compiled core."""
+
+from __future__ import annotations
+
+import os
+
+from appswitch.linux import procmem, seccomp
+from appswitch.linux.seccomp import Call
+
+
+class SeccompGenerator:
+    """A `Generator` that owns the listener of a program's filter."""
+
+    __slots__ = ("fd",)
+
+    def __init__(self, listener: int) -> None:
+        self.fd = listener
+        seccomp.prefer_sync_wake_up(listener)
+
+    def receive(self) -> Call | None:
+        return seccomp.receive(self.fd)
+
+    def has_unanswered(self) -> bool:
+        return seccomp.any_received(self.fd)
+
+    def valid(self, call: Call) -> bool:
+        return seccomp.valid(self.fd, call.id)
+
+    def write(self, call: Call, address: int, data: bytes, address2: int = 0, data2: bytes = b"") -> None:
+        procmem.write(call.tid, self.fd, call.id, address, data, address2, data2)
+
+    def reply(self, call: Call, value: int, error: int = 0) -> bool:
+        return seccomp.answer(self.fd, call.id, value, error)
+
+    def proceed(self, call: Call) -> bool:
+        return seccomp.proceed(self.fd, call.id)
+
+    def replace(self, call: Call, ours: int, number: int, cloexec: bool) -> None:
+        seccomp.replace_fd(self.fd, call.id, ours, number, cloexec)
+
+    def hand_over(self, call: Call, ours: int, cloexec: bool) -> int:
+        return seccomp.hand_over(self.fd, call.id, ours, cloexec)
+
+    def close(self) -> None:
+        os.close(self.fd)
+        self.fd = -1
