@@ -19,7 +19,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, NoReturn
 
-from appswitch.linux import priority, procfs, ptrace, seccomp, signalfd
+from appswitch.linux import priority, procfs, ptrace, signalfd
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.seccomp import Call
 from appswitch.linux.storage import reserve
@@ -31,6 +31,7 @@ from appswitch.table.counters import Counters
 from appswitch.trap import accepted_sockets, core, core_support, inheritance, sockets, waiting_calls
 from appswitch.trap.calls import HANDLERS
 from appswitch.trap.engine_network import EngineNetwork
+from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.health.monitor import Monitor
 from appswitch.trap.options import ProgramOptions, WorkerSettings
 from appswitch.trap.program import Program
@@ -38,7 +39,7 @@ from appswitch.trap.queue_export import QueueExport
 from appswitch.trap.reactions import ListenerReactions
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.tagging import retag
-from appswitch.trap.tracing.program import TracedProgram
+from appswitch.trap.tracing.generator import TracingGenerator
 from appswitch.trap.tracing.sink import Sink
 from appswitch.trap.worker import Worker
 
@@ -71,6 +72,8 @@ class Loop:
         self._monitor = Monitor(self._worker)
         self._queue_export = QueueExport(self._worker)
         self._by_fd: dict[int, Program] = {}
+        #: Event handles of the programs that are not in `_by_fd`, by program.
+        self._watches: dict[int, int] = {}
         #: Programs that have ended and have yet to go.
         self._ended: deque[Program] = deque()
         self._kept: dict[int, dict[str, list[int]]] = {}
@@ -110,7 +113,7 @@ class Loop:
 
     def _trap(self, program: Program) -> None:
         try:
-            call = seccomp.receive(program.listener)
+            call = program.generator.receive()
         except OSError:
             return
         if call is None:
@@ -176,21 +179,17 @@ class Loop:
         runner = rest.pop() if message.get("runner") else -1
         trace = rest.pop(0) if message["traced"] else -1
         ports, acceptors = rest[: len(places)], rest[len(places) :]
-        what = message["number"], identity, ProgramOptions.of(message["options"]), listener, diag, acceptors
-        program = Program(*what) if trace < 0 else self._traced(what, trace)
+        options = ProgramOptions.of(message["options"])
+        program = Program(message["number"], identity, options, SeccompGenerator(listener), diag, acceptors)
+        if trace >= 0:
+            self._trace(program, trace)
         if engine is not None:
             program.engine, program.acting_uid = engine, NOBODY
-        seccomp.prefer_sync_wake_up(listener)
         self._worker.programs[program.number] = program
-        if not isinstance(program, TracedProgram):
-            self._by_fd[listener] = program
         if message.get("again"):
             self._recover(program)
         self._offer(program, runner, places, ports)
-        if isinstance(program, TracedProgram):
-            program.handle = self._events.watch(listener, partial(self._on_traced, program))
-        else:
-            self._events.add_listener(listener)
+        self._watch(program)
         self._supervisor.tell({"op": "attached", "number": program.number})
 
     def _offer(self, program: Program, runner: int, places: list[Place], ports: list[int]) -> None:
@@ -205,7 +204,7 @@ class Loop:
         self._worker.listeners.recover(program, kept)
         retag(self._worker, program, program.identity.tags)  # it may have died before it heard of new ones
         self._make_again(self._worker.pending.left_over())
-        if seccomp.any_received(program.listener):
+        if program.generator.has_unanswered():
             # one that could not even be listed any more
             self._make_again(program.threads())
 
@@ -241,35 +240,31 @@ class Loop:
         if left:
             self._events.after(time.monotonic() + _LET_GO_EVERY, lambda: self._let_go(left))
 
-    def _traced(self, what: Any, trace: int) -> Program:
-        """One whose calls are shown; like any other when that cannot be."""
+    def _trace(self, program: Program, fd: int) -> None:
         try:
-            return TracedProgram(*what, worker=self._worker, sink=Sink(trace))
+            program.generator = TracingGenerator(program, self._worker, Sink(fd))
         except OSError as error:
-            log.error("program %d cannot be traced: %s", what[0], error)
-            return Program(*what)
+            log.error("program %d cannot be traced: %s", program.number, error)
 
-    def _on_traced(self, program: TracedProgram, events: int) -> None:
-        """What `run` and `_trap` do for others, who are not to wait for the question whether they are traced."""
+    def _watch(self, program: Program) -> None:
+        """Start receiving its calls. The main loop, which may be the compiled core's, reads only plain seccomp."""
+        fd = program.generator.fd
+        if type(program.generator) is SeccompGenerator:
+            self._by_fd[fd] = program
+            self._events.add_listener(fd)
+        else:
+            self._watches[program.number] = self._events.watch(fd, partial(self._on_generator, program))
+
+    def _on_generator(self, program: Program, events: int) -> None:
         if events & select.EPOLLIN:
-            try:
-                call = seccomp.receive(program.listener)
-            except OSError:
-                return
-            if call is not None:
-                self._worker.pending.begin(call.tid, program.number)
-                self._worker.counters.add("traps")
-                self._worker.listeners.sweep_soon()
-                program.begin(call)
-                self._answer(program, call)
-                self._worker.pending.end()
+            self._trap(program)
         elif events & select.EPOLLHUP:
             self._end(program)
 
     def _end(self, program: Program) -> None:
         """The program's last process has ended: it goes when calls have had their turn, for many may end at once."""
-        self._events.remove_listener(program.listener)
-        self._by_fd.pop(program.listener, None)
+        self._events.remove_listener(program.generator.fd)
+        self._by_fd.pop(program.generator.fd, None)
         self._ended.append(program)
         if len(self._ended) == 1:
             self._events.after(time.monotonic(), self._detach_some)
@@ -282,8 +277,8 @@ class Loop:
             self._events.guard(self._detach, program)
 
     def _detach(self, program: Program) -> None:
-        if isinstance(program, TracedProgram):
-            self._events.forget(program.handle)
+        if program.number in self._watches:
+            self._events.forget(self._watches.pop(program.number))
         self._monitor.detach(program)
         self._worker.forget_program(program)
         self._ingress.forget(self._worker, program)

@@ -10,7 +10,7 @@ import socket
 from collections.abc import Callable
 from socket import SOL_SOCKET
 
-from appswitch.linux import pidfd, procfs, seccomp
+from appswitch.linux import pidfd, procfs
 from appswitch.linux.seccomp import Call
 from appswitch.linux.view import view
 from appswitch.model.service import Service
@@ -53,7 +53,7 @@ def wait(attempt: Attempt, row: Service, note: Note, again: Callable[[], None]) 
         finally:
             ours.close()
         theirs.close()  # another process has the socket too
-    if nonblocking or not seccomp.valid(attempt.program.listener, attempt.call.id):
+    if nonblocking or not attempt.program.generator.valid(attempt.call):
         tcp.join(attempt, _Later(worker, row), note)
     else:
         _begin_again(attempt, row, again)
