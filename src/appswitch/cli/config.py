@@ -10,7 +10,8 @@ from appswitch.cli import plan, saved_settings, settings_file
 from appswitch.cli.main import warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, suggestion
 from appswitch.cli.output import report
-from appswitch.cli.settings import BY_NAME, DEFAULT, SETTINGS, Setting, Settings, meaning_of, read_value, variable_of
+from appswitch.cli.settings import BY_NAME, DEFAULT, Setting, Settings, meaning_of, read_value, variable_of
+from appswitch.cli.settings import SETTINGS as SETTINGS
 from appswitch.cli.settings_file import File
 from appswitch.cluster.serf import OFF
 from appswitch.cluster.serf import PORT as SERF_PORT
