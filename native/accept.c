@@ -72,7 +72,7 @@ static bool give(const struct call *call, Object waiter, Object listener, int en
 void give_to_waiter(Object listener, Object waiter, int end, const struct note *note)
 {
     struct call call = call_from(GET(waiter, program), GET(waiter, call));
-    bool ours = (Object)Py_TYPE(GET(call.program, generator)) == SUPPORT(CoreGenerator);
+    bool ours = (Object)Py_TYPE(GET(call.program, generator)) == SUPPORT(SeccompGenerator);
     if (!ours || IS(waiter, done) || GET(waiter, _timer) != Py_None || !give(&call, waiter, listener, end, note))
         PYTHON(to_waiting_call, core.worker, listener, integer(end), note_object(note));
 }

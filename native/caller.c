@@ -3,19 +3,18 @@
 
 #include <sys/uio.h>
 
-/* The fields of linux.seccomp.Call. */
-enum { ID, THREAD, FLAGS, NUMBER, ARCH, PLACE, ARGUMENTS, FIELDS = ARGUMENTS + 6 };
+enum { FIELDS = Call_a5 + 1 };
 
 Object call_object(const struct call *call)
 {
     const struct seccomp_data *data = &call->raw.data;
     Object fields[FIELDS] = {
-        [ID] = unsigned_integer(call->raw.id), [THREAD] = caller_thread(call),
-        [FLAGS] = integer(call->raw.flags),    [NUMBER] = integer(data->nr),
-        [ARCH] = integer(data->arch),          [PLACE] = unsigned_integer(data->instruction_pointer),
+        [Call_id] = unsigned_integer(call->raw.id), [Call_tid] = caller_thread(call),
+        [Call_flags] = integer(call->raw.flags),    [Call_nr] = integer(data->nr),
+        [Call_arch] = integer(data->arch),          [Call_ip] = unsigned_integer(data->instruction_pointer),
     };
-    for (int at = ARGUMENTS; at < FIELDS; at++)
-        fields[at] = unsigned_integer(data->args[at - ARGUMENTS]);
+    for (int at = Call_a0; at < FIELDS; at++)
+        fields[at] = unsigned_integer(data->args[at - Call_a0]);
     return named_tuple(SUPPORT(Call), fields, FIELDS);
 }
 
@@ -27,10 +26,10 @@ struct call call_from(Object program, Object object)
     struct call call = {
         .program = program,
         .listener = (int)GET_INT(GET(program, generator), fd),
-        .raw = {fields[ID], (uint32_t)fields[THREAD], (uint32_t)fields[FLAGS],
-                {(int)fields[NUMBER], (uint32_t)fields[ARCH], fields[PLACE], {0}}},
+        .raw = {fields[Call_id], (uint32_t)fields[Call_tid], (uint32_t)fields[Call_flags],
+                {(int)fields[Call_nr], (uint32_t)fields[Call_arch], fields[Call_ip], {0}}},
     };
-    memcpy(call.raw.data.args, fields + ARGUMENTS, sizeof call.raw.data.args);
+    memcpy(call.raw.data.args, fields + Call_a0, sizeof call.raw.data.args);
     return call;
 }
 

@@ -36,7 +36,7 @@ uint64_t since_boot(void)
 static Object transport_of(const struct attempt *attempt)
 {
     uint8_t kind = attempt->note.kind;
-    return names[kind == UNIX ? NAME_unix : kind == TCP ? NAME_tcp : NAME_remote];
+    return kind == UNIX ? NAME_unix : kind == TCP ? NAME_tcp : NAME_remote;
 }
 
 static const struct entry *entry_of(const struct attempt *attempt)

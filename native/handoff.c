@@ -58,9 +58,9 @@ static int receive_in_python(int carrier, struct note *note)
         return -1;
     Object told = item(taken, 1);
     *note = (struct note){
-        .kind = (uint8_t)as_int(item(told, 0)),
-        .client = name_from(item(told, 1), item(told, 2)),
-        .server = name_from(item(told, 3), item(told, 4)),
+        .kind = (uint8_t)as_int(item(told, Note_kind)),
+        .client = name_from(item(told, Note_client), item(told, Note_client_port)),
+        .server = name_from(item(told, Note_server), item(told, Note_server_port)),
     };
     return own(as_int(item(taken, 0)));
 }

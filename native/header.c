@@ -6,8 +6,6 @@
 enum { FAMILY_AT = 13, LENGTH_AT = 14, FIXED = 16, TCP4 = 0x11, MAC_SIZE = 16 };
 /* From the client's port: both ports, the head of a field, instance, epoch and sender. */
 enum { COUNTER_AFTER_PORT = 4 + 3 + 3 * 8 };
-/* Places in the tuples Admitted, Header and Party. */
-enum { ADMITTED_VERSION = 2, HEADER_PARTY = 9, PARTY_OUTSIDE = 6 };
 
 static size_t port_at(const uint8_t *header) { return FIXED + (header[FAMILY_AT] == TCP4 ? 2 * 4 : 2 * 16); }
 
@@ -57,7 +55,7 @@ static bool still_holds(Object admitted)
 {
     Object reading = CALL(FINAL(GET(GET(GET(core.worker, table), _env), begin))), version = METHOD(reading, id);
     METHOD(reading, abort);
-    return as_int(version) == as_int(item(admitted, ADMITTED_VERSION));
+    return as_int(version) == as_int(item(admitted, Admitted_version));
 }
 
 /* Does `data` begin with a fresh header under today's first key, of a pattern that Python has let in to this row?
@@ -80,12 +78,12 @@ size_t header_check(const uint8_t *data, size_t size, Object listener, struct no
         return 0;
     if (!is_authentic(ring, data, whole - MAC_SIZE))
         return 0;
-    Object first = GET(known, header), party = item(first, HEADER_PARTY);
+    Object first = GET(known, header), party = item(first, Header_party);
     memcpy(&counter, data + counter_at, sizeof counter);
     if (!is_true(METHOD(GET(listener, windows), add, GET(first, sender), unsigned_integer(be64toh(counter)))))
         return 0;
     *note = (struct note){
-        .kind = party != Py_None && is_true(item(party, PARTY_OUTSIDE)) ? INGRESS : REMOTE,
+        .kind = party != Py_None && is_true(item(party, Party_outside)) ? INGRESS : REMOTE,
         .client = name_from(GET(first, client), integer(data[port_at(data)] << 8 | data[port_at(data) + 1])),
         .server = name_from(GET(first, server), GET(first, server_port)),
     };

@@ -87,18 +87,36 @@ static void enter(void *argument)
         return entry.result; \
     }
 #define AS_METHOD(name) {#name, name##_with_scope, METH_VARARGS, NULL},
-#define AS_TEXT(name) #name,
 
 FUNCTIONS(WITH_SCOPE)
 static PyMethodDef methods[] = {FUNCTIONS(AS_METHOD){0}};
 static PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_core", .m_size = -1, .m_methods = methods};
 
+#define CLASS_TEXT(name) "\n" #name
+#define CREATED_TEXT(name) "\n" #name " *"
+#define NAME_TEXT(name) " " #name
+#define POSITION_TEXT(class, field, index) " " #field "=" #index
+#define AS_ENTRY(name) {&NAME_##name, #name},
+
+/* Raises ImportError unless Python's classes match names.h. */
+static void verify_layout(void *Py_UNUSED(argument))
+{
+    const char *layout = LAYOUT(CLASS_TEXT, CREATED_TEXT, NAME_TEXT, POSITION_TEXT);
+    Object support = keep(PyImport_ImportModule("appswitch.trap.core_support"));
+    keep(PyObject_CallMethod(support, "verify", "sO", layout, support));
+}
+
 PyMODINIT_FUNC PyInit__core(void)
 {
-    static const char *const texts[] = {NAMES(AS_TEXT)};
-    for (int at = 0; at < NAME_COUNT; at++)
-        if (!(names[at] = PyUnicode_InternFromString(texts[at])))
+    static const struct {
+        Object *object;
+        const char *text;
+    } names[] = {NAMES(AS_ENTRY)};
+    for (size_t at = 0; at < sizeof names / sizeof *names; at++)
+        if (!(*names[at].object = PyUnicode_InternFromString(names[at].text)))
             return NULL;
+    if (!in_scope(verify_layout, NULL))
+        return NULL;
     Object module = PyModule_Create(&definition);
     if (module && PyModule_AddIntConstant(module, "SOURCES", SOURCES) < 0)
         Py_CLEAR(module);

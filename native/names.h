@@ -1,36 +1,82 @@
-/* All that the core reads, writes or calls of the worker's Python objects. Rename a thing there, and here too. */
+/* Everything that the core uses of Python's objects, by class. trap/core_layout.py verifies it when the core loads.
+ *
+ * CLASS(name)              one of core_support.CLASSES, or that module itself; its entries follow
+ * CREATED(name)            the same, but the core creates instances without __init__, so it must know every field
+ * X(name)                  an attribute or method, for GET, SET and METHOD
+ * AT(class, field, index)  a position in a named tuple, as the constant class_field
+ */
 #pragma once
 
-#define NAMES(X) \
-    /* Worker */ X(alone) X(backlog_waiters) X(buffers) X(connecting) X(counters) X(decide) X(decisions) X(ends) \
-        X(events) X(failed) X(held) X(hosts) X(last_reference) X(listeners) X(option_oracle) X(peers) X(pending) \
-        X(receiver) X(remote_connects) X(source_ports) X(table) X(table_waiters) X(accepted) \
-    /* Events */ X(_at_rest) X(_begin) X(_callbacks) X(_epoll) X(_nothing) X(_serve_timers) X(_timers) X(guard) \
-    /* Program */ X(_fdinfo) X(_groups) X(_namespace) X(_pidfds) X(acceptors) X(copy) X(description) X(epolls) \
-        X(generator) X(group) X(identity) X(listener) X(number) X(options) X(refused) X(touch) X(touched) X(acting_uid) \
-    /* Epolls */ X(_large) X(_round) X(spares) \
-    /* ProgramOptions, Identity */ X(transport) X(wait_for) X(tags) X(uid) \
-    /* Decisions, Balancer, Reach */ X(balancer) X(_known) X(count) X(order) X(destination) X(instances) X(source) \
-    /* Table, LMDB */ X(_env) X(abort) X(begin) X(id) \
-    /* Service */ X(cookie) X(dual) X(epoch) X(host) X(instance) X(program) X(real) \
-    /* Ends, End */ X(_by_cookie) X(_free) X(_map) X(add) X(forget) X(closed) X(family) X(in_progress) X(kind) \
-        X(local) X(peer) X(server) X(slot) X(to) \
-    /* Listeners, Listener */ X(_sweeping) X(accepting) X(sweep_soon) X(accepted_by) X(admitted) X(armed) \
-        X(accepts) X(inherited) X(row) X(waiting) X(windows) \
-    /* Accepting */ X(_lives) X(forget_waiter) X(still_waited_for) \
-    /* Pending, WaitingCall */ X(_room) X(_slots) X(by_thread) X(_clean_ups) X(_pending) X(_slot) X(_timer) X(call) \
-        X(cancelled) X(done) \
-    /* Buffers, Peers, Receiver */ X(enough) X(option) X(pass_rights) X(_pids) X(is_connection) X(receive) \
-    /* Hosts, Peer, Sender, KeyRing */ X(_peers) X(_sender) X(_silent) X(ring) X(_plain_until) \
-        X(_counters) X(_id) X(first) X(mac) \
-    /* Arrivals, Admitted, Header */ X(admit) X(bring) X(take) X(header) X(client) X(sender) X(server_port) \
-    /* BacklogWaiters, Counters, Memory, OptionOracle, SourcePorts */ X(_waiting) X(made) X(_values) X(_short) \
-        X(_until) X(short) X(_answers) X(_of) X(next) \
-    /* Recorder, its Entry and Writer; transports */ X(flows) X(allowed) X(ended) X(entry_of) X(generation) X(totals) \
-        X(reference) X(total) X(_records) X(words) X(remote) X(tcp) X(unix) \
-    /* LastReference, sockets, sets */ X(fd) X(fileno) X(isdisjoint) \
-    /* trap/core_support.py */ X(AUTO_TCP) X(COUNTERS) X(DELAYING) X(EPOLL_LARGE) X(EPOLLS_SEARCHED) X(RECEIVE_BUFFER) \
+/* clang-format off */
+#define LAYOUT(CLASS, CREATED, X, AT) \
+    CLASS(Worker) X(accepted) X(alone) X(backlog_waiters) X(balancer) X(buffers) X(connecting) X(counters) X(decide) \
+        X(decisions) X(ends) X(events) X(failed) X(flows) X(held) X(hosts) X(last_reference) X(listeners) \
+        X(option_oracle) X(peers) X(pending) X(receiver) X(remote_connects) X(source_ports) X(table) X(table_waiters) \
+    CLASS(Events) X(_at_rest) X(_begin) X(_callbacks) X(_epoll) X(_nothing) X(_serve_timers) X(_timers) X(guard) \
+    CLASS(Program) X(_fdinfo) X(_groups) X(_namespace) X(_pidfds) X(accepted) X(acceptors) X(acting_uid) X(copy) \
+        X(description) X(epolls) X(generator) X(group) X(identity) X(number) X(options) X(refused) X(touch) X(touched) \
+    CLASS(SeccompGenerator) X(fd) \
+    CLASS(Epolls) X(_known) X(_large) X(_round) X(spares) \
+    CLASS(ProgramOptions) X(transport) X(wait_for) \
+    CLASS(Identity) X(tags) X(uid) \
+    CREATED(Call) AT(Call, id, 0) AT(Call, tid, 1) AT(Call, flags, 2) AT(Call, nr, 3) AT(Call, arch, 4) \
+        AT(Call, ip, 5) AT(Call, a0, 6) AT(Call, a1, 7) AT(Call, a2, 8) AT(Call, a3, 9) AT(Call, a4, 10) \
+        AT(Call, a5, 11) \
+    CLASS(Decisions) X(_known) \
+    CLASS(Balancer) X(count) X(order) \
+    CLASS(Reach) X(client) X(destination) X(instances) X(source) \
+    CLASS(Table) X(_env) \
+    CLASS(Environment) X(begin) \
+    CLASS(Transaction) X(abort) X(id) \
+    CLASS(Service) X(cookie) X(dual) X(epoch) X(host) X(instance) X(listener) X(real) X(transport) X(uid) \
+    CLASS(Ends) X(_by_cookie) X(_free) X(_map) X(add) X(forget) \
+    CREATED(End) X(closed) X(cookie) X(family) X(in_progress) X(kind) X(local) X(options) X(peer) X(program) X(server) \
+        X(slot) X(to) \
+    CLASS(Listeners) X(_by_cookie) X(_sweeping) X(accepting) X(sweep_soon) \
+    CLASS(Listener) X(accepted_by) X(accepts) X(admitted) X(armed) X(cookie) X(family) X(held) X(inherited) X(number) \
+        X(options) X(real) X(row) X(waiting) X(windows) \
+    CLASS(Accepting) X(_lives) X(forget_waiter) X(still_waited_for) \
+    CLASS(AcceptedSockets) X(add) \
+    CLASS(Pending) X(_free) X(_room) X(_slots) X(by_thread) \
+    CREATED(WaitingCall) X(_clean_ups) X(_pending) X(_slot) X(_timer) X(call) X(cancelled) X(done) X(program) \
+    CLASS(Note) AT(Note, kind, 0) AT(Note, client, 1) AT(Note, client_port, 2) AT(Note, server, 3) \
+        AT(Note, server_port, 4) \
+    CLASS(Buffers) X(enough) X(option) X(pass_rights) \
+    CLASS(Peers) X(_pids) \
+    CLASS(Receiver) X(is_connection) X(receive) \
+    CLASS(Hosts) X(_peers) X(_sender) X(_silent) X(ring) \
+    CLASS(Peer) X(_plain_until) \
+    CLASS(RemoteConnects) X(_by_cookie) \
+    CLASS(Sender) X(_counters) X(_id) \
+    CLASS(KeyRing) X(first) \
+    CLASS(Key) X(mac) \
+    CLASS(Windows) X(add) \
+    CLASS(Arrivals) X(admit) X(bring) X(take) \
+    CLASS(Admitted) X(header) X(row) AT(Admitted, version, 2) \
+    CLASS(Header) X(client) X(sender) X(server) X(server_port) AT(Header, party, 9) \
+    CLASS(Party) AT(Party, outside, 6) \
+    CLASS(BacklogWaiters) X(_waiting) X(made) \
+    CLASS(TableWaiters) X(held) \
+    CLASS(Counters) X(_values) \
+    CLASS(Memory) X(_short) X(_until) X(short) \
+    CLASS(OptionOracle) X(_answers) \
+    CLASS(SourcePorts) X(_of) X(next) \
+    CLASS(Recorder) X(allowed) X(ended) X(entry_of) X(generation) X(totals) \
+    CLASS(Entry) X(reference) X(total) \
+    CLASS(Writer) X(_records) X(words) \
+    CLASS(LastReference) X(_begin) X(fd) \
+    CLASS(socket) X(fileno) \
+    CLASS(frozenset) X(isdisjoint) \
+    CLASS(core_support) X(AUTO_TCP) X(COUNTERS) X(DELAYING) X(EPOLL_LARGE) X(EPOLLS_SEARCHED) X(RECEIVE_BUFFER) \
         X(SEND_BUFFER) X(SHORTEST) X(TCP_ONLY) X(Call) X(End) X(Note) X(Reach) X(WaitingCall) X(acceptor_for) \
         X(arrival) X(at_accept) X(exchange_dups) X(follow_remote) X(go_on_remote) X(host_family) X(inherit) X(kills) \
         X(meant) X(memory) X(never_lent) X(pattern) X(put_back) X(real_address) X(remote_options) X(swap_dups) \
-        X(to_waiting_call) X(unix_is_wanted) X(unix_options) X(wait_in_accept) X(CoreGenerator)
+        X(to_waiting_call) X(unix_is_wanted) X(unix_options) X(wait_in_accept) X(SeccompGenerator)
+
+#define SKIP(...)
+/* The strings that the core interns: attributes, and the transports of flows. A name may occur several times. */
+#define NAMES(X) LAYOUT(SKIP, SKIP, X, SKIP) X(remote) X(tcp) X(unix)
+/* clang-format on */
+
+#define AS_POSITION(class, field, index) class##_##field = index,
+enum { LAYOUT(SKIP, SKIP, SKIP, AS_POSITION) };

@@ -5,35 +5,36 @@
 
 #include <structmember.h>
 
-Object names[NAME_COUNT];
+#define DEFINE_NAME(name) Object NAME_##name;
+NAMES(DEFINE_NAME)
 
-static __attribute__((cold)) void find_slot(PyTypeObject *type, int name, struct slot *slot)
+static __attribute__((cold)) void find_slot(PyTypeObject *type, Object name, struct slot *slot)
 {
     *slot = (struct slot){(PyTypeObject *)new_reference((Object)type), 0};
     for (PyMemberDef *member = PyType_GetSlot(type, Py_tp_members); member && member->name; member++)
-        if (member->type == T_OBJECT_EX && !PyUnicode_CompareWithASCIIString(names[name], member->name))
+        if (member->type == T_OBJECT_EX && !PyUnicode_CompareWithASCIIString(name, member->name))
             slot->offset = member->offset;
 }
 
 /* NULL when the attribute is not in a slot. */
-static Object *place_of(Object object, int name, struct slot *slot)
+static Object *place_of(Object object, Object name, struct slot *slot)
 {
     if (Py_TYPE(object) != slot->type)
         find_slot(Py_TYPE(object), name, slot);
     return slot->offset ? (Object *)((char *)object + slot->offset) : NULL;
 }
 
-Object get_attribute(Object object, int name, struct slot *slot)
+Object get_attribute(Object object, Object name, struct slot *slot)
 {
     Object *place = place_of(object, name, slot);
-    return keep(place && *place ? new_reference(*place) : PyObject_GetAttr(object, names[name]));
+    return keep(place && *place ? new_reference(*place) : PyObject_GetAttr(object, name));
 }
 
-void set_attribute(Object object, int name, Object value, struct slot *slot)
+void set_attribute(Object object, Object name, Object value, struct slot *slot)
 {
     Object *place = place_of(object, name, slot);
     if (!place) {
-        no_exception(PyObject_SetAttr(object, names[name], value));
+        no_exception(PyObject_SetAttr(object, name, value));
         return;
     }
     Object before = *place;

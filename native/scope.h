@@ -25,9 +25,8 @@ static inline PyObject *new_reference(PyObject *object)
 
 typedef PyObject *Object;
 
-#define AS_INDEX(name) NAME_##name,
-enum { NAMES(AS_INDEX) NAME_COUNT };
-extern Object names[NAME_COUNT];
+#define DECLARE_NAME(name) extern Object NAME_##name;
+NAMES(DECLARE_NAME)
 
 /* Run `body` in a scope of its own. False: an exception is set. */
 bool in_scope(void (*body)(void *), void *argument);
@@ -47,8 +46,8 @@ struct slot {
     PyTypeObject *type;
     Py_ssize_t offset;
 };
-Object get_attribute(Object object, int name, struct slot *);
-void set_attribute(Object object, int name, Object value, struct slot *);
+Object get_attribute(Object object, Object name, struct slot *);
+void set_attribute(Object object, Object name, Object value, struct slot *);
 #define GET(object, name) get_attribute(object, NAME_##name, ({ static struct slot slot; &slot; }))
 #define SET(object, name, value) set_attribute(object, NAME_##name, value, ({ static struct slot slot; &slot; }))
 /* An object that is looked up once in a process: all attributes on the way to it are Final in Python. */
@@ -57,7 +56,7 @@ void set_attribute(Object object, int name, Object value, struct slot *);
 #define IS(object, name) is_true(GET(object, name))
 #define CALL(function, ...) keep(PyObject_CallFunctionObjArgs(function, __VA_ARGS__ __VA_OPT__(,) NULL))
 #define METHOD(object, name, ...) \
-    keep(PyObject_CallMethodObjArgs(object, names[NAME_##name], __VA_ARGS__ __VA_OPT__(,) NULL))
+    keep(PyObject_CallMethodObjArgs(object, NAME_##name, __VA_ARGS__ __VA_OPT__(,) NULL))
 #define TUPLE(...) ({ Object items[] = {__VA_ARGS__}; tuple_of(items, sizeof items / sizeof *items); })
 
 Py_ssize_t no_exception(Py_ssize_t result);

@@ -68,7 +68,7 @@ void listener_let_go(Object listener)
 /* Its answer comes next. */
 void waiter_leave(Object listener, Object waiter)
 {
-    Object thread = item(GET(waiter, call), 1);
+    Object thread = item(GET(waiter, call), Call_tid);
     SET(waiter, done, Py_True);
     delete(FINAL(GET(core.pending, by_thread)), thread);
     delete(GET(listener, waiting), thread);

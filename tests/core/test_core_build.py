@@ -20,14 +20,6 @@ def test_made_up_calls_and_damaged_headers_under_sanitizers():
     assert fuzz.under_sanitizers(0, 1) == 0
 
 
-def test_all_names_that_the_core_uses_stand_in_the_python_sources():
-    """A name of a rare case would be missed only when that comes."""
-    names = set(re.findall(r"\bX\((\w+)\)", (ROOT / "native/names.h").read_text()))
-    folders = ("trap", "header", "model", "table", "linux")
-    python = " ".join(path.read_text() for name in folders for path in (ROOT / "src/appswitch" / name).rglob("*.py"))
-    assert names - set(re.findall(r"\w+", python)) == {"abort"}  # LMDB's
-
-
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
 @pytest.mark.parametrize(("without", "reason"), [("", None), ("core", "APPSWITCH_WITHOUT names core")])
 def test_status_and_version_tell_which_one_runs(new_switch, actor_on, without, reason):

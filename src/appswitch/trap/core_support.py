@@ -13,29 +13,60 @@ from contextlib import closing
 from functools import lru_cache, partial
 from socket import AF_INET6, SO_RCVBUF, SOL_SOCKET
 
+import lmdb
+
 from appswitch.header import connection
+from appswitch.header.keys import Key, KeyRing
+from appswitch.header.window import Windows
 from appswitch.linux import epoll, seccomp, sockaddr
 from appswitch.linux.view import view
 from appswitch.model import resolve
 from appswitch.model.address import pack
+from appswitch.model.identity import Identity
+from appswitch.model.party import Party
 from appswitch.model.service import Service
 from appswitch.table import counters
+from appswitch.table.flows import Entry, Recorder
+from appswitch.table.history import Writer
+from appswitch.table.store import Table
 from appswitch.trap import epolls, handoff, options, real_port, remote_connect, sigpipe, sockets, waiting_calls
 from appswitch.trap import memory as worker_memory
+from appswitch.trap.accepted_sockets import AcceptedSockets
+from appswitch.trap.accepting import Accepting
+from appswitch.trap.arrivals import Arrivals
+from appswitch.trap.backlog_waiters import BacklogWaiters
+from appswitch.trap.balancer import Balancer
 from appswitch.trap.calls import accept, connect, listen, waiting
+from appswitch.trap.core_layout import verify as verify
+from appswitch.trap.decisions import Decisions
+from appswitch.trap.events import Events
 from appswitch.trap.generators.seccomp import SeccompGenerator
+from appswitch.trap.hosts import Hosts, Peer
+from appswitch.trap.listeners import Listeners
+from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.program import Program, as_int, read_options
 from appswitch.trap.sockets import Options
+from appswitch.trap.source_ports import SourcePorts
+from appswitch.trap.table_waiters import TableWaiters
 from appswitch.trap.transports import dups, remote, tcp, unix
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.worker import Worker
 
 Call = seccomp.Call
 End = sockets.End
-CoreGenerator = SeccompGenerator
 Note = handoff.Note
 Reach = resolve.Reach
 WaitingCall = waiting_calls.WaitingCall
+
+#: The classes that native/names.h names, for `verify`.
+CLASSES = (
+    Worker, Events, Program, SeccompGenerator, epolls.Epolls, options.ProgramOptions, Identity, Call, Decisions,
+    Balancer, Reach, Table, lmdb.Environment, lmdb.Transaction, Service, sockets.Ends, End, Listeners, sockets.Listener,
+    Accepting, AcceptedSockets, waiting_calls.Pending, WaitingCall, Note, handoff.Buffers, handoff.Peers,
+    handoff.Receiver, Hosts, Peer, remote_connect.RemoteConnects, connection.Sender, KeyRing, Key, Windows, Arrivals,
+    sockets.Admitted, connection.Header, Party, BacklogWaiters, TableWaiters, counters.Counters, worker_memory.Memory,
+    OptionOracle, SourcePorts, Recorder, Entry, Writer, epoll.LastReference, _socket.socket, frozenset,
+)  # fmt: skip
 
 #: In the order of `enum counter`.
 COUNTERS = [
