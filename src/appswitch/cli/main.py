@@ -8,7 +8,6 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
-from importlib import import_module
 
 from appswitch.cli import options, which_switch
 from appswitch.cli.options import VARIABLES, Command, UsageError
@@ -107,7 +106,7 @@ def main() -> int:
     if sys.platform != "linux" or not arch.SUPPORTED:
         where = f"Linux on {' or '.join(arch.KNOWN)}"
         return complain(f"AppSwitch needs {where}, and this is {sys.platform} on {arch.MACHINE}", _failure(argv[0]))
-    command: Command = import_module(f"{__package__}.{argv[0]}").COMMAND
+    command: Command = __import__(f"{__package__}.{argv[0]}", fromlist=["COMMAND"]).COMMAND  # spares `run` importlib
     try:
         values = options.read(command, argv[1:])
         if values is None:

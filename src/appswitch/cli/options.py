@@ -1,10 +1,9 @@
 """Command lines: what a command takes, reading it, and its help.
 
-Small, because `appswitch run` waits for its import.
+Small, and without named tuples, because `appswitch run` waits for its import.
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import NamedTuple
 
 #: What the names of AppSwitch's variables in the environment begin with.
 VARIABLES = "APPSWITCH_"
@@ -15,17 +14,22 @@ class UsageError(Exception):
     """The command line is wrong; one sentence."""
 
 
-class Option(NamedTuple):
+class Option:
     """`metavar` empty: a flag without value. `choices`: the only values; `many`: may be given several times."""
 
-    name: str
-    metavar: str = ""
-    help: str = ""
-    choices: tuple[str, ...] = ()
-    many: bool = False
-    short: str = ""
-    #: The value may be left out; it is given after an equals sign only.
-    optional: bool = False
+    def __init__(
+        self,
+        name: str,
+        metavar: str = "",
+        help: str = "",
+        choices: tuple[str, ...] = (),
+        many: bool = False,
+        short: str = "",
+        # The value may be left out; it is given after an equals sign only.
+        optional: bool = False,
+    ) -> None:
+        self.name, self.metavar, self.help, self.choices = name, metavar, help, choices
+        self.many, self.short, self.optional = many, short, optional
 
 
 class Values:
@@ -59,22 +63,27 @@ class Values:
         self._found.setdefault(name, []).append(value)
 
 
-class Command(NamedTuple):
+class Command:
     """`usage` is what follows the command's name; `words`: whether words may follow the options.
 
     `mixed`: whether options may follow words, too.
     """
 
-    name: str
-    usage: str
-    summary: str
-    options: tuple[Option, ...]
-    main: Callable[[Values], int]
-    details: str = ""
-    words: bool = False
-    #: Exit code for a wrong command line.
-    wrong: int = 2
-    mixed: bool = False
+    def __init__(
+        self,
+        name: str,
+        usage: str,
+        summary: str,
+        options: tuple[Option, ...],
+        main: Callable[[Values], int],
+        details: str = "",
+        words: bool = False,
+        # Exit code for a wrong command line.
+        wrong: int = 2,
+        mixed: bool = False,
+    ) -> None:
+        self.name, self.usage, self.summary, self.options, self.main = name, usage, summary, options, main
+        self.details, self.words, self.wrong, self.mixed = details, words, wrong, mixed
 
 
 RUN_DIR = Option("--run-dir", "DIR", RUN_DIR_HELP)
