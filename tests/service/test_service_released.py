@@ -144,7 +144,7 @@ def _call_of(pid: int) -> str:
 def test_upgraded_under_load(
     new_switch: Callable[..., Switch], versions: Versions, start: Callable[..., Actor], python: str, public: Path
 ) -> None:
-    switch = new_switch()
+    switch = new_switch(env={"APPSWITCH_WORKERS": "2"})
     use(switch, versions.released)
     switch.up("--workers", "2", *cluster_of_one())
     with closing(Loads(switch, python, public)) as loads, closing(Shop(switch, start)) as shop:
