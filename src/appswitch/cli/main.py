@@ -8,10 +8,9 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
-from importlib import import_module
 
 from appswitch.cli import options, which_switch
-from appswitch.cli.options import Command, UsageError
+from appswitch.cli.options import VARIABLES, Command, UsageError
 from appswitch.linux import arch, features
 from appswitch.switch import paths
 from appswitch.switch.paths import SwitchError
@@ -60,8 +59,6 @@ _ELSEWHERE = {
     "dig": "resolve",
     "lookup": "resolve",
 }
-#: What the names of AppSwitch's variables in the environment begin with.
-VARIABLES = "APPSWITCH_"
 _DEBUG = f"{VARIABLES}DEBUG"
 #: Those that are no setting's.
 OTHER_VARIABLES = frozenset({paths.ENVIRONMENT, features.ENVIRONMENT, f"{VARIABLES}CONFIG", _DEBUG})
@@ -109,7 +106,7 @@ def main() -> int:
     if sys.platform != "linux" or not arch.SUPPORTED:
         where = f"Linux on {' or '.join(arch.KNOWN)}"
         return complain(f"AppSwitch needs {where}, and this is {sys.platform} on {arch.MACHINE}", _failure(argv[0]))
-    command: Command = import_module(f"{__package__}.{argv[0]}").COMMAND
+    command: Command = __import__(f"{__package__}.{argv[0]}", fromlist=["COMMAND"]).COMMAND  # spares `run` importlib
     try:
         values = options.read(command, argv[1:])
         if values is None:
@@ -141,9 +138,9 @@ def _tell_mistyped_variables(command: Command) -> None:
     """Not by `run`, whose standard error is its program's; the `up` that it starts does."""
     there = {name for name in os.environ if name.startswith(VARIABLES)} - OTHER_VARIABLES
     if there and command.name != "run":
-        from appswitch.cli.config import mistyped  # here, for few have any
+        from appswitch.cli.settings import mistyped  # here, for few have any
 
-        for sentence in mistyped(there):
+        for sentence in mistyped(there, OTHER_VARIABLES):
             warn(sentence)
 
 
