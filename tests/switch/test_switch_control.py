@@ -52,22 +52,21 @@ def desk(tmp_path: Path) -> Iterator[Desk]:
 
 
 def test_nothing_is_due_while_nobody_is_there(desk: Desk) -> None:
-    assert desk.control.moments() == []
+    assert desk.loop.next_timeout() is None
     with desk.client() as sock:
-        [moment] = desk.control.moments()
-        assert 0 < moment - time.monotonic() <= PATIENCE
+        assert 0 < desk.loop.next_timeout() <= PATIENCE
         sock.close()
         desk.loop.turn(0)
-    assert desk.control.moments() == []
+    assert desk.loop.next_timeout() is None
     assert len(desk.gone) == 1
 
 
 def test_a_client_that_says_nothing_is_dropped_in_time(desk: Desk) -> None:
     with desk.client() as sock, desk.client() as other:
-        [first] = desk.control.moments()
-        desk.control.due(first - 0.001)
+        first, _ = desk.loop._timers[0]
+        desk.loop.run_timers(first - 0.001)
         assert desk.late == []
-        desk.control.due(first)
+        desk.loop.run_timers(first)
         desk.loop.turn(0)
         assert len(desk.late) == len(desk.gone) == 1
         assert sock.recv(1) == b""
@@ -80,7 +79,8 @@ def test_a_new_wait_begins_at_the_end_of_the_line(desk: Desk) -> None:
     with desk.client(), desk.client():
         first, second = desk.control._clients
         desk.control.renew(first)
-        assert list(desk.control._clients) == [second, first]
+        desk.loop.run_timers(time.monotonic() + PATIENCE)
+        assert desk.late == [second, first]
 
 
 def test_a_refusal_is_told_and_the_connection_ended(desk: Desk) -> None:

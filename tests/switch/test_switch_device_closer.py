@@ -40,9 +40,8 @@ def test_another_process_waits_for_slow_closing() -> None:
     fds = [slow.detach() for slow, _ in pairs]
     began = time.monotonic()
     leavings.add(fds)
-    [moment] = leavings.moments()
-    leavings.due(moment)
-    assert leavings.moments() == []
+    loop.turn()
+    assert loop.next_timeout() is None
     assert time.monotonic() - began < DEADLINE, "it waited"
     for fd in fds:
         with pytest.raises(OSError, match="Bad file"):

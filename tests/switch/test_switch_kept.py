@@ -3,6 +3,7 @@
 import ipaddress
 import json
 import os
+import signal
 import socket
 from collections.abc import Callable
 
@@ -77,6 +78,17 @@ def test_a_process_that_keeps_dying_is_given_a_pause() -> None:
         assert deaths.pause() == 0
     deaths.note()
     assert deaths.pause() == 1
+
+
+@pytest.mark.parametrize(("body", "code"), [(lambda: os._exit(9), 9), (lambda: signal.raise_signal(9), -9)])
+def test_a_spawned_process_is_reaped_and_reported(body: Callable[[], object], code: int) -> None:
+    loop, exits = Loop(), []
+    process = Forks(loop, lambda: None).spawn("test", body, [], on_exit=exits.append)
+    while not exits:
+        assert loop.turn(60)
+    assert [status.code for status in exits] == [code]
+    assert not os.path.exists(f"/proc/{process.pid}")
+    assert not os.path.lexists(f"/proc/self/fd/{process.pidfd}")
 
 
 def test_a_forked_process_that_has_copies_still_is_waited_for() -> None:

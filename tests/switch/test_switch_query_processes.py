@@ -11,22 +11,24 @@ import pytest
 from appswitch.switch.loop import Loop
 from appswitch.switch.paths import RunDir
 from appswitch.switch.queries.view import View
+from appswitch.switch.supervisor.forks import Forks
 from appswitch.switch.supervisor.query_processes import QueryProcesses
 from support.program import wait_until
 
 ME = os.geteuid()
 
 
-class Desk:
+class Desk(Forks):
     """Queries whose answers end when they are told to; `asked` are the users whose answers were begun."""
 
     def __init__(self) -> None:
         self.loop = Loop()
+        super().__init__(self.loop, lambda: None)
         self.asked: list[int] = []
         self.pids: list[int] = []
         self.gone: set[int] = set()
         view = View(RunDir("/nonexistent"), 0.0, [], 0, 1, [])
-        self.asking = QueryProcesses(self.loop, self, lambda: view, self)  # type: ignore[arg-type]
+        self.asking = QueryProcesses(self, lambda: view, self)  # type: ignore[arg-type]
 
     def __contains__(self, client: Any) -> bool:
         return id(client) not in self.gone

@@ -6,6 +6,7 @@ from typing import Any, cast
 
 import pytest
 
+from appswitch.linux.timers import Timers
 from appswitch.switch.supervisor.starting import RELAY_PATIENCE, StartingPrograms
 
 ONE, TWO = cast(Any, "client one"), cast(Any, "client two")
@@ -16,7 +17,8 @@ class Desk:
 
     def __init__(self) -> None:
         self.begun: list[Any] = []
-        self.beginnings = StartingPrograms(cast(Any, SimpleNamespace(pid=99)), self.begun.append)
+        self.timers = Timers()
+        self.beginnings = StartingPrograms(self.timers, cast(Any, SimpleNamespace(pid=99)), self.begun.append)
 
 
 def test_a_program_begins_when_all_have_taken_it() -> None:
@@ -31,7 +33,7 @@ def test_a_program_begins_when_all_have_taken_it() -> None:
     assert desk.begun == [TWO, ONE]
     desk.beginnings.taken(1, "relay")  # by another, that was started later
     assert desk.begun == [TWO, ONE]
-    assert desk.beginnings.moments() == []
+    assert desk.timers.next_timeout() is None
 
 
 def test_a_relay_that_hangs_is_not_waited_for(caplog: pytest.LogCaptureFixture) -> None:
@@ -39,13 +41,13 @@ def test_a_relay_that_hangs_is_not_waited_for(caplog: pytest.LogCaptureFixture) 
     desk.beginnings.wait(1, ONE, shared=True)
     desk.beginnings.wait(2, TWO, shared=True)
     desk.beginnings.taken(1, "worker")
-    [moment] = desk.beginnings.moments()
+    moment, _ = desk.timers._timers[0]
     assert 0 < moment - time.monotonic() <= RELAY_PATIENCE
-    desk.beginnings.due(moment - 0.001)
+    desk.timers.run_timers(moment - 0.001)
     assert desk.begun == []
-    desk.beginnings.due(moment + RELAY_PATIENCE)
+    desk.timers.run_timers(moment + RELAY_PATIENCE)
     assert desk.begun == [ONE]  # the other has no worker yet
-    assert desk.beginnings.moments() == []
+    assert desk.timers.next_timeout() is None
     assert [record.getMessage()[:24] for record in caplog.records] == ["the relay (process 99) h"] * 2
     desk.beginnings.taken(2, "worker")
     assert desk.begun == [ONE, TWO]
@@ -55,7 +57,7 @@ def test_who_has_gone_is_not_waited_for() -> None:
     desk = Desk()
     desk.beginnings.wait(1, ONE, shared=True)
     assert desk.beginnings.forget(1) is ONE
-    assert desk.beginnings.moments() == []
+    assert desk.timers.next_timeout() is None
     desk.beginnings.taken(1, "worker")
     desk.beginnings.taken(1, "relay")
     assert desk.begun == []

@@ -26,6 +26,7 @@ from appswitch.gateway.ingress_datagrams import IngressDatagrams
 from appswitch.gateway.kept import Kept
 from appswitch.header.datagram import DATA, Datagram
 from appswitch.linux import addresses, priority, signalfd
+from appswitch.linux.timers import Timer
 from appswitch.model import publication
 from appswitch.model.address import pack
 from appswitch.model.gateway import Gateway
@@ -54,7 +55,7 @@ class Process:
         self._cuts = context.table.records.watch(CUT)
         self._addresses = addresses.watch()
         self._begun = self._leaving = False
-        self._timer = 0
+        self._retry = Timer(self._loop, self._follow)
 
     def run(self, leave: signal.Signals) -> NoReturn:
         self._signal = signalfd.block_all(leave)
@@ -67,7 +68,7 @@ class Process:
         priority.be_ordinary()  # strangers decide how much it works
         gc.freeze()
         while not self._leaving or self._context.open or self._ingress.headers.waiting or self._egress.headers.waiting:
-            self._loop.step()
+            self._loop.turn()
         raise SystemExit(0)
 
     def _on_control(self, _events: int) -> None:
@@ -106,8 +107,7 @@ class Process:
         """Make ports and this gateway's record agree with the publications and the host's addresses."""
         if not self._begun or self._leaving:
             return
-        self._loop.cancel(self._timer)
-        self._timer = self._loop.after(_AGAIN, self._follow)
+        self._retry.start(_AGAIN)
         settings, records, own = self._context.settings, self._context.table.records, self._context.hosts.node.host
         there = addresses.assigned()
         publishers = [(0, "*"), (os.geteuid(), "*"), *settings.publishers]
@@ -123,7 +123,7 @@ class Process:
         self._kept.close_inherited()
         gateways.put_gateway(records, offer._replace(problems=dict(list(problems.items())[:_TOLD])))
         if not problems:
-            self._loop.cancel(self._timer)
+            self._retry.cancel()
 
     def _datagram(self, found: Datagram, address: tuple[str, int]) -> None:
         if found.kind != DATA:

@@ -1,14 +1,17 @@
-"""The event loop of the relay and the supervisor: epoll(7), level triggered, and nothing else."""
+"""The event loop of the relay, the gateway and the supervisor: level-triggered epoll(7), and timers."""
 
 from __future__ import annotations
 
 import select
+import time
 from collections.abc import Callable
+
+from appswitch.linux.timers import Callback, Timers
 
 Ready = Callable[[int], None]
 
 
-class EventLoop:
+class EventLoop(Timers):
     """Calls back who watches a descriptor when it is ready. Meets `appswitch.dns.forward.Poller`.
 
     A call may come although there is nothing to do (the descriptor's number passed to another in the same
@@ -16,6 +19,7 @@ class EventLoop:
     """
 
     def __init__(self) -> None:
+        super().__init__()
         self._epoll = select.epoll()
         self._ready: dict[int, Ready] = {}
 
@@ -33,16 +37,23 @@ class EventLoop:
         if self._ready.pop(fd, None) is not None:
             self._epoll.unregister(fd)
 
-    def turn(self, timeout: float | None) -> int:
-        """Wait for events, at most `timeout` seconds (None: as long as it takes), and make the calls; how many."""
+    def turn(self, timeout: float | None = None) -> int:
+        """Wait for events or a timer, at most `timeout` seconds, and make the calls. Returns the number of events."""
+        if self._timers and (left := self.next_timeout()) is not None and (timeout is None or left < timeout):
+            timeout = left
         found = self._epoll.poll(timeout, 256)
         for fd, events in found:
             ready = self._ready.get(fd)
             if ready is not None:
                 self.call(ready, events)
+        if self._timers:
+            self.run_timers(time.monotonic())
         return len(found)
 
-    def call(self, function: Callable[..., None], *args: int) -> None:
+    def _fire(self, callback: Callback) -> None:
+        self.call(callback)
+
+    def call(self, function: Callable[..., object], *args: int) -> None:
         """How each call is made. Here an error ends the turn."""
         function(*args)
 

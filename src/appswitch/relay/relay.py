@@ -36,6 +36,7 @@ from appswitch.dns.answers import Directory, Drop, Expecting, Reply, decide
 from appswitch.dns.forward import Forwarder, Stats
 from appswitch.linux import device, vnet
 from appswitch.linux.event_loop import EventLoop
+from appswitch.linux.timers import Timer
 from appswitch.linux.vnet import FINISHED, Unfinished
 from appswitch.model.node import Node
 from appswitch.relay import batches, packets, streams
@@ -124,6 +125,7 @@ class Relay:
             self._datagrams = Datagrams(self._loop, table, stats, virtual_range, run_dir, self._write)
         gateways = self._datagrams.gateways if self._datagrams is not None and upstreams is None else None
         self._resolvers = Resolvers(self._loop, stats, of_host, gateways)
+        self._expiry = Timer(self._loop, self._expire)
         self._ended = False
         self._turns = 0
         #: Calls of the loop's in which datagrams of known conversations were carried, and nothing else happened.
@@ -133,32 +135,26 @@ class Relay:
 
     def serve(self) -> None:
         """Work until the control socket ends."""
-        due: float | None = None
-        known = False  # nothing has happened since that could have changed `due`
+        self._schedule_expiry()
         while not self._ended:
-            if not known:
-                due = self._due()
             carried = self._carried
-            calls = self._loop.turn(None if due is None else max(0.0, due - time.monotonic()))
+            if self._loop.turn() != self._carried - carried:  # carrying alone changes no deadline
+                self._schedule_expiry()
             self._turns += 1
-            known = calls == self._carried - carried
-            if due is not None and due <= time.monotonic():
-                self._expire()
-                known = False
 
-    def _due(self) -> float | None:
-        """When `_expire` must be called; None when nothing waits."""
-        timers = [self._resolvers.timeout(), self._streams.timeout()]
-        if self._datagrams is not None:
-            timers.append(self._datagrams.timeout())
-        timer = min((timer for timer in timers if timer is not None), default=None)
-        return None if timer is None else time.monotonic() + timer
+    def _schedule_expiry(self) -> None:
+        parts = (self._resolvers, self._streams, self._datagrams)
+        if timeouts := [left for part in parts if part is not None and (left := part.timeout()) is not None]:
+            self._expiry.start(min(timeouts))
+        else:
+            self._expiry.cancel()
 
     def _expire(self) -> None:
         self._resolvers.expire()
         self._streams.expire()
         if self._datagrams is not None:
             self._datagrams.expire()
+        self._schedule_expiry()
 
     def close(self) -> None:
         """Give everything back but the control socket."""

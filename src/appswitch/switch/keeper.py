@@ -186,7 +186,7 @@ class Keeper:
 
     def _bury(self, line: Line) -> None:
         """The supervisor has ended: another is to take its place, unless it has never been up."""
-        how = reap(line.pid)
+        how = reap(line.pidfd)
         line.sock.close()
         os.close(line.pidfd)
         self._line = None

@@ -24,14 +24,14 @@ class Loop(EventLoop):
             self.forget(fd)
             self._closing.append(fd)
 
-    def turn(self, timeout: float | None) -> int:
+    def turn(self, timeout: float | None = None) -> int:
         calls = super().turn(timeout)
         for fd in self._closing:
             os.close(fd)
         self._closing.clear()
         return calls
 
-    def call(self, function: Callable[..., None], *args: int) -> None:
+    def call(self, function: Callable[..., object], *args: int) -> None:
         try:
             function(*args)
         except Exception:

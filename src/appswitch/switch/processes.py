@@ -7,6 +7,7 @@ import logging
 import os
 import signal
 from collections.abc import Callable, Iterable
+from typing import NamedTuple
 
 from appswitch.linux import libc
 
@@ -20,16 +21,28 @@ def set_process_name(name: str) -> None:
     libc.call("prctl", _PR_SET_NAME, name.encode()[:15] + b"\0", 0, 0, 0)
 
 
-def reap(pid: int) -> str:
-    """How a process ended that has, in words."""
+class Exit(NamedTuple):
+    """`code` is negative for a signal, as in `subprocess`, and None if the process was not our child."""
+
+    code: int | None
+
+    def __str__(self) -> str:
+        if self.code is None:
+            return "ended"
+        if self.code >= 0:
+            return f"exited with code {self.code}"
+        return f"was ended by signal {-self.code} ({signal.strsignal(-self.code)})"
+
+
+def reap(pidfd: int, flags: int = 0) -> Exit | None:
+    """Wait for a process. With os.WNOHANG, returns None if it still runs."""
     try:
-        ended = os.waitid(os.P_PID, pid, os.WEXITED)
+        ended = os.waitid(os.P_PIDFD, pidfd, os.WEXITED | flags)
     except ChildProcessError:
-        return "ended"  # somebody else's child
-    assert ended is not None
-    if ended.si_code == os.CLD_EXITED:
-        return f"exited with code {ended.si_status}"
-    return f"was ended by signal {ended.si_status} ({signal.strsignal(ended.si_status)})"
+        return Exit(None)
+    if ended is None:
+        return None
+    return Exit(ended.si_status if ended.si_code == os.CLD_EXITED else -ended.si_status)
 
 
 def kill(pidfd: int) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import _socket
 import fcntl
-import heapq
 import itertools
 import logging
 import os
@@ -15,6 +14,7 @@ from collections.abc import Callable
 from typing import Final
 
 from appswitch.linux import epoll, timerfd
+from appswitch.linux.timers import Callback, Timers
 from appswitch.table.counters import Counters
 
 log = logging.getLogger("appswitch.worker")
@@ -22,24 +22,18 @@ log = logging.getLogger("appswitch.worker")
 #: Seconds without a turn of the loop after which a worker that has something to do is late (supervisor/watchdog.py).
 LATE = 1.0
 _WIND_EVERY = LATE / 2
-#: Cancelled timers that may lie about before they are cleared away.
-_CANCELLED_KEPT = 1024
-#: Seconds that epoll_wait(2) can wait are some 24 days; programs' time-outs may be longer.
-_LONGEST = 1e6
 _FIRST_HANDLE = 1 << 24  # below are the descriptors of seccomp listeners, which stand for themselves
 
 
-class Events:
+class Events(Timers):
     """An epoll with callbacks, and timers of the monotonic clock. A callback that fails is logged, not fatal."""
 
     def __init__(self, counters: Counters) -> None:
+        super().__init__()
         self._counters = counters
         self._epoll = select.epoll()
         self._callbacks: Final[dict[int, Callable[[int], object]]] = {}
         self._handles = itertools.count(_FIRST_HANDLE)
-        self._timers: Final[list[tuple[float, int]]] = []
-        self._due: dict[int, Callable[[], object]] = {}
-        self._order = itertools.count()
         # Numbers for watches of files that are not ours for long are kept by this while no file is there.
         self._nothing = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
         self._numbers = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2
@@ -99,21 +93,7 @@ class Events:
         except FileNotFoundError:
             epoll.add(self._epoll.fileno(), number, events, handle)
 
-    # time -------------------------------------------------------------------------------------------
-
-    def after(self, deadline: float, callback: Callable[[], object]) -> int:
-        """Call back at a time of the monotonic clock; returns what `cancel` takes."""
-        timer = next(self._order)
-        self._due[timer] = callback
-        heapq.heappush(self._timers, (deadline, timer))
-        return timer
-
-    def cancel(self, timer: int) -> None:
-        """Do not call back; nothing happens if that was done."""
-        self._due.pop(timer, None)
-        if len(self._timers) > 2 * len(self._due) + _CANCELLED_KEPT:
-            self._timers[:] = [item for item in self._timers if item[1] in self._due]
-            heapq.heapify(self._timers)
+    after = Timers.call_at
 
     # the loop ---------------------------------------------------------------------------------------
 
@@ -130,15 +110,13 @@ class Events:
 
     def _serve_timers(self) -> float | None:
         """Call what is due; the seconds until the next is."""
-        now = time.monotonic()
-        while self._timers and self._timers[0][0] <= now:
-            callback = self._due.pop(heapq.heappop(self._timers)[1], None)
-            if callback is None:
-                continue  # cancelled
-            if self._at_rest and callback != self._wind:
-                self._begin()
-            self.guard(callback)
-        return min(max(0.0, self._timers[0][0] - now), _LONGEST) if self._timers else None
+        self.run_timers(time.monotonic())
+        return self.next_timeout()
+
+    def _fire(self, callback: Callback) -> None:
+        if self._at_rest and callback != self._wind:
+            self._begin()
+        self.guard(callback)
 
     def _begin(self) -> None:
         """There is something to do again: who may not be late must be waited for."""
@@ -151,7 +129,7 @@ class Events:
         timerfd.wind(self.alarm, LATE if self._wound else 0)
         if self._wound:
             self._at_rest = True
-            self.after(time.monotonic() + _WIND_EVERY, self._wind)
+            self.call_later(_WIND_EVERY, self._wind)
 
     def guard(self, function: Callable[..., object], *args: object) -> None:
         """Call; an error is logged and counted, and the loop goes on."""

@@ -9,11 +9,11 @@ import signal
 import socket
 import stat
 from contextlib import suppress
-from functools import partial
 
 from appswitch.model import listen_address
-from appswitch.switch import processes, wire
+from appswitch.switch import wire
 from appswitch.switch.paths import SwitchError
+from appswitch.switch.processes import Exit
 from appswitch.switch.supervisor import control
 from appswitch.switch.supervisor.context import Context
 
@@ -100,24 +100,18 @@ class ApiSockets:
             return
         fds = self._listeners().values()
         try:
-            self._pid = self._forks.fork("appswitch-api", self._serve, fds, signal.SIGKILL)
+            self._pid = self._forks.spawn("appswitch-api", self._serve, fds, signal.SIGKILL, self._on_exit).pid
         except OSError as error:
             log.error("the API cannot be started: %s", error)
             self._drop_waiting()
             return
         for fd in fds:
             self._loop.forget(fd)
-        pidfd = os.pidfd_open(self._pid)
-        self._loop.watch(pidfd, select.EPOLLIN, partial(self._on_end, pidfd))
 
-    def _on_end(self, pidfd: int, _: int) -> None:
-        ended = os.waitid(os.P_PIDFD, pidfd, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-        if ended is None:
-            return
-        how, self._pid = processes.reap(self._pid), 0
-        self._loop.close_later([pidfd])
-        if ended.si_status not in (0, signal.SIGTERM):
-            log.error("the API %s; its next client starts it again", how)
+    def _on_exit(self, status: Exit) -> None:
+        self._pid = 0
+        if status.code not in (0, -signal.SIGTERM):
+            log.error("the API %s; its next client starts it again", status)
             self._drop_waiting()
         self._watch()
 

@@ -20,8 +20,7 @@ from typing import Any, NoReturn
 
 from appswitch.linux.storage import reserve
 from appswitch.switch import wire
-from appswitch.switch.processes import reap
-from appswitch.switch.supervisor.forks import Forks
+from appswitch.switch.supervisor.forks import Forks, OnExit
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -105,28 +104,23 @@ class Child:
     def alive(self) -> bool:
         return self.pid != 0
 
-    def start(self, forks: Forks) -> None:
+    def start(self, forks: Forks, on_exit: OnExit) -> None:
         """Fill the place; OSError when no process can be had."""
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_CLOEXEC, 0)
         with theirs:
             ours.setblocking(False)
             try:
-                self.pid = forks.fork(self.name, lambda: self._body(theirs), [theirs.fileno()], self._orphaned)
+                self.pid, self.pidfd = forks.spawn(
+                    self.name, lambda: self._body(theirs), [theirs.fileno()], self._orphaned, on_exit
+                )
             except BaseException:
                 ours.close()
                 raise
-        self.pidfd = os.pidfd_open(self.pid)
         self.control = ours
-
-    def ended(self) -> str | None:
-        """How it ended, in words; None when it has not."""
-        if os.waitid(os.P_PIDFD, self.pidfd, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None:
-            return None
-        return reap(self.pid)
 
     def vacate(self) -> list[int]:
         """After its end: the place is free; returns the descriptors to close."""
-        fds = [self.pidfd, *self.hang_up()]
+        fds = self.hang_up()
         self.pid, self.pidfd, self.killed, self.renewed = 0, -1, False, False
         self.deaths.note()
         return fds

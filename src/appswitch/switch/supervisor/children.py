@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import logging
-import os
 import select
 import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from appswitch.linux.timers import Timer
 from appswitch.switch import wire
 from appswitch.switch.loop import Loop
+from appswitch.switch.processes import Exit
 from appswitch.switch.supervisor.child import AGAIN, Child, PidRing, receive_last
 from appswitch.switch.supervisor.forks import Forks
 from appswitch.switch.supervisor.keeper_link import KeeperLink
@@ -45,7 +46,7 @@ class Children:
         self.started: float = before.get("started", time.monotonic())
         self._pids = PidRing(before.get("pids", 0))
         self._children: list[Child] = []
-        self._restart_at: dict[Child, float] = {}
+        self._restarts: dict[Child, Timer] = {}
 
     def open(self, pids: str) -> None:
         """Open the file of the workers' process ids, before any is started. OSError."""
@@ -64,12 +65,13 @@ class Children:
         """Start it, now or as soon as a process can be had."""
         if child not in self._children:
             self._children.append(child)
-        self._restart_at.pop(child, None)
+            self._restarts[child] = Timer(self._loop, partial(self.start, child))
+        self._restarts[child].cancel()
         try:
-            child.start(self._forks)
+            child.start(self._forks, partial(self._on_exit, child))
         except OSError as error:
             log.error("%s cannot be started: %s", child.role, error)
-            self._restart_at[child] = time.monotonic() + AGAIN
+            self._restarts[child].start(AGAIN)
             return
         assert child.control is not None
         if child.role.startswith(("worker", "gateway")):  # before the first message: until then it connects to nobody
@@ -77,7 +79,6 @@ class Children:
         self._keeper.put(f"child/{child.role}", {"pid": child.pid}, [child.pidfd, child.control.fileno()])
         self._keeper.put("staff", {"started": self.started, "pids": self._pids.count})
         self._loop.watch(child.control.fileno(), select.EPOLLIN, partial(self._on_child, child))
-        self._loop.watch(child.pidfd, select.EPOLLIN, partial(self._on_death, child))
         self._greet(child)
 
     def tell(self, child: Child, number: int, message: dict[str, Any], fds: list[int] | None = None) -> None:
@@ -87,7 +88,8 @@ class Children:
 
     def dismiss(self, child: Child) -> None:
         """Part from it: it ends by itself."""
-        self._restart_at.pop(child, None)
+        if child in self._restarts:
+            self._restarts[child].cancel()
         if child.alive:
             self._part(child)
 
@@ -96,37 +98,24 @@ class Children:
         self._loop.close_later(child.hang_up())
 
     def dismiss_all(self) -> None:
-        self._restart_at.clear()
-        for child in self.alive():
+        for child in self._children:
             self.dismiss(child)
 
     def orphan_all(self) -> None:
         """Have all end as if the supervisor had died; what they say last is still heard."""
-        self._restart_at.clear()
+        for timer in self._restarts.values():
+            timer.cancel()
         for child in self.alive():
             child.orphan()
             if child.outlasts:
                 self._children.remove(child)
-
-    def moments(self) -> list[float]:
-        """When something will be due; empty as a rule."""
-        return list(self._restart_at.values())
-
-    def due(self, now: float) -> None:
-        """Do what is due at this time of the monotonic clock."""
-        for child, moment in list(self._restart_at.items()):
-            if moment <= now:
-                self.start(child)
 
     def abandon(self) -> None:
         """In a forked process: let go of every descriptor without closing it."""
         for child in self._children:
             child.abandon()
 
-    def _on_death(self, child: Child, _: int) -> None:
-        words = child.ended()
-        if words is None:
-            return
+    def _on_exit(self, child: Child, status: Exit) -> None:
         self._hear_last(child)
         self._keeper.drop(f"child/{child.role}")
         renewed = child.renewed
@@ -134,7 +123,7 @@ class Children:
         if renewed and self._ended(child):
             self.start(child)
         elif not renewed:
-            self._fill_again(child, words)
+            self._fill_again(child, str(status))
 
     def renew(self, child: Child) -> None:
         """Have another take its place as soon as it is between two calls; not too often, for calls wait meanwhile."""
@@ -146,17 +135,11 @@ class Children:
 
     def replace(self, child: Child) -> None:
         """Its place is free though it has not ended: it was killed, and will end when the kernel lets it."""
-        pid, (pidfd, *rest) = child.pid, child.vacate()
-        self._loop.forget(pidfd)
-        self._loop.watch(pidfd, select.EPOLLIN, partial(self._reap, pidfd, pid))
-        self._loop.close_later(rest)
+        pid = child.pid
+        self._forks.watch(child.pidfd, lambda _: log.info("process %d, which could not be killed, has ended", pid))
+        self._loop.close_later(child.vacate())
         self._keeper.drop(f"child/{child.role}")
         self._fill_again(child, "does not end")
-
-    def _reap(self, pidfd: int, pid: int, _: int) -> None:
-        os.waitid(os.P_PIDFD, pidfd, os.WEXITED | os.WNOHANG)
-        log.info("process %d, which could not be killed, has ended", pid)
-        self._loop.close_later([pidfd])
 
     def _fill_again(self, child: Child, words: str) -> None:
         if not self._ended(child):
@@ -165,7 +148,7 @@ class Children:
         log.error("%s %s; it is started again", child.role, words)
         delay = child.deaths.pause()
         if delay:
-            self._restart_at[child] = time.monotonic() + delay
+            self._restarts[child].start(delay)
         else:
             self.start(child)
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 import logging
 import os
-import time
 from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import closing
@@ -17,6 +16,7 @@ from typing import Any
 from appswitch.cluster import keys
 from appswitch.cluster.ring import KeyRefused, Ring, parse
 from appswitch.cluster.wear import worn
+from appswitch.linux.timers import Timer
 from appswitch.model import draining, states
 from appswitch.model.node import Node
 from appswitch.switch import address_range, membership, wire
@@ -44,7 +44,7 @@ class Cluster:
     """The router runs while this switch is a member. `memory`: the file that keeps the membership over its end."""
 
     def __init__(self, context: Context, memory: str) -> None:
-        self._run_dir, self._file = context.run_dir, MembershipFile(memory)
+        self._run_dir, self._file = context.run_dir, MembershipFile(memory, Timer(context.loop, self._retry_save))
         self._keeper, self._children, self._control = context.keeper, context.children, context.control
         self.router, self._workers, self._relay = context.roles.router, context.roles.workers, context.roles.relay
         self._gateway = context.roles.gateway
@@ -58,8 +58,9 @@ class Cluster:
         #: The members that were last known to be alive.
         self._join_seeds: list[membership.Address] = []
         self._leaving = False
-        #: Until when the router may take for what somebody waits for; None: nobody waits.
-        self.deadline: float | None = None
+        #: A join or a leave is in progress.
+        self.pending = False
+        self._timeout = Timer(context.loop, self._on_timeout)
         self._waiting: list[Client] = []
         self._asked: dict[int, Client] = {}  # about keys, by number
         self._number = itertools.count()
@@ -71,10 +72,6 @@ class Cluster:
     @property
     def on(self) -> bool:
         return self.membership is not None
-
-    @property
-    def pending(self) -> bool:
-        return self.deadline is not None
 
     @property
     def _network(self) -> IPv4Network:
@@ -95,7 +92,7 @@ class Cluster:
         self._join_seeds = list(settings.seeds)
         if not settings.seeds:
             self.founded(settings.label)
-        self.deadline = time.monotonic() + _PATIENCE
+        self._await_router(_PATIENCE)
         self._children.start(self.router)
 
     def resume(self) -> None:
@@ -179,7 +176,8 @@ class Cluster:
                 "`appswitch up` with the new ones"
             )
         if wish.token is not None:
-            self.failure, self.deadline = None, time.monotonic() + _PATIENCE
+            self.failure = None
+            self._await_router(_PATIENCE)
             self._children.tell(self.router, 0, {"op": "join", "seeds": settings.seeds, "rejoin": rejoin})
 
     def _leave(self) -> None:
@@ -194,7 +192,8 @@ class Cluster:
         """`failure` is reported once the host is out."""
         self._file.cancel_retry()
         self.failure = failure
-        self._leaving, self.deadline = True, time.monotonic() + (_PATIENCE if self.router.alive else 0.0)
+        self._leaving = True
+        self._await_router(_PATIENCE if self.router.alive else 0.0)
         self.stop()
 
     def stop(self) -> None:
@@ -351,22 +350,22 @@ class Cluster:
             self._fail("the router ended: see the switch's log")
         return self.on
 
-    def moments(self) -> list[float]:
-        return [moment for moment in (self.deadline, self._file.retry_at) if moment is not None]
+    def _retry_save(self) -> None:
+        self._remember()
+        self._confirm()
 
-    def due(self, now: float) -> None:
-        """Do what is due."""
-        if self._file.retry_at is not None and self._file.retry_at <= now:
-            self._remember()
-            self._confirm()
-        if self.deadline is not None and self.deadline <= now:
-            if not self._leaving:
-                self._fail("the router does not answer: see the switch's log")
-            elif self.router.alive:
-                self.router.kill()
-                self.deadline = now + _PATIENCE
-            else:
-                self._left()
+    def _await_router(self, seconds: float) -> None:
+        self.pending = True
+        self._timeout.start(seconds)
+
+    def _on_timeout(self) -> None:
+        self._timeout.start(_PATIENCE)  # until `_settle`
+        if not self._leaving:
+            self._fail("the router does not answer: see the switch's log")
+        elif self.router.alive:
+            self.router.kill()
+        else:
+            self._left()
 
     def _fail(self, reason: str) -> None:
         first = not self._node.host  # else it was a member already
@@ -404,7 +403,8 @@ class Cluster:
 
     def _settle(self, failure: str | None) -> None:
         """What was waited for has happened, or failed."""
-        self.failure, self.deadline, self._must_save = failure, None, False
+        self.failure, self.pending, self._must_save = failure, False, False
+        self._timeout.cancel()
         waiting, self._waiting = self._waiting, []
         for client in waiting:
             if failure is not None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import select
 from functools import partial
 
 from appswitch.container import init
@@ -26,17 +25,10 @@ def serve_runtime(context: Context, client: Client, message: wire.Message) -> No
     fd = client.sock.fileno()
     work = partial(container_runtime.serve, fd, context.run_dir, entries)
     try:
-        pid = context.forks.fork("appswitch-oci", work, [fd, *(fd for entry in entries for fd in entry.fds["engine"])])
+        context.forks.spawn("appswitch-oci", work, [fd, *(fd for entry in entries for fd in entry.fds["engine"])])
     except OSError as error:
         raise SwitchError(f"the switch cannot start a process for the container ({error}): try again") from None
     context.control.drop(client)
-    pidfd = os.pidfd_open(pid)
-
-    def reap(_: int) -> None:
-        if os.waitid(os.P_PIDFD, pidfd, os.WEXITED | os.WNOHANG) is not None:
-            context.loop.close_later([pidfd])
-
-    context.loop.watch(pidfd, select.EPOLLIN, reap)
 
 
 def registered(client: Client, message: wire.Message) -> tuple[int, Container | None]:

@@ -6,11 +6,11 @@ import logging
 import os
 import select
 import socket
-import time
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
+from appswitch.linux.timers import Timer
 from appswitch.switch import other_hosts, wire
 from appswitch.switch.loop import Loop
 from appswitch.switch.paths import SwitchError
@@ -72,36 +72,30 @@ class Control:
         self._listener: socket.socket | None = None
         self._handle, self._late, self._gone = handle, late, gone
         self._uid = os.geteuid()
-        # Client → deadline. All waits are equally long, so the first in order ends first.
-        self._clients: dict[Client, float] = {}
-        self._accept_at: float | None = None
+        #: Each with the id of its timeout.
+        self._clients: dict[Client, int] = {}
+        self._accept_retry = Timer(loop, self._accept)
 
     def open(self, listener: socket.socket) -> None:
         """Let clients come."""
         self._listener = listener
-        self._loop.watch(listener.fileno(), select.EPOLLIN, self._on_arrival)
+        self._accept()
+
+    def _accept(self) -> None:
+        assert self._listener is not None
+        self._loop.watch(self._listener.fileno(), select.EPOLLIN, self._on_arrival)
 
     def __contains__(self, client: Client) -> bool:
         return client in self._clients
 
-    def due(self, now: float) -> None:
-        """Do what is due at this time of the monotonic clock."""
-        while self._clients and (first := next(iter(self._clients.items())))[1] <= now:
-            self._late(first[0])
-            self.drop(first[0])
-        if self._listener is not None and self._accept_at is not None and self._accept_at <= now:
-            self._accept_at = None
-            self._loop.watch(self._listener.fileno(), select.EPOLLIN, self._on_arrival)
-
-    def moments(self) -> list[float]:
-        """When something will be due; empty while no client is pending."""
-        found = [next(iter(self._clients.values()))] if self._clients else []
-        return found if self._accept_at is None else [*found, self._accept_at]
+    def _on_timeout(self, client: Client) -> None:
+        self._late(client)
+        self.drop(client)
 
     def renew(self, client: Client) -> None:
         """Its time begins anew."""
-        self._clients.pop(client, None)
-        self._clients[client] = time.monotonic() + PATIENCE
+        self._loop.cancel(self._clients.get(client, 0))
+        self._clients[client] = self._loop.call_later(PATIENCE, partial(self._on_timeout, client))
 
     def reply(self, client: Client, reply: wire.Message) -> bool:
         """Replies are small: one that does not fit into the socket's buffer is to a client that reads nothing."""
@@ -123,8 +117,9 @@ class Control:
 
     def release(self, client: Client) -> bool:
         """Forget the connection without ending it; False when it is forgotten already."""
-        if self._clients.pop(client, None) is None:
+        if client not in self._clients:
             return False
+        self._loop.cancel(self._clients.pop(client))
         self._loop.forget(client.sock.fileno())
         client.incoming.close()
         self._gone(client)
@@ -132,7 +127,7 @@ class Control:
 
     def close(self, reason: str) -> None:
         """No more clients; those that are pending are told."""
-        self._accept_at = None
+        self._accept_retry.cancel()
         if self._listener is not None:
             self._loop.close_later([self._listener.detach()])
             self._listener = None
@@ -155,7 +150,7 @@ class Control:
         except OSError as error:
             log.warning("no client can be accepted for a while: %s", error)
             self._loop.forget(self._listener.fileno())
-            self._accept_at = time.monotonic() + _PAUSE
+            self._accept_retry.start(_PAUSE)
             return
         sock.setblocking(False)
         client = Client(sock)

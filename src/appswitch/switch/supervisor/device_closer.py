@@ -9,12 +9,11 @@ from __future__ import annotations
 import fcntl
 import logging
 import os
-import select
-import time
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 
+from appswitch.linux.timers import Timer
 from appswitch.switch.loop import Loop
 from appswitch.switch.supervisor.forks import Forks
 
@@ -31,25 +30,18 @@ class DeviceCloser:
     """Descriptors of devices that are to be closed by and by."""
 
     def __init__(self, loop: Loop, forks: Forks) -> None:
-        self._loop, self._forks = loop, forks
+        self._forks = forks
         self._fds: list[int] = []
-        self._at: float | None = None
+        self._timer = Timer(loop, self._close)
 
     def add(self, fds: Iterable[int]) -> None:
         """To be closed; nobody watches them."""
         self._fds += fds
-        if self._fds and self._at is None:
-            self._at = time.monotonic() + _GATHER
+        if self._fds and not self._timer.pending:
+            self._timer.start(_GATHER)
 
-    def moments(self) -> list[float]:
-        """When something will be due."""
-        return [] if self._at is None else [self._at]
-
-    def due(self, now: float) -> None:
-        """Do what is due at this time of the monotonic clock."""
-        if self._at is None or self._at > now:
-            return
-        fds, self._fds, self._at = self._fds, [], None
+    def _close(self) -> None:
+        fds, self._fds = self._fds, []
         if len(fds) > _FEW:
             self._have_closed(fds)
         else:
@@ -60,19 +52,13 @@ class DeviceCloser:
         wait, hold = os.pipe()
         with open(wait, "rb"), open(hold, "wb"):
             try:
-                pid = self._forks.fork("appswitch-end", partial(_close_later, wait, fds), [wait, *fds])
+                self._forks.spawn("appswitch-end", partial(_close_later, wait, fds), [wait, *fds])
             except OSError as error:
                 log.error("no process can be had to close %d devices: %s", len(fds), error)
                 self.add(fds)
                 return
             for fd in fds:
                 os.close(fd)
-        pidfd = os.pidfd_open(pid)
-        self._loop.watch(pidfd, select.EPOLLIN, partial(self._on_end, pidfd))
-
-    def _on_end(self, pidfd: int, _: int) -> None:
-        if os.waitid(os.P_PIDFD, pidfd, os.WEXITED | os.WNOHANG) is not None:
-            self._loop.close_later([pidfd])
 
 
 def _close_later(wait: int, fds: list[int]) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import os
-import select
 import signal
 import time
 from collections.abc import Callable
@@ -17,6 +16,7 @@ from appswitch.model.draining import Request
 from appswitch.model.identity import Refusal
 from appswitch.switch import wire
 from appswitch.switch.paths import SwitchError
+from appswitch.switch.processes import Exit
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Entry
 from appswitch.switch.supervisor import stopping
@@ -80,21 +80,18 @@ class Draining:
         if not entries:
             return
         keep = [fd for entry in view.entries for fd in (entry.fds["diags"][1], *entry.fds.get("engine", ()))]
+        numbers, work = {entry.number for entry in entries}, partial(stopping.attend, view, entries)
         try:
-            pid = context.forks.fork("appswitch-stop", partial(stopping.attend, view, entries), keep, signal.SIGTERM)
+            context.forks.spawn("appswitch-stop", work, keep, signal.SIGTERM, partial(self._on_exit, numbers))
         except OSError as error:  # tried again when `stop` asks how far it is
             log.error("no process can be started to stop programs: %s", error)
             return
-        numbers, pidfd = {entry.number for entry in entries}, os.pidfd_open(pid)
         self._attended |= numbers
-        context.loop.watch(pidfd, select.EPOLLIN, partial(self._on_end, pidfd, numbers))
 
-    def _on_end(self, pidfd: int, numbers: set[int], _: int) -> None:
-        if (end := os.waitid(os.P_PIDFD, pidfd, os.WEXITED | os.WNOHANG)) is not None:
-            self._context.loop.close_later([pidfd])
-            self._attended -= numbers
-            if end.si_status in (0, signal.SIGKILL):  # else it has failed, and would again
-                self.attend()
+    def _on_exit(self, numbers: set[int], status: Exit) -> None:
+        self._attended -= numbers
+        if status.code in (0, -signal.SIGKILL):  # else it has failed, and would again
+            self.attend()
 
 
 def _has(entry: Entry, pid: int | None) -> bool:

@@ -23,6 +23,7 @@ from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.model.address import unpack
 from appswitch.switch.loop import Loop
 from appswitch.switch.paths import RunDir
+from appswitch.switch.processes import Exit
 from appswitch.switch.registry import Entry, Registry
 from appswitch.switch.supervisor.forks import Forks
 
@@ -76,17 +77,13 @@ class HostFiles:
         keep = [fd for entry in entries for fd in entry.fds.get("diags", [])[_DIAG : _DIAG + 1]]
         work = partial(_lay_again, entries, self._run_dir.resolv_conf, self._run_dir.stats)
         try:
-            pidfd = os.pidfd_open(self._forks.fork("appswitch-etc", work, keep, signal.SIGTERM))
+            self._forks.spawn("appswitch-etc", work, keep, signal.SIGTERM, self._on_exit)
         except OSError as error:
             log.error("programs do not see what the host's %s says now: %s", host_files.RESOLV_CONF, error)
             return
         self._running = True
-        self._loop.watch(pidfd, select.EPOLLIN, partial(self._on_done, pidfd))
 
-    def _on_done(self, pidfd: int, _: int) -> None:
-        if os.waitid(os.P_PIDFD, pidfd, os.WEXITED | os.WNOHANG) is None:
-            return
-        self._loop.close_later([pidfd])
+    def _on_exit(self, _: Exit) -> None:
         self._running = False
         if self._again:
             self._begin()

@@ -12,15 +12,15 @@ import os
 import select
 import socket
 import struct
-import time
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
+from appswitch.linux.timers import Timer
 from appswitch.switch import keeper, wire
 from appswitch.switch.kept import Item, Kept, Line, descriptors
 from appswitch.switch.loop import Loop
-from appswitch.switch.processes import kill, reap
+from appswitch.switch.processes import Exit, kill
 from appswitch.switch.supervisor.child import AGAIN, Deaths
 from appswitch.switch.supervisor.forks import Forks
 
@@ -54,10 +54,9 @@ class KeeperLink:
         self._line: Line | None = None
         self._dropping: dict[str, list[Callable[[], None]]] = {}
         self._deaths = Deaths()
-        self._start_at: float | None = None
-        self._replace_by: float | None = None
         self._replacing = False
-        self._answer_by: float | None = None
+        self._replace_timeout = Timer(loop, self._kill)
+        self._answer_timeout = Timer(loop, self._on_no_answer)
         self._adopt(line)
 
     @property
@@ -84,8 +83,8 @@ class KeeperLink:
         self.kept.pop(key, None)
         if then is not None and self._line is not None:
             self._dropping.setdefault(key, []).append(then)
-            if self._answer_by is None:
-                self._answer_by = time.monotonic() + _ANSWERED
+            if not self._answer_timeout.pending:
+                self._answer_timeout.start(_ANSWERED)
         elif then is not None:
             then()
         self._tell({"op": "drop", "key": key, "answer": then is not None})
@@ -96,27 +95,15 @@ class KeeperLink:
 
     def replace(self, python: str, path: str) -> None:
         """Have the keeper become that of the version of AppSwitch installed at `path`."""
-        self._replacing, self._replace_by = True, time.monotonic() + _REPLACED
+        self._replacing = True
+        self._replace_timeout.start(_REPLACED)
         self._tell({"op": "become", "python": python, "path": path})
         if self._line is None:
             self._settle("its keeper has just died: try again")
 
-    def moments(self) -> list[float]:
-        """When something will be due; empty as a rule."""
-        moments = (self._start_at, self._replace_by, self._answer_by)
-        return [moment for moment in moments if moment is not None]
-
-    def due(self, now: float) -> None:
-        """Do what is due at this time of the monotonic clock."""
-        if self._start_at is not None and self._start_at <= now:
-            self._start()
-        if self._replace_by is not None and self._replace_by <= now:
-            self._replace_by = None
+    def _on_no_answer(self) -> None:
+        if not self._replacing:
             self._kill()
-        if self._answer_by is not None and self._answer_by <= now:
-            self._answer_by = None
-            if not self._replacing:
-                self._kill()
 
     def abandon(self) -> None:
         """In a forked process: let go of every descriptor without closing it."""
@@ -137,7 +124,7 @@ class KeeperLink:
         line.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _PATIENCE)
         line.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _ROOM)
         self._loop.watch(line.sock.fileno(), select.EPOLLIN, partial(self._on_word, line))
-        self._loop.watch(line.pidfd, select.EPOLLIN, partial(self._on_death, line))
+        self._forks.watch(line.pidfd, partial(self._on_death, line))
 
     def _on_word(self, line: Line, _: int) -> None:
         if not self._hear(line):
@@ -163,10 +150,10 @@ class KeeperLink:
             else:
                 self._settle(str(message["reason"]))
 
-    def _on_death(self, line: Line, _: int) -> None:
+    def _on_death(self, line: Line, status: Exit) -> None:
         self._hear(line)  # what it said last
-        log.error("the keeper %s; it is started again", reap(line.pid))
-        self._loop.close_later([line.sock.detach(), line.pidfd])
+        log.error("the keeper %s; it is started again", status)
+        self._loop.close_later([line.sock.detach()])
         self._line = None
         if self._replacing:
             self._settle("its keeper did not start: see the switch's log")
@@ -176,7 +163,7 @@ class KeeperLink:
         self._deaths.note()
         delay = self._deaths.pause()
         if delay:
-            self._start_at = time.monotonic() + delay
+            self._loop.call_later(delay, self._start)
         else:
             self._start()
 
@@ -185,16 +172,16 @@ class KeeperLink:
         for then in self._dropping.pop(key, ()):
             then()
         if not self._dropping:
-            self._answer_by = None
+            self._answer_timeout.cancel()
 
     def _settle(self, refusal: str | None) -> None:
         if self._replacing:
-            self._replacing, self._replace_by = False, None
+            self._replacing = False
+            self._replace_timeout.cancel()
             self._succeeded(refusal)
 
     def _start(self) -> None:
         """Start another keeper, which inherits what is kept."""
-        self._start_at = None
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_CLOEXEC)
         own = os.pidfd_open(os.getpid())
         body = partial(self._keep, self.kept, Line(theirs, os.getpid(), own))
@@ -204,7 +191,7 @@ class KeeperLink:
         except OSError as error:
             ours.close()
             log.error("the keeper cannot be started: %s", error)
-            self._start_at = time.monotonic() + AGAIN
+            self._loop.call_later(AGAIN, self._start)
             return
         finally:
             os.close(own)

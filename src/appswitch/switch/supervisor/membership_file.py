@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import logging
 import os
-import time
 from dataclasses import replace
 
+from appswitch.linux.timers import Timer
 from appswitch.switch import membership
 from appswitch.switch.membership import Membership
 from appswitch.switch.paths import SwitchError
@@ -17,12 +17,11 @@ RETRY_INTERVAL = 2.0
 
 
 class MembershipFile:
-    def __init__(self, path: str) -> None:
-        self.path = path
+    def __init__(self, path: str, retry: Timer) -> None:
+        self.path, self._retry = path, retry
         self._saved: Membership | None = None
-        #: Both are set while the file is out of date.
+        #: Set while the file is out of date.
         self.error: str | None = None
-        self.retry_at: float | None = None
 
     def load(self) -> None:
         try:
@@ -45,13 +44,15 @@ class MembershipFile:
             text = f"cannot save {self.path} ({error.strerror}): free some space there, or make it writable"
             if text != self.error:
                 log.error("%s", text)
-            self.error, self.retry_at = text, time.monotonic() + RETRY_INTERVAL
+            self.error = text
+            self._retry.start(RETRY_INTERVAL)
         else:
             self._saved = member
             self.cancel_retry()
 
     def cancel_retry(self) -> None:
-        self.error = self.retry_at = None
+        self.error = None
+        self._retry.cancel()
 
 
 def _essentials(member: Membership) -> Membership:

@@ -12,10 +12,12 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Any
 
+from appswitch.linux.timers import Timer
 from appswitch.switch import wire
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.policy import exchange, history, requests, users
 from appswitch.switch.policy.store import Store
+from appswitch.switch.processes import Exit, kill, reap
 from appswitch.switch.queries.view import View
 from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import Context
@@ -38,7 +40,7 @@ class PolicyUpdates:
         #: The pidfd of the process that is catching up.
         self._running: int | None = None
         self._not_before = 0.0
-        self._retry_at: float | None = None
+        self._timer = Timer(self._loop, self._start)
         self._founded: str | None = None
         cluster.founded = self._on_founded
 
@@ -50,13 +52,14 @@ class PolicyUpdates:
         with closing(Table(self._run_dir.table)) as table:
             with suppress(OSError):  # a full disk must not keep a supervisor from taking over
                 users.enter(table, ())
-            self._wanted = bool(table.records.of_kind(exchange.HEAD)) or os.path.lexists(self._path)
+            if table.records.of_kind(exchange.HEAD) or os.path.lexists(self._path):
+                self._request()
 
     def close(self) -> None:
         """End a catch-up that still runs, so that it cannot write into a run directory that is being removed."""
         if self._running is not None:
-            signal.pidfd_send_signal(self._running, signal.SIGKILL)
-            os.waitid(os.P_PIDFD, self._running, os.WEXITED)
+            kill(self._running)
+            reap(self._running)
 
     def restore(self) -> None:
         """In a new switch. SwitchError when the policy cannot be read: the switch must not run without it."""
@@ -68,19 +71,19 @@ class PolicyUpdates:
         with closing(Table(self._run_dir.table)) as table:
             return requests.answer(self._store(view, table), uid, message)
 
-    def moments(self) -> list[float]:
-        moment = self._not_before if self._wanted else self._retry_at
-        return [] if moment is None or self._running is not None else [moment]
+    def _request(self) -> None:
+        self._wanted = True
+        if self._running is None:
+            self._timer.start(self._not_before - time.monotonic())
 
-    def due(self, now: float) -> None:
-        if not any(moment <= now for moment in self.moments()):
-            return
-        self._not_before = self._retry_at = now + _RETRY  # should there be no process for it
+    def _start(self) -> None:
+        self._not_before = time.monotonic() + _RETRY
+        self._timer.start(_RETRY)  # in case the fork fails
         view = self._view()
         keep = [entry.fds["diags"][1] for entry in view.entries]
-        pidfd = os.pidfd_open(self._forks.fork("appswitch-policy", partial(self._run, view), keep, signal.SIGTERM))
-        self._loop.watch(pidfd, select.EPOLLIN, partial(self._on_ended, pidfd))
-        self._wanted, self._running = False, pidfd
+        process = self._forks.spawn("appswitch-policy", partial(self._run, view), keep, signal.SIGTERM, self._on_exit)
+        self._wanted, self._running = False, process.pidfd
+        self._timer.cancel()
 
     def _run(self, view: View) -> None:
         with closing(Table(self._run_dir.table)) as table:
@@ -95,18 +98,16 @@ class PolicyUpdates:
         label = self._cluster.membership.label if self._cluster.membership else ""
         return Store(view, table, self._path, label, label == self._founded)
 
-    def _on_ended(self, pidfd: int, _: int) -> None:
-        ended = os.waitid(os.P_PIDFD, pidfd, os.WEXITED | os.WNOHANG)
-        if ended is not None:
-            self._loop.close_later([pidfd])
-            self._running = None
-            self._not_before = time.monotonic() + _PAUSE
-            self._retry_at = time.monotonic() + _RETRY if ended.si_status else None
+    def _on_exit(self, status: Exit) -> None:
+        self._running, self._not_before = None, time.monotonic() + _PAUSE
+        if self._wanted or status.code:
+            self._timer.start(_PAUSE if self._wanted else _RETRY)
 
     def _on_change(self, watcher: Watcher, _: int) -> None:
         watcher.clear()
-        self._wanted = True
+        self._request()
 
     def _on_founded(self, label: str) -> None:
         self._founded = label
-        self._wanted |= os.path.lexists(self._path)
+        if os.path.lexists(self._path):
+            self._request()

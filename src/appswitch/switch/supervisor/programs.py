@@ -50,7 +50,7 @@ class Programs:
         self._shared = len(self._workers)
         self._uid = os.geteuid()
         self._nameserver = resolver_address(self._registry.network)
-        self.starting = StartingPrograms(self._relay, self._begin)
+        self.starting = StartingPrograms(self._loop, self._relay, self._begin)
         self.tagging = Tagging(context, self._keep)
         self._device_closer = DeviceCloser(context.loop, context.forks)
         #: Programs whose last process has ended, to be dealt with.
@@ -239,17 +239,14 @@ class Programs:
         if events & (select.EPOLLHUP | select.EPOLLERR):
             self._loop.forget(entry.fds["listener"][0])
             self._over.append(entry)
+            if len(self._over) == 1:
+                self._loop.call_later(0, self._end_some)
 
-    def moments(self) -> list[float]:
-        """When something will be due; at once while programs that have ended are left."""
-        return [0.0] if self._over else [*self.starting.moments(), *self._device_closer.moments()]
-
-    def due(self, now: float) -> None:
-        """Do what is due at this time of the monotonic clock."""
-        self.starting.due(now)
-        self._device_closer.due(now)
+    def _end_some(self) -> None:
+        some = [self._over.popleft() for _ in range(min(_AT_ONCE, len(self._over)))]
         if self._over:
-            self._end([self._over.popleft() for _ in range(min(_AT_ONCE, len(self._over)))])
+            self._loop.call_later(0, self._end_some)
+        self._end(some)
 
     def _end(self, entries: list[Entry]) -> None:
         """The last processes of these programs have ended: nothing of them stays."""

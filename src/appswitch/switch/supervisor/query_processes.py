@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import logging
 import os
-import select
 import signal
 import socket
 from collections import Counter, deque
@@ -15,8 +14,8 @@ from functools import partial
 
 from appswitch.model.documents import indented
 from appswitch.switch import wire
-from appswitch.switch.loop import Loop
 from appswitch.switch.paths import SwitchError
+from appswitch.switch.processes import Exit
 from appswitch.switch.queries import queries
 from appswitch.switch.queries.view import View
 from appswitch.switch.supervisor.control import PATIENCE, Client, Control
@@ -34,8 +33,8 @@ Answer = Callable[[View, str, wire.Message], object]
 class QueryProcesses:
     """`view` shows the supervisor's state."""
 
-    def __init__(self, loop: Loop, control: Control, view: Callable[[], View], forks: Forks) -> None:
-        self._loop, self._control, self._view, self._forks = loop, control, view, forks
+    def __init__(self, control: Control, view: Callable[[], View], forks: Forks) -> None:
+        self._control, self._view, self._forks = control, view, forks
         self._uid = os.geteuid()
         self._running: Counter[int] = Counter()
         self._queued: deque[tuple[Client, wire.Message, Answer]] = deque()
@@ -49,14 +48,13 @@ class QueryProcesses:
         view, fd = replace(self._view(), asker=client.uid), client.sock.fileno()
         keep = [fd, *(entry.fds["diags"][1] for entry in view.entries)]
         keep += [fd for entry in view.entries for fd in entry.fds.get("engine", ())]
+        work = partial(_answer, fd, view, message, answer)
         try:
-            pid = self._forks.fork("appswitch-ask", partial(_answer, fd, view, message, answer), keep, signal.SIGTERM)
+            self._forks.spawn("appswitch-ask", work, keep, signal.SIGTERM, partial(self._on_answered, client.uid))
         except OSError as error:
             raise SwitchError(f"the switch cannot start a process for the answer ({error}): try again") from None
         self._control.drop(client)
         self._running[client.uid] += 1
-        pidfd = os.pidfd_open(pid)
-        self._loop.watch(pidfd, select.EPOLLIN, partial(self._on_answered, pidfd, client.uid))
 
     def _admits(self, uid: int) -> bool:
         running = self._running
@@ -66,13 +64,10 @@ class QueryProcesses:
         others = sum(count for user, count in running.items() if user not in ours)
         return uid in ours or (others < _OF_OTHERS and running[uid] < _OF_USER)
 
-    def _on_answered(self, pidfd: int, uid: int, _: int) -> None:
-        if os.waitid(os.P_PIDFD, pidfd, os.WEXITED | os.WNOHANG) is None:
-            return
+    def _on_answered(self, uid: int, _: Exit) -> None:
         self._running[uid] -= 1
         if not self._running[uid]:
             del self._running[uid]
-        self._loop.close_later([pidfd])
         queued, self._queued = self._queued, deque()
         for client, message, answer in queued:
             if client in self._control:

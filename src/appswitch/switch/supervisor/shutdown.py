@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import logging
 import os
-import time
 
 from appswitch import __version__
+from appswitch.linux.timers import Timer
 from appswitch.switch import wire
 from appswitch.switch.kept import FORMAT
 from appswitch.switch.paths import SwitchError
@@ -31,7 +31,7 @@ class Shutdown:
         self.begun = False
         #: Another version takes over.
         self.making_way = False
-        self._kill_at: float | None = None
+        self._kill_timer = Timer(context.loop, self._kill_remaining)
         #: Their connections end with the switch.
         self._farewell: list[Client] = []
         #: Who waits for another version's taking over.
@@ -51,20 +51,14 @@ class Shutdown:
             self.begin("nobody can reach it")
         return self._lost
 
-    def due(self, now: float) -> None:
-        """Kill whoever has not gone in time."""
-        if self._kill_at is not None and self._kill_at <= now:
-            self._kill_at = None
-            for child in self._children.alive():
-                if child.killed:
-                    self._children.replace(child)  # by nobody: it ends when the kernel lets it
-                    continue
-                log.error("%s does not end: killed", child.role)
-                child.kill()
-                self._kill_at = now + orphans.KILLED
-
-    def moments(self) -> list[float]:
-        return [] if self._kill_at is None else [self._kill_at]
+    def _kill_remaining(self) -> None:
+        for child in self._children.alive():
+            if child.killed:
+                self._children.replace(child)  # by nobody: it ends when the kernel lets it
+                continue
+            log.error("%s does not end: killed", child.role)
+            child.kill()
+            self._kill_timer.start(orphans.KILLED)
 
     def abandon(self) -> None:
         """In a forked process: close no descriptor, for the numbers will be other files'."""
@@ -105,7 +99,7 @@ class Shutdown:
         self.begun = self.making_way = True
         self._keeper.put("way", {})
         self._children.orphan_all()
-        self._kill_at = time.monotonic() + orphans.FAREWELL
+        self._kill_timer.start(orphans.FAREWELL)
 
     # the end --------------------------------------------------------------------------------------
 
@@ -142,4 +136,4 @@ class Shutdown:
         self._keeper.put("end", {})
         self._control.close("the switch is going down: start it again with `appswitch up`")
         self._children.dismiss_all()
-        self._kill_at = time.monotonic() + FAREWELL
+        self._kill_timer.start(FAREWELL)

@@ -14,7 +14,6 @@ import os
 import select
 import signal
 import socket
-import time
 from collections.abc import Callable
 from functools import partial
 
@@ -105,7 +104,7 @@ class Supervisor:
         self._programs = Programs(context, self._cluster, self._isolation, self._shutdown)
         self._watchdog = Watchdog(self._loop, self._children, self._pending_of, self._programs.held_up)
         self._host_files = HostFiles(self._run_dir, self._registry, self._loop, self._forks)
-        self._queries = QueryProcesses(self._loop, self._control, self._view, self._forks)
+        self._queries = QueryProcesses(self._control, self._view, self._forks)
         self._draining = Draining(context, self._view, self._cluster.save_host_state)
         self._wake_r, self._wake_w = socket.socketpair()
         for sock in (self._wake_r, self._wake_w):
@@ -220,12 +219,12 @@ class Supervisor:
             return
         self._cluster.begin(wanted, must_join=self._settings.must_join, rejoining=self._settings.rejoining)
         while self._cluster.pending and not self._shutdown.begun:
-            self._turn()
+            self._loop.turn()
         failure = self._cluster.failure
         if failure is not None or self._shutdown.begun:
             self._shutdown.begin("the cluster did not take it")
             while self._children.alive():
-                self._turn()
+                self._loop.turn()
             raise SwitchError(failure or "the switch was told to end before it was up")
 
     def _guard_directory(self) -> None:
@@ -249,33 +248,10 @@ class Supervisor:
         """Serve until told to end; everything of the run directory is gone then."""
         self._keeper.say("up")
         while not (self._shutdown.begun and not self._children.alive()):
-            self._turn()
+            self._loop.turn()
         if self._shutdown.making_way:
             return
         self._remove()
-
-    def _turn(self) -> None:
-        self._loop.call(self._do_what_is_due)
-        self._loop.turn(self._timeout())
-
-    # what is due ---------------------------------------------------------------------------------
-
-    def _do_what_is_due(self) -> None:
-        now = time.monotonic()
-        self._programs.due(now)
-        self._control.due(now)
-        self._keeper.due(now)
-        self._cluster.due(now)
-        self._policy.due(now)
-        self._children.due(now)
-        self._shutdown.due(now)
-
-    def _timeout(self) -> float | None:
-        """Seconds until something is due; None when nothing is."""
-        moments = [*self._children.moments(), *self._control.moments(), *self._keeper.moments()]
-        moments += [*self._programs.moments(), *self._shutdown.moments(), *self._policy.moments()]
-        moments += self._cluster.moments()
-        return max(0.0, min(moments) - time.monotonic()) if moments else None
 
     def _on_signal(self, _: int) -> None:
         try:

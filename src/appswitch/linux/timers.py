@@ -1,0 +1,79 @@
+"""Timers on the monotonic clock, for every event loop but the router's (asyncio)."""
+
+from __future__ import annotations
+
+import heapq
+import itertools
+import time
+from collections.abc import Callable
+from typing import Final
+
+Callback = Callable[[], object]
+
+#: Cancelled timers that may stay in the heap before it is rebuilt.
+_MAX_CANCELLED = 1024
+#: Seconds. epoll_wait(2) takes about 24 days at most; a program's timeout may be longer.
+_MAX_TIMEOUT = 1e6
+
+
+class Timers:
+    """The base of an event loop, which sleeps for `next_timeout` and then calls `run_timers`."""
+
+    def __init__(self) -> None:
+        #: A heap of (deadline, id), which the compiled core reads. Its first timer is never a cancelled one.
+        self._timers: Final[list[tuple[float, int]]] = []
+        self._scheduled: dict[int, Callback] = {}
+        self._timer_ids = itertools.count(1)
+
+    def call_at(self, deadline: float, callback: Callback) -> int:
+        """Returns a positive id for `cancel`."""
+        timer = next(self._timer_ids)
+        self._scheduled[timer] = callback
+        heapq.heappush(self._timers, (deadline, timer))
+        return timer
+
+    def call_later(self, seconds: float, callback: Callback) -> int:
+        return self.call_at(time.monotonic() + seconds, callback)
+
+    def cancel(self, timer: int) -> None:
+        """The loop will not wake up for it. An unknown or expired id is ignored."""
+        heap, scheduled = self._timers, self._scheduled
+        scheduled.pop(timer, None)
+        while heap and heap[0][1] not in scheduled:
+            heapq.heappop(heap)
+        if len(heap) > 2 * len(scheduled) + _MAX_CANCELLED:
+            heap[:] = [item for item in heap if item[1] in scheduled]
+            heapq.heapify(heap)
+
+    def next_timeout(self) -> float | None:
+        """Seconds until the next timer; None if there is none."""
+        return min(max(0.0, self._timers[0][0] - time.monotonic()), _MAX_TIMEOUT) if self._timers else None
+
+    def run_timers(self, now: float) -> None:
+        while self._timers and self._timers[0][0] <= now:
+            timer = self._timers[0][1]
+            callback = self._scheduled[timer]
+            self.cancel(timer)
+            self._fire(callback)
+
+    def _fire(self, callback: Callback) -> None:
+        callback()
+
+
+class Timer:
+    """One callback that is scheduled at most once at a time."""
+
+    def __init__(self, timers: Timers, callback: Callback) -> None:
+        self._timers, self._callback, self._id = timers, callback, 0
+
+    @property
+    def pending(self) -> bool:
+        return self._id in self._timers._scheduled
+
+    def start(self, seconds: float) -> None:
+        """Replaces an earlier deadline."""
+        self.cancel()
+        self._id = self._timers.call_later(seconds, self._callback)
+
+    def cancel(self) -> None:
+        self._timers.cancel(self._id)
