@@ -7,7 +7,7 @@ import itertools
 import os
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from appswitch.model.address import unpack
 from appswitch.model.container import Container
@@ -31,6 +31,14 @@ from appswitch.trap.options import ProgramOptions
 
 #: Programs of one user at a time, but root's and those of the switch's own; listeners may be so many times as many.
 PER_USER, LISTENERS_EACH = 1000, 4
+
+
+class Diags(NamedTuple):
+    """A program's sock_diag sockets, by reader. `queries` also identifies its network namespace."""
+
+    worker: int
+    queries: int
+    relay: int | None = None
 
 
 @dataclass(slots=True)
@@ -59,6 +67,15 @@ class Entry:
     container: Container | None = None
     #: Otherwise `options.egress` follows the setting of the switch that adopts it.
     chose_egress: bool = False
+
+    @property
+    def diags(self) -> Diags:
+        return Diags(*self.fds["diags"])
+
+    @property
+    def listener(self) -> int:
+        """Its seccomp listener."""
+        return self.fds["listener"][0]
 
     def document(self) -> dict[str, Any]:
         """All of it but the descriptors themselves, for the supervisor after this one."""
