@@ -4,12 +4,12 @@ import os
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from socket import SOCK_DGRAM
 
 import pytest
 
-from gateway.edge import GATEWAY, OUTSIDE4, SERVE, echoes
+from gateway.edge import GATEWAY, OUTSIDE4, SERVE, Edge, echoes
 from support import released
 from support.program import wait_until
 
@@ -63,6 +63,37 @@ def test_no_connection_is_cut_or_refused(edge, publish, event, port):
         assert edge.g1.role("former gateway") == gateway
         edge.await_word("shop", port, kind=SOCK_DGRAM)
     wait_until(lambda: not edge.g1.role("former gateway"), lambda: "it to end with its last connection")
+
+
+@pytest.fixture
+def released_edge(lab, appswitch_command, public):
+    """A separate edge, whose gateway runs version 0.2.0."""
+    with closing(Edge(appswitch_command)) as edge:
+        released.use(edge.g1, released.Versions(appswitch_command, public, "0.2.0").released)
+        edge.begin(g1=GATEWAY, a=())
+        yield edge
+
+
+def test_upgrade_from_a_released_gateway_and_its_former_one(released_edge, publish, appswitch_command):
+    edge, host = released_edge, released_edge.g1
+    publish(edge.a, "shop", 443)  # only connections to other hosts stay in a gateway
+    edge.await_word("shop", 443)
+    with edge.connect(443) as oldest:
+        assert oldest.recv(100)
+        gateway = host.role("gateway")
+        os.kill(host.role("supervisor"), signal.SIGKILL)
+        await_another(host, gateway)
+        with edge.connect(443) as older:
+            assert older.recv(100)
+            released.use(host, appswitch_command)
+            with load(lambda: edge.word(443)) as results:
+                host.cli("up", "--upgrade")
+            assert set(results) == {"shop"}
+            assert echoes(older)
+        assert host.role("former gateway") == gateway
+        assert echoes(oldest)
+        edge.await_word("shop", 443, kind=SOCK_DGRAM)
+    wait_until(lambda: not host.role("former gateway"), lambda: "both to end with their last connections")
 
 
 def test_a_gateway_that_comes_late_or_dies(edge, publish):

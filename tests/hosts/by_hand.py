@@ -34,7 +34,7 @@ def node_of(host: Host, /, **changes: Any) -> Node:
 def up(host: Host, /, *options: str, senders: int | None = None, **changes: Any) -> None:
     """Start a switch that takes itself for a member; `changes` to its Node. `senders`: see header.window.SENDERS."""
     python = host._command(MYSELF).with_name("python")
-    words = [str(python), str(_UP), json.dumps(node_of(host, **changes).message()), str(senders or 0), "up", *options]
+    words = [str(python), str(_UP), json.dumps(node_of(host, **changes).document()), str(senders or 0), "up", *options]
     program = host.start(words, "up", MYSELF)
     assert program.wait() == 0, f"{host!r}: {program}"
     host._killed = False
@@ -47,7 +47,7 @@ def up_all(hosts: Hosts, /, *options: str, **changes: Any) -> None:
 def tell(host: Host, /, **changes: Any) -> None:
     """Tell the workers of a running switch what they are now."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
-        sock.sendto(json.dumps(node_of(host, **changes).message()).encode(), f"{host.base}/node.sock")
+        sock.sendto(json.dumps(node_of(host, **changes).document()).encode(), f"{host.base}/node.sock")
 
 
 def with_table(host: Host, do: Callable[[Table], Any]) -> Any:

@@ -18,6 +18,8 @@ from typing import Any
 import dnslib
 import pytest
 
+from appswitch.channel import codec, messages
+from appswitch.channel.codec import Message
 from appswitch.table import counters
 from support.ports import udp_and_tcp
 from support.program import DEADLINE, wait_until
@@ -168,12 +170,13 @@ class Relay:
         until(lambda: (directory / "dns.sock").exists())  # the last step of its start
 
     def attach(self, inhabitant: Inhabitant) -> None:
-        message = {"op": "attach", "id": inhabitant.id, "name": inhabitant.name, "kind": inhabitant.kind}
-        self.send(message | {"vips": inhabitant.addresses}, inhabitant.fds)
+        fd, *dns = inhabitant.fds
+        self.send(
+            messages.AttachDevice(inhabitant.id, inhabitant.kind, inhabitant.addresses, fd, dns, name=inhabitant.name)
+        )
 
-    def send(self, message: Any, fds: list[int] | None = None) -> None:
-        data = message if isinstance(message, bytes) else json.dumps(message).encode()
-        socket.send_fds(self.control, [data], fds or [])
+    def send(self, message: Message) -> None:
+        codec.send(self.control, message)
 
     def log(self) -> list[str]:
         return self._log.read_text().splitlines()

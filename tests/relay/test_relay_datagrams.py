@@ -1,8 +1,6 @@
 """How the relay carries datagrams: in this process, over sockets that stand for the programs' devices."""
 
-import array
 import itertools
-import json
 import socket
 from collections import Counter
 from collections.abc import Iterator
@@ -10,9 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.channel import codec, messages
 from appswitch.header.datagram import ANSWER, DATA, Datagram
 from appswitch.linux import device
 from appswitch.model.address import pack
+from appswitch.model.identity import Identity
 from appswitch.relay import packets
 from appswitch.relay.flows import MOST
 from appswitch.relay.host_socket import OtherHost
@@ -59,13 +59,12 @@ class Bench:
         )
         self.numbers = itertools.count(1)
 
-    def attach(self, vip: str, **more: object) -> socket.socket:
+    def attach(self, vip: str, kind: str = "tun", identity: Identity | None = None) -> socket.socket:
         ours, device_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        identity = {"name": None, "vip": pack(vip).hex(), "tags": [], "uid": 0, "named": True}
-        message = {"op": "attach", "id": next(self.numbers), "kind": "tun", "vips": [vip], "identity": identity}
+        identity = identity or Identity(None, pack(vip), (), 0)
         with device_end:
-            rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [device_end.fileno()]))]
-            self.control.sendmsg([json.dumps(message | more).encode()], rights)
+            message = messages.AttachDevice(next(self.numbers), kind, [vip], device_end.fileno(), identity=identity)
+            codec.send(self.control, message)
             self.turn()
         ours.settimeout(DEADLINE)
         return ours
@@ -180,7 +179,7 @@ def test_no_descriptors_are_left_when_programs_have_gone(bench: Bench) -> None:
     bench.turn()
     assert two.recv(100)
     for number in (1, 2):
-        bench.control.send(json.dumps({"op": "detach", "id": number}).encode())
+        codec.send(bench.control, messages.DetachDevice(number))
         bench.turn()
     assert len(flows._flows) == 0
     assert not flows._flows._hops
@@ -232,7 +231,7 @@ def test_an_error_comes_back_to_whoever_sent(bench: Bench) -> None:
 def test_another_host_reaches_nobody_without_an_address_of_his_own(bench: Bench) -> None:
     """Whatever its relay says: policy holds on both hosts."""
     known, unknown = A, "169.254.7.7"
-    who = {"name": None, "vip": pack(unknown).hex(), "tags": [], "uid": 0, "named": False}
+    who = Identity(None, pack(unknown), (), 0, named=False)
     programs = [bench.attach(known), bench.attach(unknown, identity=who)]
     assert bench.relay._datagrams is not None
     for number, vip in enumerate((known, unknown), start=1):
@@ -247,7 +246,7 @@ def test_another_host_reaches_nobody_without_an_address_of_his_own(bench: Bench)
 
 def test_of_another_host_the_one_who_was_asked_may_answer_from_any_port(bench: Bench) -> None:
     vip, life = "169.254.7.7", b"another!"
-    who = {"name": None, "vip": pack(vip).hex(), "tags": [("group", "1")], "uid": 0, "named": False}
+    who = Identity(None, pack(vip), (("group", "1"),), 0, named=False)
     client = bench.attach(vip, identity=who)
     client.settimeout(0)
     assert bench.relay._datagrams is not None

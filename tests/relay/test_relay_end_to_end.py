@@ -12,6 +12,7 @@ from typing import Any
 import dnslib
 import pytest
 
+from appswitch.channel import codec, messages
 from support import needs
 from support.program import DEADLINE
 
@@ -242,22 +243,17 @@ def test_useless_messages_from_the_supervisor(web: Any, relay: Any, until: Until
     assert data(exchange(web.socket(), "192.0.2.1", "web")) == ["100.64.1.2"]
     logged = len(relay.log())
     with open("/dev/null") as null, socket.socket(V4, socket.SOCK_DGRAM) as udp:
-        useless: list[tuple[Any, list[int]]] = [
-            (b"{", []),
-            ([], []),
-            ({"op": "attach"}, []),
-            ({"op": "attach", "id": "x", "kind": "tun", "vips": []}, [null.fileno()]),
-            ({"op": "attach", "id": 999, "kind": "tun", "vips": []}, []),
-            ({"op": "attach", "id": 999, "kind": "wire", "vips": []}, [null.fileno()]),
-            ({"op": "attach", "id": 999, "kind": "tun", "vips": ["nonsense"]}, [null.fileno()]),
-            ({"op": "attach", "id": 999, "kind": "tun", "vips": []}, [null.fileno()]),
-            ({"op": "attach", "id": 999, "kind": "tun", "vips": []}, [udp.fileno(), null.fileno()]),
-            ({"op": "fly", "id": 999}, [udp.fileno()]),
+        useless = [
+            (b'{"op": "fly"}', [udp.fileno()]),
+            codec.encode(messages.AttachDevice(999, "wire", [], null.fileno())),
+            codec.encode(messages.AttachDevice(999, "tun", ["nonsense"], null.fileno())),
+            codec.encode(messages.AttachDevice(999, "tun", [], null.fileno())),
+            codec.encode(messages.AttachDevice(999, "tun", [], udp.fileno(), [udp.fileno(), null.fileno()])),
         ]
         before = len(os.listdir(f"/proc/{relay.process.pid}/fd"))
         for message, fds in useless:
-            relay.send(message, fds)
-        relay.send({"op": "detach", "id": 998})
+            socket.send_fds(relay.control, [message], fds)
+        relay.send(messages.DetachDevice(998))
     until(lambda: len(relay.log()) >= logged + len(useless))
     until(lambda: len(os.listdir(f"/proc/{relay.process.pid}/fd")) <= before)
     assert data(exchange(web.socket(), "192.0.2.1", "web")) == ["100.64.1.2"]
@@ -296,7 +292,7 @@ def test_a_device_that_vanishes(
     assert data(exchange(short_lived.socket(), "127.0.0.1", "web")) == ["100.64.1.2"]
     assert_idle(relay, until)
     before = len(os.listdir(f"/proc/{relay.process.pid}/fd"))
-    relay.send({"op": "detach", "id": short_lived.id})
+    relay.send(messages.DetachDevice(short_lived.id))
     until(lambda: len(os.listdir(f"/proc/{relay.process.pid}/fd")) < before)
     assert data(exchange(web.socket(), "192.0.2.1", "web")) == ["100.64.1.2"]
 

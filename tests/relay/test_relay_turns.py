@@ -1,7 +1,5 @@
 """How the relay shares its time: in this process, over sockets that stand for the programs' devices."""
 
-import array
-import json
 import socket
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
@@ -11,6 +9,8 @@ from types import MappingProxyType
 import dnslib
 import pytest
 
+from appswitch.channel import codec, messages
+from appswitch.channel.codec import Message
 from appswitch.linux import device
 from appswitch.relay import packets
 from appswitch.relay.relay import DRAIN, Relay
@@ -86,17 +86,17 @@ class Bench:
         )
         self.theirs = theirs
 
-    def tell(self, message: Mapping[str, object], *fds: int) -> None:
-        rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", fds))] if fds else []
-        self.control.sendmsg([json.dumps(message).encode()], rights)
+    def tell(self, message: Message) -> None:
+        codec.send(self.control, message)
         self.turn()
 
     def attach(self, program: int, expected: Mapping[str, str] = MappingProxyType({})) -> socket.socket:
         """A program whose device is a datagram socket: read(2) and write(2) see the same packets."""
         ours, device_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with device_end:
-            message = {"op": "attach", "id": program, "kind": "tun", "vips": [CLIENT[4]], "expected": dict(expected)}
-            self.tell(message, device_end.fileno())
+            self.tell(
+                messages.AttachDevice(program, "tun", [CLIENT[4]], device_end.fileno(), expected=[*expected.items()])
+            )
         ours.settimeout(DEADLINE)
         return ours
 
@@ -147,7 +147,7 @@ def test_a_second_attach_replaces_the_first(bench: Bench) -> None:
     second.send(QUERY)
     bench.turn()
     assert second.recv(65535)
-    bench.tell({"op": "detach", "id": 1})
+    bench.tell(messages.DetachDevice(1))
     assert second.recv(100) == b""
 
 
@@ -157,7 +157,7 @@ def test_a_program_that_leaves_with_a_query_in_flight(bench: Bench) -> None:
     program.send(ip(17, datagram(message, 53), CLIENT[4], SERVER[4]))
     bench.turn()
     asked, relay = bench.upstream.recvfrom(65535)
-    bench.tell({"op": "detach", "id": 1})
+    bench.tell(messages.DetachDevice(1))
     # Whatever has the device's old number by now (this end or that of the bystander) must not get the answer.
     bystander = bench.attach(2)
     bench.upstream.sendto(bytes(dnslib.DNSRecord.parse(asked).reply().pack()), relay)

@@ -42,8 +42,8 @@ _VALUES = {
 
 
 @pytest.fixture
-def versions(appswitch_command: Callable[..., Path], public: Path) -> Versions:
-    return Versions(appswitch_command, public)
+def versions(appswitch_command: Callable[..., Path], public: Path, request: pytest.FixtureRequest) -> Versions:
+    return Versions(appswitch_command, public, getattr(request, "param", "0.1.0"))
 
 
 @pytest.fixture
@@ -140,7 +140,12 @@ def _call_of(pid: int) -> str:
     return Path(f"/proc/{pid}/syscall").read_text().split()[0]
 
 
-@pytest.mark.parametrize("mode", modes.possible()[:2], ids=str)
+@pytest.mark.parametrize(
+    ("mode", "versions"),
+    [*((mode, "0.1.0") for mode in modes.possible()[:2]), (modes.possible()[0], "0.2.0")],
+    indirect=["versions"],
+    ids=str,
+)
 def test_upgraded_under_load(
     new_switch: Callable[..., Switch], versions: Versions, start: Callable[..., Actor], python: str, public: Path
 ) -> None:
@@ -150,7 +155,7 @@ def test_upgraded_under_load(
     with closing(Loads(switch, python, public)) as loads, closing(Shop(switch, start)) as shop:
         known, before = shop.identities(), roles(switch)
         use(switch, versions.today)
-        switch.control("up", "--upgrade", status=0)
+        switch.control("up", "--upgrade", "--workers", "2", status=0)
         after = roles(switch)
         assert {role for role in before if before[role] == after[role]} == {"keeper"}
         shop.go_on()

@@ -4,8 +4,8 @@ import socket
 
 import pytest
 
+from appswitch.linux import fd_passing
 from appswitch.model.identity import Refusal
-from appswitch.switch import wire
 from appswitch.switch.program_request import COMMAND_KEPT, WAITS, check_request
 from appswitch.switch.registry import Registry
 from support.modes import MYSELF
@@ -27,7 +27,7 @@ def test_a_message_is_skipped_also_when_its_sender_has_died() -> None:
         theirs.send(b"first")
         theirs.send(b"second")
         theirs.close()
-        wire.skip(ours)
+        fd_passing.skip(ours)
         assert ours.recv(9) == b"second"
 
 

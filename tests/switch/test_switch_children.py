@@ -4,8 +4,8 @@ import os
 import socket
 from pathlib import Path
 
+from appswitch.channel import codec, messages
 from appswitch.peer.handoff import Peers
-from appswitch.switch import wire
 from appswitch.switch.supervisor.child import PidRing, receive, receive_last
 
 #: Above every process id that Linux gives (2^22, proc(5)): none is this process's own, which counts as entered.
@@ -46,23 +46,23 @@ def test_what_a_child_said_is_heard_though_it_died_with_messages_unread() -> Non
     ours, its = _line()
     with ours, open(os.devnull) as file:
         for number in range(3):
-            wire.send_with_fds(its, b'{"n": %d}' % number, [file.fileno()])
+            codec.send(its, messages.Keep("key", [file.fileno()], number))
         ours.send(b"unread")
         its.close()
         heard = list(receive_last(ours, "worker-0"))
-        assert [message["n"] for message, _ in heard] == [0, 1, 2]
-        for _, fds in heard:
-            os.close(*fds)
+        assert [message.number for message in heard] == [0, 1, 2]
+        for message in heard:
+            os.close(*message.fds)
 
 
 def test_a_child_may_die_while_it_is_heard() -> None:
     ours, its = _line()
     with ours:
-        its.send(b'{"n": 0}')
-        its.send(b'{"n": 1}')
+        codec.send(its, messages.Attached(0))
+        codec.send(its, messages.Attached(1))
         ours.send(b"unread")
         words = receive(ours, "worker-0")
-        assert next(words) == ({"n": 0}, [])
+        assert next(words).number == 0
         its.close()
-        assert [message["n"] for message, _ in receive_last(ours, "worker-0")] in ([0, 1], [1])
+        assert [message.number for message in receive_last(ours, "worker-0")] in ([0, 1], [1])
         words.close()

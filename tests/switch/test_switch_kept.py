@@ -9,8 +9,9 @@ from collections.abc import Callable
 
 import pytest
 
+from appswitch.channel import codec
+from appswitch.channel.messages import Keep
 from appswitch.model.exposure import Place
-from appswitch.switch import wire
 from appswitch.switch.kept import Item, below
 from appswitch.switch.loop import Loop
 from appswitch.switch.program_request import check_request
@@ -56,18 +57,18 @@ def test_a_message_stays_in_the_socket_until_it_has_been_attended_to() -> None:
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with ours, theirs, open(os.devnull) as null:
         for number in (1, 2):
-            wire.send_with_fds(theirs, json.dumps({"number": number}).encode(), [null.fileno()])
+            codec.send(theirs, Keep("key", [null.fileno()], number))
         messages = receive(ours, "child")
-        message, fds = next(messages)
-        assert message == {"number": 1}
-        assert json.loads(ours.recv(100, socket.MSG_PEEK)) == message, "as if this process died now"
-        os.close(*fds)
+        message = next(messages)
+        assert message.number == 1
+        assert json.loads(ours.recv(100, socket.MSG_PEEK))["number"] == 1, "as if this process died now"
+        os.close(*message.fds)
         messages.close()
         found = list(receive(ours, "child"))
-        assert [message for message, _ in found] == [{"number": 2}]
-        os.close(found[0][1][0])
+        assert [message.number for message in found] == [2]
+        os.close(*found[0].fds)
         theirs.close()
-        with pytest.raises(wire.Closed):
+        with pytest.raises(EOFError):
             next(receive(ours, "child"))
 
 

@@ -1,14 +1,12 @@
 """The gateway's process: it opens the ports that programs publish, and tells the cluster what it offers.
 
-The supervisor sends {"op": "kept", "key"} with descriptors, {"op": "node"} (model.node), and then {"op": "begin"}. The
-gateway sends {"op": "keep" | "forget", "key"}. At the end of the control socket it exits.
+At the end of the control socket it exits.
 At a signal it leaves its ports to the next gateway, and exits when its connections have ended.
 """
 
 from __future__ import annotations
 
 import gc
-import json
 import os
 import select
 import signal
@@ -16,6 +14,7 @@ import socket
 from contextlib import suppress
 from typing import NoReturn
 
+from appswitch.channel import codec, messages
 from appswitch.gateway import ports
 from appswitch.gateway.context import Context
 from appswitch.gateway.destinations import Destinations
@@ -30,7 +29,6 @@ from appswitch.linux.timers import Timer
 from appswitch.model import publication
 from appswitch.model.address import pack
 from appswitch.model.gateway import Gateway
-from appswitch.model.node import Node
 from appswitch.model.service import TCP, UDP
 from appswitch.relay.host_socket import PeerRelays
 from appswitch.table import gateways
@@ -75,20 +73,18 @@ class Process:
         if select.select([self._signal], [], [], 0)[0]:
             return  # the supervisor has made way, or died: the signal comes first
         try:
-            data, fds, _, _ = socket.recv_fds(self._control, 1 << 16, 2)
-        except ConnectionResetError:
-            data = b""
-        if not data:
-            raise SystemExit(0)
-        message = json.loads(data)
-        if message["op"] == "kept":
-            self._kept.inherited[message["key"]] = fds
-        elif message["op"] == "node":
-            self._context.hosts.join(Node.of(message))
-            self._relays.join(self._context.hosts.node)
-            self._kept.tell({"op": "node"})
-        else:
-            self._begun = True
+            message = codec.receive(self._control)
+        except EOFError:
+            raise SystemExit(0) from None
+        match message:
+            case messages.Keep(key, fds):
+                self._kept.inherited[key] = fds
+            case messages.SetNode(node):
+                self._context.hosts.join(node)
+                self._relays.join(self._context.hosts.node)
+                self._kept.tell(messages.NodeApplied())
+            case messages.StartGateway():
+                self._begun = True
         self._follow()
 
     def _on_change(self, _events: int) -> None:

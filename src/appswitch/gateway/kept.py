@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import json
 import os
 import socket
 from contextlib import suppress
-from typing import Any
+
+from appswitch.channel import codec, messages
+from appswitch.channel.codec import Message
 
 
 class Kept:
@@ -16,18 +17,18 @@ class Kept:
         self._control = control
         self.inherited: dict[str, list[int]] = {}
 
-    def tell(self, message: dict[str, Any], fds: list[int] | None = None) -> None:
+    def tell(self, message: Message) -> None:
         with suppress(OSError):  # the supervisor has died, and this process hears of that
-            socket.send_fds(self._control, [json.dumps(message).encode()], fds or [])
+            codec.send(self._control, message)
 
     def keep(self, key: str, fds: list[int]) -> None:
-        self.tell({"op": "keep", "key": key}, fds)
+        self.tell(messages.Keep(key, fds))
 
     def close(self, key: str, sock: socket.socket) -> None:
         """For all who have copies."""
         with sock, suppress(OSError):
             sock.shutdown(socket.SHUT_RDWR)
-        self.tell({"op": "forget", "key": key})
+        self.tell(messages.Forget(key))
 
     def close_inherited(self) -> None:
         while self.inherited:

@@ -8,9 +8,7 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """Told at their start and at each change:
-
-        {"op": "node", "host": NAME, "address": TEXT, "bind": TEXT, "port_range": [LO, HI] | null, "keys": [HEX, ...]}
+    """Sent at their start and at each change.
 
     `address`: where other hosts reach this one, for its rows; "" when there is none now. `bind`: the local address that
     sockets for other hosts are bound to, which is another behind address translation. `port_range`: from which these
@@ -29,10 +27,9 @@ class Node:
         """The address to bind sockets for other hosts to; "" when there is none now."""
         return self.bind or self.address
 
-    def message(self) -> dict[str, Any]:
-        """As it is told."""
+    def document(self) -> dict[str, Any]:
+        """As the keeper holds it."""
         return {
-            "op": "node",
             "host": self.host,
             "address": self.address,
             "bind": self.bind,
@@ -41,13 +38,13 @@ class Node:
         }
 
     @classmethod
-    def of(cls, message: dict[str, Any]) -> Node:
-        """From what was told. KeyError, TypeError or ValueError."""
-        ports = message["port_range"]
+    def of(cls, document: dict[str, Any]) -> Node:
+        """Raises KeyError, TypeError or ValueError."""
+        ports = document["port_range"]
         return cls(
-            str(message["host"]),
-            str(message["address"]),
-            str(message["bind"]),
+            str(document["host"]),
+            str(document["address"]),
+            str(document["bind"]),
             (int(ports[0]), int(ports[1])) if ports else None,
-            tuple(bytes.fromhex(key) for key in message["keys"]),
+            tuple(bytes.fromhex(key) for key in document["keys"]),
         )

@@ -7,12 +7,11 @@ import socket
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Protocol
 
+from appswitch.channel import messages
 from appswitch.linux import device, other_namespace
 from appswitch.linux.udp_diag import UdpDiag
 from appswitch.linux.vnet import FINISHED, Unfinished
 from appswitch.model.address import is_v4
-from appswitch.model.container import Container
-from appswitch.model.identity import Identity
 from appswitch.model.service import UDP, Service, instance_number
 from appswitch.relay.packets import Whole
 
@@ -27,25 +26,14 @@ class Program:
     None where it cannot be asked which ports are bound, `route` where no rules can be set in its namespace.
     """
 
-    def __init__(self, message: dict[str, Any], fds: list[int]) -> None:
-        """Takes over `fds` if it returns. KeyError, TypeError, ValueError or OSError: a bad message."""
-        self.id = int(message["id"])
-        self.name = str(message.get("name") or self.id)
-        self.kind = str(message["kind"])
-        asked, routed = bool(message.get("diag")), bool(message.get("route"))
-        if self.kind not in device.LINK or len(fds) < 1 + asked + routed:
-            raise ValueError(f"no device, or of unknown kind {self.kind!r}")
-        expected = dict(message.get("expected") or {})
-        self.expected = {str(name): str(address) for name, address in expected.items()}
-        self.addresses = {_packed(text) for text in message["vips"]}
-        self.identity = _identity(message["identity"]) if message.get("identity") else None
-        if self.identity is not None:
-            self.addresses.add(self.identity.source4[12:])  # of an IPv6 identity: it is on the device, too
-        self.may_leave = message.get("egress") != "deny"
-        self.by_gateway = message.get("egress") == "gateway"
-        self.balance = str(message.get("balance", ""))
-        self.weight = int(message.get("weight", 1))
-        self.since = float(message.get("since", 0.0))
+    def __init__(self, message: messages.AttachDevice) -> None:
+        """Takes over the message's descriptors. Closes them and raises ValueError or OSError if it is unusable."""
+        self.id, self.name = message.number, message.name or str(message.number)
+        self.fd, self.kind = message.device, message.kind
+        self.identity, self.container = message.identity, message.container
+        self.expected = dict(message.expected)
+        self.may_leave, self.by_gateway = message.egress != "deny", message.egress == "gateway"
+        self.balance, self.weight, self.since = message.balance, message.weight, message.since
         #: Hops of datagrams whose first fragment has been seen, by addresses and identification; and what there is of
         #: them, for a hop to another host.
         self.fragments: dict[bytes, tuple[Any, Whole]] = {}
@@ -53,25 +41,26 @@ class Program:
         self.turn = -1
         #: Until when conversations wait for the relay to have nothing left of what it sent (`offload`); 0: none do.
         self.settling = 0.0
-        self.container = Container(*message["container"]) if "container" in message else None
-        self.fd = fds[0]
-        self.sockets: list[socket.socket] = []
-        self.diag: UdpDiag | None = None
-        self.route: socket.socket | None = None
+        fds = [fd for fd in (*message.dns, message.diag, message.route, message.engine) if fd is not None]
+        sockets: dict[int | None, socket.socket] = {}
         try:
-            for fd in fds[1:]:
-                self.sockets.append(socket.socket(fileno=fd))
+            if self.kind not in device.LINK:
+                raise ValueError(f"unknown kind of device {self.kind!r}")
+            self.addresses = {_packed(text) for text in message.vips}
+            for fd in fds:
+                sockets[fd] = socket.socket(fileno=fd)
             os.set_blocking(self.fd, False)
-        except OSError:
-            for sock in self.sockets:
-                sock.detach()
+        except (ValueError, OSError):
+            for fd in (self.fd, *fds):
+                os.close(sockets[fd].detach() if fd in sockets else fd)
             raise
+        if self.identity is not None:
+            self.addresses.add(self.identity.source4[12:])  # of an IPv6 identity: it is on the device, too
+        self.sockets = [sockets[fd] for fd in message.dns]
         #: Of a container: a socket in its engine's namespace.
-        self.engine = self.sockets.pop() if self.container else None
-        if routed:
-            self.route = self.sockets.pop()
-        if asked:
-            self.diag = UdpDiag(self.sockets.pop())
+        self.engine = sockets.get(message.engine)
+        self.route = sockets.get(message.route)
+        self.diag = None if message.diag is None else UdpDiag(sockets[message.diag])
 
     def close_netlink(self) -> None:
         """Close `diag`, `route` and `engine`."""
@@ -141,16 +130,6 @@ class Write(Protocol):
     """Delivers a packet to a program's namespace, and has done what was left to be done for it."""
 
     def __call__(self, program: Program, packet: bytes, left: Unfinished = FINISHED, /) -> object: ...
-
-
-def _identity(message: dict[str, Any]) -> Identity:
-    return Identity(
-        message["name"],
-        bytes.fromhex(message["vip"]),
-        tuple((str(key), str(value)) for key, value in message["tags"]),
-        int(message["uid"]),
-        bool(message["named"]),
-    )
 
 
 def _packed(text: str) -> bytes:

@@ -1,25 +1,11 @@
 """The relay: one process and one thread (but for `hub`) that reads the programs' devices, carries UDP, answers DNS.
 
-The supervisor tells it about programs over the control socket (SOCK_SEQPACKET), in JSON with descriptors:
-
-    {"op": "attach", "id": ..., "kind": "tun" | "packet", "vips": [...]}    device, then UDP sockets on the
-                                                                            program's loopback, port 53
-    {"op": "detach", "id": ...}
-    {"op": "tag", "id": ..., "tags": ..., "request": ...}    answered by {"op": "tagged", "request": ...}
-    {"op": "node", ...}             this host as a member of a cluster (model.node); answered by {"op": "node"}
-
-An attach may carry "name", what the log calls the program, and "expected", names with the addresses that they are
-answered with to this program while nobody has them: those that it waits for. With "identity" ({"name", "vip" in hex,
-"tags", "uid", "named"}), "egress", "balance" and "since" the program's datagrams are carried, without all but DNS is
-refused; "diag": the last descriptor is a sock_diag socket of the program's namespace; "route": after it comes a
-NETLINK_ROUTE socket of it; "answer": {"op": "attached", "number"} is to say that it is done. The end of the control
-socket ends the relay. With nothing to do the process sleeps without a timer.
+It exits at the end of its control socket. With nothing to do the process sleeps without a timer.
 """
 
 from __future__ import annotations
 
 import errno
-import json
 import logging
 import os
 import resource
@@ -30,6 +16,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, NoReturn
 
+from appswitch.channel import codec, messages
+from appswitch.channel.codec import Message
 from appswitch.dns import message as dns
 from appswitch.dns import resolv_conf
 from appswitch.dns.answers import Directory, Drop, Expecting, Reply, decide
@@ -38,7 +26,6 @@ from appswitch.linux import device, vnet
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.timers import Timer
 from appswitch.linux.vnet import FINISHED, Unfinished
-from appswitch.model.node import Node
 from appswitch.relay import batches, packets, streams
 from appswitch.relay.datagrams import Datagrams
 from appswitch.relay.program import Program
@@ -170,58 +157,38 @@ class Relay:
 
     def _on_control(self, _events: int) -> None:
         try:
-            data, fds, flags, _ = socket.recv_fds(self._control, 65536, 64, socket.MSG_CMSG_CLOEXEC)
-        except BlockingIOError:
-            return
-        except OSError:
+            self._obey(codec.receive(self._control))
+        except EOFError:
             self._ended = True
-            return
-        if not data:
-            self._ended = True
-            return
-        try:
-            if flags & (socket.MSG_TRUNC | socket.MSG_CTRUNC):
-                raise ValueError("cut off: too long, or no descriptors are left in this process")
-            self._obey(json.loads(data), fds)
         except (ValueError, KeyError, TypeError, OSError) as problem:
-            log.error("the supervisor's message %.200r is of no use: %s", data, problem)
-        for fd in fds:
-            os.close(fd)
+            log.error("a message from the supervisor is of no use: %s", problem)
 
-    def _obey(self, message: dict[str, Any], fds: list[int]) -> None:
-        """Do what the message says; takes from `fds` the descriptors that it keeps."""
-        if message["op"] == "node":
-            if self._datagrams is not None:
-                self._datagrams.join(Node.of(message))
-            # All of this host is to go by a new key before the others are told of it.
-            self._tell({"op": "node"})
-            return
-        old = self._programs.get(int(message["id"]))
-        if message["op"] == "attach":
-            program = Program(message, fds)
-            fds.clear()
-            if old is not None:
-                self._detach(old)
-            try:
-                self._attach(program)
-            except OSError:
-                self._detach(program)
-                raise
-            finally:
-                if message.get("answer"):
-                    self._tell({"op": "attached", "number": program.id})
-        elif message["op"] == "tag":
-            if old is not None and self._datagrams is not None:
-                self._datagrams.retag(old, tuple((key, value) for key, value in message["tags"]))
-            self._tell({"op": "tagged", "request": message["request"]})
-        elif message["op"] != "detach":
-            raise ValueError("unknown operation")
-        elif old is not None:
-            self._detach(old)
-            self._resolvers.forget(old.id)
-
-    def _tell(self, message: dict[str, Any]) -> None:
-        self._control.send(json.dumps(message).encode(), socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
+    def _obey(self, message: Message) -> None:
+        match message:
+            case messages.SetNode(node):
+                if self._datagrams is not None:
+                    self._datagrams.join(node)
+                # All of this host is to go by a new key before the others are told of it.
+                codec.send(self._control, messages.NodeApplied())
+            case messages.AttachDevice():
+                program = Program(message)
+                if old := self._programs.get(program.id):
+                    self._detach(old)
+                try:
+                    self._attach(program)
+                except OSError:
+                    self._detach(program)
+                    raise
+                finally:
+                    if message.answer:
+                        codec.send(self._control, messages.Attached(program.id))
+            case messages.SetTags(number, tags, request):
+                if number in self._programs and self._datagrams is not None:
+                    self._datagrams.retag(self._programs[number], tags)
+                codec.send(self._control, messages.Tagged(request))
+            case messages.DetachDevice(number) if number in self._programs:
+                self._detach(self._programs[number])
+                self._resolvers.forget(number)
 
     def _attach(self, program: Program) -> None:
         self._resolver_file.follow()

@@ -12,6 +12,7 @@ from contextlib import suppress
 from functools import partial
 
 from appswitch import __version__
+from appswitch.channel import messages
 from appswitch.linux import priority
 from appswitch.switch import control_groups, logfile, paths, unserved_programs
 from appswitch.switch.cleanup import remove_run_dir
@@ -98,11 +99,11 @@ def succeed(memory: int) -> None:
         Registry(settings.network).resume(kept)  # whatever cannot be understood is found now
     except Exception as error:
         log.error("the running switch is not understood: %r", error)
-        tell(line, {"op": "refused", "reason": f"it does not understand the running switch ({error!r})"})
+        tell(line, messages.UpgradeRefused(f"it does not understand the running switch ({error!r})"))
         return
     os.chdir(settings.run_dir.path)
     log.info("version %s takes over", __version__)
-    tell(line, {"op": "succeeded"})
+    tell(line, messages.Upgraded())
     Keeper(partial(_supervise, settings), kept).go_on(line)
 
 

@@ -2,12 +2,6 @@
 
 It is the supervisor's parent, and a supervisor that dies has its successor forked here, which inherits all that is
 kept. When the keeper dies, the supervisor forks another, which then holds the same (`supervisor.keeper_link`).
-
-Over the line between them the supervisor says {"op": "put", "key", "document"} with descriptors; {"op": "drop", "key",
-"answer"}, with "answer" answered by {"op": "dropped", "key"} when the copies are closed; {"op": "up"} when it serves;
-{"op": "failed", "reason"} when it cannot come up; {"op": "over"} when the switch is down; and {"op": "become",
-"python", "path"} to have the keeper become that of another installed version, by execve(2), which then says {"op":
-"succeeded"}, or {"op": "refused", "reason"} and ends.
 """
 
 from __future__ import annotations
@@ -22,9 +16,10 @@ import socket
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
-from appswitch.switch import control_groups, wire
+from appswitch.channel import codec, messages
+from appswitch.channel.codec import Message
+from appswitch.switch import control_groups
 from appswitch.switch.kept import Item, Kept, Line, descriptors
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.processes import fork, kill, reap, set_process_name
@@ -33,8 +28,6 @@ from appswitch.switch.supervisor.child import AGAIN, Deaths
 log = logging.getLogger("appswitch.supervisor")
 
 NAME = "appswitch-keep"
-#: SCM_MAX_FD (unix(7)): so many come with one message at most.
-_FDS_MOST = 253
 #: What becomes the keeper of the version installed at argv[1].
 _SUCCEED = (
     "import sys; sys.path.insert(0, sys.argv[1]); from appswitch.switch import daemon; daemon.succeed(int(sys.argv[2]))"
@@ -133,35 +126,35 @@ class Keeper:
         """Do what it has said; False when it will say nothing more."""
         while not self._over:
             try:
-                data, fds = wire.receive_with_fds(line.sock, socket.MSG_DONTWAIT, _FDS_MOST)
+                message = codec.receive(line.sock, socket.MSG_DONTWAIT)
             except BlockingIOError:
                 return True
-            except OSError:
+            except EOFError:
                 return False
-            if not data:
-                return False
-            self._obey(line, json.loads(data), fds)
+            except codec.InvalidMessage as error:
+                log.error("invalid message from the supervisor: %s", error)
+            else:
+                self._obey(line, message)
         return True
 
-    def _obey(self, line: Line, message: dict[str, Any], fds: list[int]) -> None:
-        operation = message["op"]
-        if operation == "put":
-            self._close(message["key"])
-            self._kept[message["key"]] = Item(message["document"], fds)
-        elif operation == "drop":
-            self._close(message["key"])
-            if message["answer"]:
-                tell(line, {"op": "dropped", "key": message["key"]})
-        elif operation == "up":
-            if self._ready is not None:
+    def _obey(self, line: Line, message: Message) -> None:
+        match message:
+            case messages.Put(key, document, fds):
+                self._close(key)
+                self._kept[key] = Item(document, fds)
+            case messages.Drop(key, answer):
+                self._close(key)
+                if answer:
+                    tell(line, messages.Dropped(key))
+            case messages.Up() if self._ready is not None:
                 self._ready()
-            self._ready = None
-        elif operation == "failed":
-            self._failure = message["reason"]
-        elif operation == "become":
-            self._become(line, message["python"], message["path"])
-        elif operation == "over":
-            self._over = True
+                self._ready = None
+            case messages.StartFailed(reason):
+                self._failure = reason
+            case messages.Upgrade(python, path):
+                self._become(line, python, path)
+            case messages.Down():
+                self._over = True
 
     def _become(self, line: Line, python: str, path: str) -> None:
         """Let the version of AppSwitch that is installed at `path` take this place, with all that is kept."""
@@ -176,7 +169,7 @@ class Keeper:
             os.execv(python, [python, "-P", "-c", _SUCCEED, path, str(memory)])
         except OSError as error:
             log.error("%s cannot be executed: %s", python, error)
-            tell(line, {"op": "refused", "reason": f"{python} cannot be executed: {error.strerror}"})
+            tell(line, messages.UpgradeRefused(f"{python} cannot be executed: {error.strerror}"))
             for fd in fds:
                 os.set_inheritable(fd, False)
 
@@ -213,11 +206,10 @@ def inherited(memory: int) -> tuple[Kept, Line]:
     return kept, Line(socket.socket(fileno=sock), pid, pidfd)
 
 
-def tell(line: Line, message: dict[str, Any], fds: list[int] | None = None) -> bool:
+def tell(line: Line, message: Message) -> bool:
     """Whether it was sent; the other side need not live for it, if somebody will have its descriptors."""
     try:
-        text = json.dumps(message, separators=(",", ":"), ensure_ascii=False)
-        wire.send_with_fds(line.sock, text.encode(errors="surrogatepass"), fds or [])
+        codec.send(line.sock, message)
     except OSError:
         return False
     return True

@@ -36,7 +36,7 @@ def has_ended(entry: Entry) -> bool:
     if not entry.attached:
         return False
     poll = select.poll()
-    poll.register(entry.fds["listener"][0], 0)
+    poll.register(entry.listener, 0)
     return bool(poll.poll(0))
 
 

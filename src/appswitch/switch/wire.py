@@ -1,8 +1,8 @@
-"""What goes over the switch's sockets.
+"""The control socket's wire format.
 
 Clients and supervisor: a stream Unix socket; each message is a length (4 bytes, big endian) and a JSON object;
 descriptors travel with its first byte (SCM_RIGHTS, unix(7)). One reply for each request, no pipelining.
-Supervisor and its children: a SOCK_SEQPACKET pair, one JSON object a packet.
+The switch's own processes use `appswitch.channel` instead.
 
 Pure standard library: `appswitch run` imports it.
 """
@@ -13,9 +13,10 @@ import json
 import os
 import socket
 import struct
-from array import array
 from collections.abc import Sequence
 from typing import Any
+
+from appswitch.linux.fd_passing import receive_with_fds, send_with_fds
 
 REQUEST_LIMIT = 1 << 20
 #: Some 200 bytes for each service that `appswitch services` lists.
@@ -82,7 +83,7 @@ class Incoming:
 
     def receive(self, sock: socket.socket) -> None:
         """Read once. BlockingIOError when nothing is there, Closed at the end, Malformed when there is too much."""
-        data, fds = receive_with_fds(sock)
+        data, fds = receive_with_fds(sock, max_fds=FDS_LIMIT)
         self._fds += fds
         if not data:
             raise Closed("the connection was closed")
@@ -116,41 +117,6 @@ class Incoming:
         for fd in self._fds:
             os.close(fd)
         self._fds = []
-
-
-# socket.send_fds and recv_fds take flags but pass none on (CPython before 3.12).
-
-
-def send_with_fds(sock: socket.socket, data: bytes | memoryview, fds: Sequence[int]) -> int:
-    """One sendmsg(2) with descriptors on its first byte; how many bytes were taken."""
-    ancillary = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array("i", fds))] if fds else []
-    return sock.sendmsg([data], ancillary, socket.MSG_NOSIGNAL)
-
-
-def receive_with_fds(sock: socket.socket, flags: int = 0, most: int = FDS_LIMIT) -> tuple[bytes, list[int]]:
-    """One recvmsg(2) with these flags; its descriptors, at most `most`, are close-on-exec, and ours to close."""
-    room, flags = socket.CMSG_SPACE(most * 4), flags | socket.MSG_CMSG_CLOEXEC
-    try:
-        data, ancillary, _, _ = sock.recvmsg(1 << 16, room, flags)
-    except ConnectionResetError:  # see `skip`
-        data, ancillary, _, _ = sock.recvmsg(1 << 16, room, flags)
-    fds = array("i")
-    for level, kind, content in ancillary:
-        if level == socket.SOL_SOCKET and kind == socket.SCM_RIGHTS:
-            fds.frombytes(content[: len(content) // fds.itemsize * fds.itemsize])
-    return data, list(fds)
-
-
-def skip(sock: socket.socket) -> None:
-    """Take the next message off a SOCK_SEQPACKET socket, after a look at it (MSG_PEEK).
-
-    Of a process that died before it had read all that was sent to it, the kernel tells once by ECONNRESET, and ahead
-    of what it said itself: that is still to be read.
-    """
-    try:
-        sock.recv(1)
-    except ConnectionResetError:
-        sock.recv(1)
 
 
 def send(sock: socket.socket, message: Message, fds: Sequence[int] = (), limit: int = REQUEST_LIMIT) -> None:

@@ -17,15 +17,14 @@ import time
 from collections import deque
 from dataclasses import replace
 from functools import partial
-from typing import Any, NoReturn
+from typing import NoReturn
 
+from appswitch.channel import codec, messages
 from appswitch.linux import priority, procfs, ptrace, signalfd
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.seccomp import Call
 from appswitch.linux.storage import reserve
-from appswitch.model.container import NOBODY, Container
-from appswitch.model.exposure import Place
-from appswitch.model.identity import Identity
+from appswitch.model.container import NOBODY
 from appswitch.model.node import Node
 from appswitch.table.counters import Counters
 from appswitch.table.ends import RESERVED, TCP
@@ -90,7 +89,7 @@ class Loop:
 
     def run(self) -> NoReturn:
         self._events.watch(self._supervisor.fileno(), self._on_message)
-        self._supervisor.tell({"op": "alarm"}, [self._events.alarm])
+        self._supervisor.tell(messages.Alarm([self._events.alarm]))
         if core.why_not() is None:
             from appswitch.trap import _core
 
@@ -132,25 +131,29 @@ class Loop:
     # programs come and go ---------------------------------------------------------------------------
 
     def _on_message(self, _: int) -> None:
-        received = self._supervisor.receive()
-        if received is None:
+        try:
+            message = self._supervisor.receive()
+        except EOFError:
             os._exit(0)
-        message, fds = received
-        if message["op"] == "kept":
-            self._kept.setdefault(message["number"], {})[message["key"]] = fds
-        elif message["op"] == "attach":
-            self._attach(message, fds)
-        elif message["op"] == "tag":
-            if (program := self._worker.programs.get(message["id"])) is not None:
-                retag(self._worker, program, tuple((key, value) for key, value in message["tags"]))
-            self._supervisor.tell({"op": "tagged", "request": message["request"]})
-        elif message["op"] == "workers":
-            self._worker.know_others(message["count"])
-        elif message["op"] == "node":
-            self._join(Node.of(message))
-            self._supervisor.tell({"op": "node"})
-        elif message["op"] == "forgotten":
-            self._worker.listeners.reserved_ports.forgotten(message["key"])
+        except codec.MissingDescriptors:
+            self._worker.is_short(OSError(errno.EMFILE, os.strerror(errno.EMFILE)))
+            return
+        match message:
+            case messages.Keep(key, fds, number):
+                self._kept.setdefault(number, {})[key] = fds
+            case messages.AttachProgram():
+                self._attach(message)
+            case messages.SetTags(number, tags, request):
+                if (program := self._worker.programs.get(number)) is not None:
+                    retag(self._worker, program, tags)
+                self._supervisor.tell(messages.Tagged(request))
+            case messages.SetWorkerCount(count):
+                self._worker.know_others(count)
+            case messages.SetNode(node):
+                self._join(node)
+                self._supervisor.tell(messages.NodeApplied())
+            case messages.Forgotten(key):
+                self._worker.listeners.reserved_ports.forgotten(key)
 
     def _join(self, node: Node) -> None:
         """This host's place in its cluster, at the worker's start and whenever it changes."""
@@ -160,43 +163,25 @@ class Loop:
         if replace(node, keys=()) != replace(before, keys=()):
             self._worker.listeners.reopen()
 
-    def _attach(self, message: dict[str, Any], fds: list[int]) -> None:
-        who = message["identity"]
-        identity = Identity(
-            who["name"],
-            bytes.fromhex(who["vip"]),
-            tuple((key, value) for key, value in who["tags"]),
-            who["uid"],
-            who["named"],
-        )
-        places = [Place(*place) for place in message["ports"]]
-        if len(fds) < 3 + len(places) + bool(message["traced"]):  # for the rest there is no room: recvmsg(2)
-            self._worker.is_short(OSError(errno.EMFILE, os.strerror(errno.EMFILE)))
-            for fd in fds:
-                os.close(fd)
-            return
-        listener, diag, *rest = fds
-        engine = EngineNetwork(Container(*message["container"]), rest.pop()) if "container" in message else None
-        runner = rest.pop() if message.get("runner") else -1
-        trace = rest.pop(0) if message["traced"] else -1
-        ports, acceptors = rest[: len(places)], rest[len(places) :]
-        options = ProgramOptions.of(message["options"])
-        program = Program(message["number"], identity, options, SeccompGenerator(listener), diag, acceptors)
-        if trace >= 0:
-            self._trace(program, trace)
-        if engine is not None:
-            program.engine, program.acting_uid = engine, NOBODY
+    def _attach(self, message: messages.AttachProgram) -> None:
+        options, generator = ProgramOptions.of(message.options), SeccompGenerator(message.listener)
+        program = Program(message.number, message.identity, options, generator, message.diag, message.acceptors)
+        if message.trace is not None:
+            self._trace(program, message.trace)
+        if message.container is not None:
+            assert message.engine is not None
+            program.engine, program.acting_uid = EngineNetwork(message.container, message.engine), NOBODY
         self._worker.programs[program.number] = program
-        if message.get("again"):
+        if message.again:
             self._recover(program)
-        self._offer(program, runner, places, ports)
+        self._offer(program, message)
         self._watch(program)
-        self._supervisor.tell({"op": "attached", "number": program.number})
+        self._supervisor.tell(messages.Attached(program.number))
 
-    def _offer(self, program: Program, runner: int, places: list[Place], ports: list[int]) -> None:
+    def _offer(self, program: Program, message: messages.AttachProgram) -> None:
         """Start its health checks and publish its ports."""
-        self._monitor.attach(program, runner)
-        self._ingress.publish(self._worker, program, places, ports)
+        self._monitor.attach(program, -1 if message.runner is None else message.runner)
+        self._ingress.publish(self._worker, program, message.places, message.ports)
 
     def _recover(self, program: Program) -> None:
         """After a predecessor's death: its listeners from the table, and its unanswered calls made again."""

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Protocol
 
+from appswitch.channel import messages
 from appswitch.linux import memory
 from appswitch.linux.memory import Room
 from appswitch.trap.events import Events
@@ -98,6 +99,6 @@ class GivingBack:
         with suppress(OSError):  # the kernel cannot tell just now
             self._ends.forget_closed()
         if len(self._ends) < before // 4:
-            self._supervisor.tell({"op": "renew"})
+            self._supervisor.tell(messages.Renew())
         self._pause = min(2 * self._pause, _LAST)
         self.look()

@@ -9,8 +9,10 @@ import select
 import socket
 import sys
 
+from appswitch.channel import messages
 from appswitch.cli.main import main
 from appswitch.header import window
+from appswitch.model.node import Node
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.supervisor import Supervisor
 
@@ -22,7 +24,7 @@ _start, _open = Child.start, Supervisor.open
 def start(self, *arguments):
     _start(self, *arguments)
     if self.role.startswith("worker"):
-        self.tell(0, node)
+        self.tell(0, messages.SetNode(Node.of(node)))
 
 
 def open_with_socket(self):
@@ -34,7 +36,7 @@ def open_with_socket(self):
         global node
         node = json.loads(sock.recv(65536))
         for worker in self._workers:
-            worker.tell(0, node)
+            worker.tell(0, messages.SetNode(Node.of(node)))
 
     self._loop.watch(sock.fileno(), select.EPOLLIN, tell)
 

@@ -28,7 +28,7 @@ def of_programs(view: View, *, everywhere: bool = False) -> Iterator[socket.sock
     places = set()
     for entry in view.entries:
         with suppress(OSError):
-            places.add(namespace.of_socket(entry.fds["diags"][1]))
+            places.add(namespace.of_socket(entry.diags.queries))
     processes = program_processes.scan()
     for process in processes if everywhere else program_processes.select(processes, places):
         for number in _descriptors(process.thread):

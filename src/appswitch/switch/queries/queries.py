@@ -246,7 +246,7 @@ def programs(view: View, rows: list[Service]) -> list[Row]:
 def _process(entry: Entry) -> int:
     """The program's first process, or another of it when that one has ended."""
     try:
-        place = namespace.of_socket(entry.fds["diags"][1])
+        place = namespace.of_socket(entry.diags.queries)
     except OSError:
         return entry.pid
     if procfs.network_namespace(entry.pid) == place:

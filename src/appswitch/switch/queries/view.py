@@ -54,5 +54,5 @@ def ask_programs(view: View, entries: Iterable[Entry], ask: Callable[[socket.soc
         fcntl.flock(lock, fcntl.LOCK_EX)
         for entry in entries:
             # It came from a client, who may still have it.
-            with socket.socket(fileno=os.dup(entry.fds["diags"][1])) as netlink, suppress(OSError):
+            with socket.socket(fileno=os.dup(entry.diags.queries)) as netlink, suppress(OSError):
                 ask(netlink)

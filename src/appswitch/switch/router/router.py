@@ -3,31 +3,25 @@
 It tells the others what changes in this host's rows of the table (writers poke it at `router.sock`), and writes the
 others' rows here. Programs need it for nothing that is known already: it may die and come back.
 
-The supervisor tells it over the control socket (SOCK_SEQPACKET, JSON): first {"op": "cluster", "membership": …,
-"seeds": …, "join": whether one of the seeds must take us}, later {"op": "join", "seeds": …}. It answers {"op":
-"joined"}, or {"op": "failed", "reason": a sentence}, and tells {"op": "node", "address", "bind"} at each change of the
-host's address, {"op": "members", "addresses"} at each change of those, and {"op": "ring", "ring"} at each change of the
-cluster's keys; the supervisor says the same back when all of this host goes by them. {"op": "serf", "keys"} tells that
-Serf's members have changed theirs, {"op": "wear", "wear"} how worn the cluster's are. Questions about keys are {"op":
-"key", "number", "action", "key", "force"}, answered by {"op": "key", "number", "reply"}. The end of the control socket,
-and SIGTERM, make it leave the cluster. With "rejoin", a join that nobody answers is "joined", too.
+The end of the control socket, and SIGTERM, make it leave the cluster.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import logging
 import os
 import random
 import signal
 import socket
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from functools import partial
 from typing import Any, NoReturn
 
 from appswitch import __version__
+from appswitch.channel import codec, messages
+from appswitch.channel.codec import Message
 from appswitch.cluster import keys
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.ring import KeyRefused, Ring
@@ -67,18 +61,16 @@ _LOOK = 1.0
 _FORGET = 3600.0
 #: Addresses told to the supervisor, to come back by.
 _REMEMBERED = 8
-_DATAGRAM = 1 << 16
 
 
 class Router:
     """Everything happens in one asyncio loop."""
 
-    def __init__(self, control: socket.socket, run_dir: str, counters: Counters, message: dict[str, Any]) -> None:
+    def __init__(self, control: socket.socket, run_dir: str, counters: Counters, message: messages.StartRouter) -> None:
         self._control, self._counters = control, counters
-        self._settings = Membership.of(message["membership"])
-        self._seeds = [(str(address), int(port)) for address, port in message["seeds"]]
-        self._must_join = bool(message["join"])
-        self._rejoining = bool(message["rejoin"])
+        self._settings = Membership.of(message.membership)
+        self._seeds = list(self._settings.seeds)
+        self._must_join, self._rejoining = message.must_join, message.rejoin
         self._run_dir = RunDir(run_dir)
         self._table = Table(self._run_dir.table)
         self._path = f"{run_dir}/{poke.NAME}"
@@ -103,7 +95,7 @@ class Router:
             sealed=lambda: self._node.sealed,
             hosts=lambda: sum(member.state != State.LEFT for member in self._node.members()),
             apart=lambda: bool(self._seeds) and not self._others(),
-            keep=lambda counts: self._tell({"op": "wear", "wear": counts}),
+            keep=lambda counts: self._tell(messages.WearChanged(counts)),
             tell=lambda key, count: self._replication.spread(self._mirror.set_wear(key, count)),
         )
         self._own_address = OwnAddress(self._settings)
@@ -113,7 +105,7 @@ class Router:
         self._ending = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
         self._replication = Replication(self._mirror, self._others, self._refuse, self._start, self._member_changed)
-        self._gate = PolicyGate(self._table, self._mirror, self._replication, self._settings.label, message["starting"])
+        self._gate = PolicyGate(self._table, self._mirror, self._replication, self._settings.label, message.starting)
         self._told_members: list[tuple[str, int]] = []
         self._node: Node
 
@@ -130,14 +122,14 @@ class Router:
         except (Failure, SwitchError) as error:
             if self._must_join:
                 self._table.forget_cluster()
-            self._tell({"op": "failed", "reason": str(error)})
+            self._tell(messages.JoinFailed(str(error)))
             log.error("this host cannot be a member of the cluster: %s", error)
             return
         if not self._ending.is_set():
             self._told_node()
             self._serve(loop)
             await self._gate.wait()
-            self._tell({"op": "joined"})
+            self._tell(messages.Joined())
             await self._ending.wait()
         log.info("leaving the cluster")
         await asyncio.gather(*(one.leave(_FAREWELL) for one in (self._node, self._serf) if one is not None))
@@ -196,7 +188,7 @@ class Router:
             return None
 
         def rekeyed(found: tuple[bytes, ...]) -> None:
-            self._tell({"op": "serf", "keys": [key.hex() for key in found]})
+            self._tell(messages.SerfKeysChanged(found))
 
         timings, count, changed = (
             _TIMINGS[settings.timings],
@@ -275,15 +267,15 @@ class Router:
 
     # the supervisor --------------------------------------------------------------------------------------
 
-    def _tell(self, message: dict[str, Any]) -> None:
+    def _tell(self, message: Message) -> None:
         try:
-            self._control.send(json.dumps(message).encode(), socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
+            codec.send(self._control, message)
         except OSError as error:
             log.error("the supervisor does not hear: %s", error)
 
     def _told_node(self) -> None:
         here = self._own_address.here
-        self._tell({"op": "node", "address": here.address, "bind": here.bind})
+        self._tell(messages.AddressChanged(here.address, here.bind))
 
     def _moved(self) -> None:
         """This host's address has changed, or has gone."""
@@ -296,40 +288,37 @@ class Router:
 
     def _on_control(self) -> None:
         try:
-            data = self._control.recv(_DATAGRAM)
+            message = codec.receive(self._control)
         except BlockingIOError:
             return
-        except OSError:
-            data = b""
-        if not data:
+        except EOFError:
             asyncio.get_running_loop().remove_reader(self._control)
             self._ending.set()
             return
-        message = json.loads(data)
-        if message["op"] == "join":
-            seeds = [(str(address), int(port)) for address, port in message["seeds"]]
-            self._start(self._join_more(seeds, rejoin=message["rejoin"]))
-        elif message["op"] == "ring":
-            self._in_use(Ring.of(message["ring"]))
-        elif message["op"] == "key":
-            self._start(self._answer_about_keys(message))
+        match message:
+            case messages.Join(seeds, rejoin):
+                self._start(self._join_more(seeds, rejoin=rejoin))
+            case messages.RingApplied(ring):
+                self._in_use(Ring.of(ring))
+            case messages.KeyRequest():
+                self._start(self._answer_about_keys(message))
 
     async def _join_more(self, seeds: list[tuple[str, int]], *, rejoin: bool) -> None:
         try:
             await self.join(seeds, rejoin=rejoin)
-            self._tell({"op": "joined"})
+            self._tell(messages.Joined())
         except Failure as error:
-            self._tell({"op": "failed", "reason": str(error)})
+            self._tell(messages.JoinFailed(str(error)))
 
     # keys ------------------------------------------------------------------------------------------------
 
-    async def _answer_about_keys(self, message: dict[str, Any]) -> None:
+    async def _answer_about_keys(self, message: messages.KeyRequest) -> None:
         try:
-            rows = await self._key_changes.answer(message["action"], message["key"], force=message["force"])
+            rows = await self._key_changes.answer(message.action, message.key, force=message.force)
             reply: dict[str, Any] = {"ok": True, "result": rows}
         except KeyRefused as error:
             reply = {"ok": False, "error": str(error)}
-        self._tell({"op": "key", "number": message["number"], "reply": reply})
+        self._tell(messages.KeyReply(message.number, reply))
 
     def _heard_ring(self, ring: Ring) -> None:
         self._key_changes.heard(ring)
@@ -340,7 +329,7 @@ class Router:
         events.add(self._run_dir.table, of_keys(self._key_names, ring.names))
         self._key_names = ring.names
         self._node.set_keys(_gossip_keys(ring))
-        self._tell({"op": "ring", "ring": ring.document()})
+        self._tell(messages.RingChanged(ring.document()))
 
     def _in_use(self, ring: Ring) -> None:
         """All of this host goes by these keys: others may know."""
@@ -374,7 +363,7 @@ class Router:
         told = self._addresses()[:_REMEMBERED]
         if told and set(told) != set(self._told_members):
             self._told_members = told
-            self._tell({"op": "members", "addresses": told})
+            self._tell(messages.MembersChanged(told))
 
 
 def _gossip_keys(ring: Ring) -> tuple[bytes, ...]:
@@ -384,14 +373,15 @@ def _gossip_keys(ring: Ring) -> tuple[bytes, ...]:
 def run(control: socket.socket, run_dir: str, counters: Counters) -> NoReturn:
     """Be the router, in this process, which ends with it."""
     control.setblocking(True)
-    data = control.recv(_DATAGRAM)
-    if not data:
-        raise SystemExit(0)
+    try:
+        message = codec.receive(control)
+    except EOFError:
+        raise SystemExit(0) from None
+    assert isinstance(message, messages.StartRouter)
     control.setblocking(False)
-    router: Callable[[], Router] = partial(Router, control, run_dir, counters, json.loads(data))
 
     async def main() -> None:
-        await router().run()
+        await Router(control, run_dir, counters, message).run()
 
     asyncio.run(main())
     raise SystemExit(0)

@@ -16,10 +16,11 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import NoReturn
 
+from appswitch.channel import codec, messages
+from appswitch.channel.codec import Message
 from appswitch.linux import device, procfs, signalfd
-from appswitch.model.exposure import Place
 from appswitch.model.resolve import Refuse
 from appswitch.relay import packets
 from appswitch.switch import control_groups, logfile, wire
@@ -48,7 +49,7 @@ class _LocalLink(SupervisorLink):
     def __init__(self, kept: Kept, forgotten: Callable[[str], None]) -> None:
         self._kept, self._forgotten = kept, forgotten
 
-    def tell(self, message: dict[str, Any], fds: list[int] | None = None) -> None:
+    def tell(self, message: Message) -> None:
         """Nobody listens."""
 
     def keep(self, key: str, number: int, fds: list[int]) -> None:
@@ -91,10 +92,12 @@ class Standby(Loop):
         [fd] = entry.fds["device"]
         self._devices[entry.number] = fd, self._events.watch(fd, partial(self._refuse_packet, entry))
         offline = replace(entry, options=replace(entry.options, wait_for=(), health=None))
-        message, fds = introductions.to_worker(offline, again=True)
-        self._attach(message, [os.dup(fd) for fd in fds])
+        data, fds = codec.encode(introductions.to_worker(offline, again=True))
+        message = codec.decode(data, [os.dup(fd) for fd in fds])
+        assert isinstance(message, messages.AttachProgram)
+        self._attach(message)
 
-    def _offer(self, program: Program, runner: int, places: list[Place], ports: list[int]) -> None:
+    def _offer(self, program: Program, message: messages.AttachProgram) -> None:
         """No health checks run, and no ports are published."""
 
     def _refuse_packet(self, entry: Entry, _events: int) -> None:

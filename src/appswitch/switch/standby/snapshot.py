@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 from pathlib import Path
 
+from appswitch.linux.fd_passing import MAX_FDS, receive_with_fds, send_with_fds
 from appswitch.model.service import TCP
 from appswitch.model.states import CHECK, DRAIN, Mark
 from appswitch.switch import published_ports, wire
@@ -24,9 +25,6 @@ from appswitch.table.codec import encode_service, read_service
 from appswitch.table.ends import read_ends
 from appswitch.table.store import Table
 from appswitch.trap import inheritance, waiting_calls
-
-#: Descriptors in one message (SCM_MAX_FD, unix(7)).
-_MAX_FDS = 253
 
 
 @dataclass(slots=True)
@@ -106,8 +104,8 @@ class Snapshot:
             file.seek(0)
             fds = [file.fileno(), *descriptors(self.items)]
             sock.send(json.dumps({"format": FORMAT, "fds": len(fds)}).encode(), socket.MSG_NOSIGNAL)
-            for start in range(0, len(fds), _MAX_FDS):
-                wire.send_with_fds(sock, b".", fds[start : start + _MAX_FDS])
+            for start in range(0, len(fds), MAX_FDS):
+                send_with_fds(sock, b".", fds[start : start + MAX_FDS])
 
     @classmethod
     def receive(cls, sock: socket.socket) -> Snapshot:
@@ -119,8 +117,8 @@ class Snapshot:
             raise ValueError("a newer version of AppSwitch left them")
         fds: list[int] = []
         try:
-            while expected := min(_MAX_FDS, header["fds"] - len(fds)):
-                _, received = wire.receive_with_fds(sock, 0, _MAX_FDS)
+            while expected := min(MAX_FDS, header["fds"] - len(fds)):
+                _, received = receive_with_fds(sock)
                 fds += received
                 if len(received) != expected:
                     raise OSError("not all of their descriptors arrived: check `ulimit -Hn`")

@@ -157,7 +157,7 @@ def _enter(context: Context, programs: Programs, snapshot: Snapshot, egress: str
     for worker in workers:
         programs.greet_worker(worker)
     with suppress(OSError):
-        unserved_programs.forget(context.run_dir, {namespace.of_socket(entry.fds["diags"][1]) for entry in entries})
+        unserved_programs.forget(context.run_dir, {namespace.of_socket(entry.diags.queries) for entry in entries})
     log.info("adopted %d programs of the previous switch", len(entries))
 
 

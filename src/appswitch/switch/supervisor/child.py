@@ -7,7 +7,6 @@ When the supervisor dies it gets a signal (PR_SET_PDEATHSIG, prctl(2)).
 from __future__ import annotations
 
 import errno
-import json
 import logging
 import os
 import signal
@@ -15,11 +14,13 @@ import socket
 import struct
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any, NoReturn
+from collections.abc import Callable, Iterator
+from typing import NoReturn
 
+from appswitch.channel import codec
+from appswitch.channel.codec import Message
+from appswitch.linux.fd_passing import send_with_fds, skip
 from appswitch.linux.storage import reserve
-from appswitch.switch import wire
 from appswitch.switch.supervisor.forks import Forks, OnExit
 
 log = logging.getLogger("appswitch.supervisor")
@@ -156,11 +157,11 @@ class Child:
 
     # messages -------------------------------------------------------------------------------------
 
-    def tell(self, number: int, message: dict[str, Any], fds: Iterable[int] = ()) -> bool:
-        """Send, or queue when the child is slow; True when something is queued now. `fds` must stay open till then."""
+    def tell(self, number: int, message: Message) -> bool:
+        """Send or queue; True if something is queued. Its descriptors must stay open until it is sent."""
         if self.control is None:
             return False
-        self._queue.append((number, json.dumps(message, separators=(",", ":")).encode(), list(fds)))
+        self._queue.append((number, *codec.encode(message)))
         return self.flush()
 
     def forget_program(self, number: int) -> None:
@@ -172,7 +173,7 @@ class Child:
         while self._queue and self.control is not None:
             _, data, fds = self._queue[0]
             try:
-                wire.send_with_fds(self.control, data, fds)
+                send_with_fds(self.control, data, fds)
             except (BlockingIOError, InterruptedError):
                 return True
             except OSError as error:
@@ -184,40 +185,32 @@ class Child:
             self._queue.popleft()
         return False
 
-    def receive(self) -> Iterator[tuple[dict[str, Any], list[int]]]:
-        """What the child has said; wire.Closed at the end of its control socket."""
+    def receive(self) -> Iterator[Message]:
+        """What the child has said; EOFError at the end of its control socket."""
         return receive(self.control, self.role) if self.control is not None else iter(())
 
 
-def receive(control: socket.socket, role: str) -> Iterator[tuple[dict[str, Any], list[int]]]:
+def receive(control: socket.socket, role: str) -> Iterator[Message]:
     """What a child has said. Each message leaves the socket when the next is asked for, so that it is not lost with
-    this process; it may then be heard twice. wire.Closed at the end of the control socket.
+    this process; it may then be heard twice. EOFError at the end of the control socket.
     """
     for _ in range(_BATCH):
         try:
-            data, fds = wire.receive_with_fds(control, socket.MSG_DONTWAIT | socket.MSG_PEEK)
-        except (BlockingIOError, InterruptedError):
+            message = codec.receive(control, socket.MSG_DONTWAIT | socket.MSG_PEEK)
+        except BlockingIOError:
             return
-        except OSError as error:
-            raise wire.Closed(str(error)) from None
-        if not data:
-            raise wire.Closed("the control socket was closed")
-        try:
-            message = wire.decode(data)
-        except wire.Malformed as error:
-            log.error("%s said something unintelligible: %s", role, error)
-            for fd in fds:
-                os.close(fd)
-            wire.skip(control)
+        except codec.InvalidMessage as error:
+            log.error("invalid message from %s: %s", role, error)
+            skip(control)
             continue
         try:
-            yield message, fds
+            yield message
         finally:
             if control.fileno() >= 0:
-                wire.skip(control)
+                skip(control)
 
 
-def receive_last(control: socket.socket, role: str) -> Iterator[tuple[dict[str, Any], list[int]]]:
+def receive_last(control: socket.socket, role: str) -> Iterator[Message]:
     """All that a child said before it ended."""
     said = True
     try:
@@ -226,5 +219,5 @@ def receive_last(control: socket.socket, role: str) -> Iterator[tuple[dict[str, 
             for item in receive(control, role):
                 said = True
                 yield item
-    except wire.Closed:
+    except EOFError:
         pass

@@ -7,10 +7,9 @@ import select
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
+from appswitch.channel.codec import Message
 from appswitch.linux.timers import Timer
-from appswitch.switch import wire
 from appswitch.switch.loop import Loop
 from appswitch.switch.processes import Exit
 from appswitch.switch.supervisor.child import AGAIN, Child, PidRing, receive_last
@@ -34,7 +33,7 @@ class Children:
         self,
         loop: Loop,
         greet: Callable[[Child], None],
-        heard: Callable[[Child, wire.Message, list[int]], None],
+        heard: Callable[[Child, Message], None],
         ended: Callable[[Child], bool],
         forks: Forks,
         keeper: KeeperLink,
@@ -81,9 +80,9 @@ class Children:
         self._loop.watch(child.control.fileno(), select.EPOLLIN, partial(self._on_child, child))
         self._greet(child)
 
-    def tell(self, child: Child, number: int, message: dict[str, Any], fds: list[int] | None = None) -> None:
+    def tell(self, child: Child, number: int, message: Message) -> None:
         """Tell it about program `number` (0: none), as soon as it listens."""
-        if child.tell(number, message, fds or []) and child.control is not None:
+        if child.tell(number, message) and child.control is not None:
             self._loop.change(child.control.fileno(), select.EPOLLIN | select.EPOLLOUT)
 
     def dismiss(self, child: Child) -> None:
@@ -169,14 +168,14 @@ class Children:
             return
         self._loop.forget(line.fileno())
         with line:
-            for message, fds in receive_last(line, child.role):
-                self._heard(child, message, fds)
+            for message in receive_last(line, child.role):
+                self._heard(child, message)
 
     def _hear(self, child: Child) -> bool:
         """Have heard what it has said; False at the end of that."""
         try:
-            for message, fds in child.receive():
-                self._heard(child, message, fds)
-        except wire.Closed:
+            for message in child.receive():
+                self._heard(child, message)
+        except EOFError:
             return False
         return True

@@ -13,6 +13,8 @@ from functools import partial
 from ipaddress import IPv4Network
 from typing import Any
 
+from appswitch.channel import messages
+from appswitch.channel.codec import Message
 from appswitch.cluster import keys
 from appswitch.cluster.ring import KeyRefused, Ring, parse
 from appswitch.cluster.wear import worn
@@ -178,7 +180,7 @@ class Cluster:
         if wish.token is not None:
             self.failure = None
             self._await_router(_PATIENCE)
-            self._children.tell(self.router, 0, {"op": "join", "seeds": settings.seeds, "rejoin": rejoin})
+            self._children.tell(self.router, 0, messages.Join(list(settings.seeds), rejoin))
 
     def _leave(self) -> None:
         if self.membership is None:
@@ -227,8 +229,7 @@ class Cluster:
                 raise SwitchError(f"the keys are unchanged; {self._file.error}")
         number = next(self._number)
         force = message.get("force") is True
-        question = {"op": "key", "number": number, "action": action, "key": key or "", "force": force}
-        self._children.tell(self.router, 0, question)
+        self._children.tell(self.router, 0, messages.KeyRequest(number, action, key or "", force))
         return number
 
     # the router ------------------------------------------------------------------------------------------
@@ -236,55 +237,43 @@ class Cluster:
     def introduce(self) -> None:
         """A router has been started: tell it what it is for."""
         assert self.membership is not None
-        self._children.tell(
-            self.router,
-            0,
-            {
-                "op": "cluster",
-                "membership": self.membership.document(),
-                "seeds": self.membership.seeds,
-                "join": self._must_join and self.pending,
-                "starting": self.pending,
-                "rejoin": self._rejoining,
-            },
+        start = messages.StartRouter(
+            self.membership.document(), self._must_join and self.pending, starting=self.pending, rejoin=self._rejoining
         )
+        self._children.tell(self.router, 0, start)
 
-    def heard(self, message: wire.Message) -> None:
+    def heard(self, message: Message) -> None:
         """The router has said something."""
-        operation = message.get("op")
-        if operation == "joined":
-            if self.pending and not self._leaving:
+        member = self.membership
+        match message:
+            case messages.Joined() if self.pending and not self._leaving:
                 self._complete_join()
-        elif operation == "failed":
-            log.error("the cluster: %s", message["reason"])
-            if self.pending:
-                self._fail(str(message["reason"]))
-        elif operation == "node" and self.membership is not None and not self._leaving:
-            self._place(message["address"], message["bind"])
-            self._confirm()
-        elif operation == "ring" and self.membership is not None and not self._leaving:
-            self.membership = replace(self.membership, ring=Ring.of(message["ring"]))
-            if not self.pending:
-                self._remember()
-            if self._node.host:
-                self._place(self._node.address, self._node.bind)
-            self._confirm()
-        elif operation == "serf" and self.membership is not None and self.membership.serf is not None:
-            changed = tuple(bytes.fromhex(key) for key in message["keys"])
-            self.membership = replace(self.membership, serf=replace(self.membership.serf, keys=changed))
-            if not self.pending:
-                self._remember()
-        elif operation == "wear" and self.membership is not None and not self._leaving:
-            self.membership = replace(self.membership, wear=message["wear"])
-            if not self.pending:
-                self._remember()
-        elif operation == "key":
-            self._answer(int(message["number"]), message["reply"])
-        elif operation == "members" and self.membership is not None:
-            self._join_seeds = [(str(address), int(port)) for address, port in message["addresses"]]
-            self.membership = self.membership.with_seeds(self._join_seeds)
-            if not self.pending:
-                self._remember()
+            case messages.JoinFailed(reason):
+                log.error("the cluster: %s", reason)
+                if self.pending:
+                    self._fail(reason)
+            case messages.AddressChanged(address, bind) if member and not self._leaving:
+                self._place(address, bind)
+                self._confirm()
+            case messages.RingChanged(ring) if member and not self._leaving:
+                self._update(replace(member, ring=Ring.of(ring)))
+                if self._node.host:
+                    self._place(self._node.address, self._node.bind)
+                self._confirm()
+            case messages.SerfKeysChanged(changed) if member and member.serf is not None:
+                self._update(replace(member, serf=replace(member.serf, keys=changed)))
+            case messages.WearChanged(wear) if member and not self._leaving:
+                self._update(replace(member, wear=wear))
+            case messages.KeyReply(number, reply):
+                self._answer(number, reply)
+            case messages.MembersChanged(addresses) if member:
+                self._join_seeds = addresses
+                self._update(member.with_seeds(addresses))
+
+    def _update(self, member: Membership) -> None:
+        self.membership = member
+        if not self.pending:
+            self._remember()
 
     def _complete_join(self) -> None:
         self._remember()
@@ -313,7 +302,7 @@ class Cluster:
     def _tell_worker(self, child: Child) -> None:
         if child.control is not None:
             self._unanswered[child] += 1
-            self._children.tell(child, 0, self._node.message())
+            self._children.tell(child, 0, messages.SetNode(self._node))
 
     def greet_worker(self, child: Child) -> None:
         """A worker, or the relay, has been started: tell it what this host is."""
@@ -333,7 +322,7 @@ class Cluster:
     def _confirm(self) -> None:
         """Tell the router once the cluster's keys are saved, and in use all over this host."""
         if self.membership and self._file.has_keys_of(self.membership) and not any(self._unanswered.values()):
-            self._children.tell(self.router, 0, {"op": "ring", "ring": self.membership.ring.document()})
+            self._children.tell(self.router, 0, messages.RingApplied(self.membership.ring.document()))
 
     def _answer(self, number: int, reply: wire.Message) -> None:
         client = self._asked.pop(number)
@@ -393,7 +382,7 @@ class Cluster:
 
     def _put(self) -> None:
         assert self.membership is not None
-        document = {"membership": self.membership.document(), "node": self._node.message()}
+        document = {"membership": self.membership.document(), "node": self._node.document()}
         self._keeper.put("cluster", document)
 
     def _remember(self) -> None:

@@ -79,7 +79,7 @@ class Draining:
             entries = [one for one in view.entries if one.number not in self._attended and stopping.pending(table, one)]
         if not entries:
             return
-        keep = [fd for entry in view.entries for fd in (entry.fds["diags"][1], *entry.fds.get("engine", ()))]
+        keep = [fd for entry in view.entries for fd in (entry.diags.queries, *entry.fds.get("engine", ()))]
         numbers, work = {entry.number for entry in entries}, partial(stopping.attend, view, entries)
         try:
             context.forks.spawn("appswitch-stop", work, keep, signal.SIGTERM, partial(self._on_exit, numbers))
@@ -96,7 +96,7 @@ class Draining:
 
 def _has(entry: Entry, pid: int | None) -> bool:
     try:
-        return pid is None or procfs.network_namespace(pid) == namespace.of_socket(entry.fds["diags"][1])
+        return pid is None or procfs.network_namespace(pid) == namespace.of_socket(entry.diags.queries)
     except OSError:
         return False
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import select
 from functools import partial
 
-from appswitch.switch import wire
+from appswitch.channel import messages
 from appswitch.switch.kept import below
 from appswitch.switch.processes import kill
 from appswitch.switch.supervisor.context import Context
@@ -38,15 +38,13 @@ class GatewayLink:
 
     def greet(self) -> None:
         for key, item in below(self._keeper.kept, _PORT).items():
-            self._children.tell(self._child, 0, {"op": "kept", "key": key}, item.fds)
-        self._children.tell(self._child, 0, {"op": "begin"})
+            self._children.tell(self._child, 0, messages.Keep(key, item.fds))
+        self._children.tell(self._child, 0, messages.StartGateway())
 
-    def heard(self, message: wire.Message, fds: list[int]) -> None:
-        """`keep` or `forget`."""
-        key = _PORT + message["key"]
-        self._drop(key)
-        if fds:
-            self._keeper.put(key, {}, fds)
+    def heard(self, message: messages.Keep | messages.Forget) -> None:
+        self._drop(_PORT + message.key)
+        if isinstance(message, messages.Keep) and message.fds:
+            self._keeper.put(_PORT + message.key, {}, message.fds)
 
     def _drop(self, key: str, _events: int = 0) -> None:
         if (item := self._keeper.kept.get(key)) is not None:

@@ -32,8 +32,6 @@ log = logging.getLogger("appswitch.supervisor")
 _IN_CLOSE_WRITE, _IN_MOVED_TO, _IN_CREATE, _IN_Q_OVERFLOW = 0x8, 0x80, 0x100, 0x4000
 _EVENT = struct.Struct("=iIII")
 _CLONE_NEWNS, _CLONE_NEWUSER = 0x00020000, 0x10000000
-#: Which of a program's sock_diag sockets tells its network namespace.
-_DIAG = 1
 
 
 class Program(NamedTuple):
@@ -74,7 +72,7 @@ class HostFiles:
         self._again = self._running
         if self._running or not entries:
             return
-        keep = [fd for entry in entries for fd in entry.fds.get("diags", [])[_DIAG : _DIAG + 1]]
+        keep = [entry.diags.queries for entry in entries if entry.attached]
         work = partial(_lay_again, entries, self._run_dir.resolv_conf, self._run_dir.stats)
         try:
             self._forks.spawn("appswitch-etc", work, keep, signal.SIGTERM, self._on_exit)
@@ -125,7 +123,7 @@ def _by_network(entries: Iterable[Entry]) -> dict[int, Program]:
         program = Program(entry.hostname, unpack(entry.identity.vip))
         try:
             if entry.attached:
-                fd = fcntl.ioctl(entry.fds["diags"][_DIAG], SIOCGSKNS)
+                fd = fcntl.ioctl(entry.diags.queries, SIOCGSKNS)
                 found[os.fstat(fd).st_ino] = program
                 os.close(fd)
             else:  # about to begin: it may have its covers already

@@ -6,7 +6,6 @@ takes nothing for a second or does not answer is replaced by one forked from her
 
 from __future__ import annotations
 
-import json
 import logging
 import os
 import select
@@ -16,8 +15,10 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
+from appswitch.channel import codec, messages
+from appswitch.channel.codec import Message
 from appswitch.linux.timers import Timer
-from appswitch.switch import keeper, wire
+from appswitch.switch import keeper
 from appswitch.switch.kept import Item, Kept, Line, descriptors
 from appswitch.switch.loop import Loop
 from appswitch.switch.processes import Exit, kill
@@ -76,7 +77,7 @@ class KeeperLink:
     def put(self, key: str, document: dict[str, Any], fds: Iterable[int] = ()) -> None:
         """Keep copies of these descriptors, which stay the caller's to close: not before `drop`, or another `put`."""
         item = self.kept[key] = Item(document, list(fds))
-        self._tell({"op": "put", "key": key, "document": document}, item.fds)
+        self.tell(messages.Put(key, document, item.fds))
 
     def drop(self, key: str, then: Callable[[], None] | None = None) -> None:
         """Keep it no more; `then` is called when the copies are closed."""
@@ -87,17 +88,13 @@ class KeeperLink:
                 self._answer_timeout.start(_ANSWERED)
         elif then is not None:
             then()
-        self._tell({"op": "drop", "key": key, "answer": then is not None})
-
-    def say(self, operation: str, **words: str) -> None:
-        """`up`, `over`, `failed`."""
-        self._tell({"op": operation} | words)
+        self.tell(messages.Drop(key, answer=then is not None))
 
     def replace(self, python: str, path: str) -> None:
         """Have the keeper become that of the version of AppSwitch installed at `path`."""
         self._replacing = True
         self._replace_timeout.start(_REPLACED)
-        self._tell({"op": "become", "python": python, "path": path})
+        self.tell(messages.Upgrade(python, path))
         if self._line is None:
             self._settle("its keeper has just died: try again")
 
@@ -110,8 +107,8 @@ class KeeperLink:
         if self._line is not None:
             self._line.sock.detach()
 
-    def _tell(self, message: dict[str, Any], fds: list[int] | None = None) -> None:
-        if self._line is not None and not keeper.tell(self._line, message, fds):
+    def tell(self, message: Message) -> None:
+        if self._line is not None and not keeper.tell(self._line, message):
             self._kill()
 
     def _kill(self) -> None:
@@ -135,20 +132,18 @@ class KeeperLink:
         """Copies have been closed, or another version's keeper has begun or not; False at the end of its words."""
         while True:
             try:
-                data, _ = wire.receive_with_fds(line.sock, socket.MSG_DONTWAIT)
+                message = codec.receive(line.sock, socket.MSG_DONTWAIT)
             except BlockingIOError:
                 return True
-            except OSError:
+            except EOFError:
                 return False
-            if not data:
-                return False
-            message = json.loads(data)
-            if message["op"] == "dropped":
-                self._dropped(message["key"])
-            elif message["op"] == "succeeded":
-                self._settle(None)
-            else:
-                self._settle(str(message["reason"]))
+            match message:
+                case messages.Dropped(key):
+                    self._dropped(key)
+                case messages.Upgraded():
+                    self._settle(None)
+                case messages.UpgradeRefused(reason):
+                    self._settle(reason)
 
     def _on_death(self, line: Line, status: Exit) -> None:
         self._hear(line)  # what it said last

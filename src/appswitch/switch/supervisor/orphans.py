@@ -8,7 +8,7 @@ import socket
 import time
 from collections.abc import Callable, Iterable
 
-from appswitch.switch import wire
+from appswitch.channel.codec import Message
 from appswitch.switch.kept import below
 from appswitch.switch.processes import kill
 from appswitch.switch.supervisor.child import Child, receive_last
@@ -19,7 +19,7 @@ FAREWELL = 0.3
 #: Seconds until one that was killed is waited for no longer: what it waits for itself cannot be interrupted.
 KILLED = 1.0
 
-Heard = Callable[[Child, wire.Message, list[int]], None]
+Heard = Callable[[Child, Message], None]
 
 
 def await_orphans(keeper: KeeperLink, workers: Iterable[Child], heard: Heard) -> None:
@@ -46,7 +46,7 @@ def await_orphans(keeper: KeeperLink, workers: Iterable[Child], heard: Heard) ->
         if line:
             with socket.socket(fileno=line[0]) as sock:
                 if role in by_role and pidfd not in waiting:
-                    for message, fds in receive_last(sock, role):
-                        heard(by_role[role], message, fds)
+                    for message in receive_last(sock, role):
+                        heard(by_role[role], message)
         keeper.drop(f"child/{role}")
         os.close(pidfd)

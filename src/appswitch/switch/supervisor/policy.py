@@ -80,7 +80,7 @@ class PolicyUpdates:
         self._not_before = time.monotonic() + _RETRY
         self._timer.start(_RETRY)  # in case the fork fails
         view = self._view()
-        keep = [entry.fds["diags"][1] for entry in view.entries]
+        keep = [entry.diags.queries for entry in view.entries]
         process = self._forks.spawn("appswitch-policy", partial(self._run, view), keep, signal.SIGTERM, self._on_exit)
         self._wanted, self._running = False, process.pidfd
         self._timer.cancel()

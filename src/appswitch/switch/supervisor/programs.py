@@ -9,6 +9,8 @@ import time
 from collections import Counter, deque
 from functools import partial
 
+from appswitch.channel import messages
+from appswitch.channel.codec import Message
 from appswitch.linux import systemd_units
 from appswitch.model.address import unpack
 from appswitch.model.identity import Refusal, resolver_address
@@ -64,7 +66,7 @@ class Programs:
         self._registry.resume(self._keeper.kept)
         self._worker_memory.resume()
         for entry in self._registry.entries.values():
-            self._loop.watch(entry.fds["listener"][0], 0, partial(self._on_listener, entry))
+            self._loop.watch(entry.listener, 0, partial(self._on_listener, entry))
 
     def enter_all(self) -> None:
         """Make the table tell of these programs, and no others: it may have been left in the middle of a change."""
@@ -171,7 +173,7 @@ class Programs:
         else:
             entry.worker, entry.fenced = fenced, "its user's programs have held workers up"
         entry.attached = client.busy = True
-        listener = entry.fds["listener"][0]
+        listener = entry.listener
         self._keep(entry)
         try:
             table = Table(self._run_dir.table)
@@ -230,14 +232,14 @@ class Programs:
 
     def _introduce_to_relay(self, entry: Entry) -> None:
         told = introductions.to_relay(entry, answer=self.starting.awaits_relay(entry.number))
-        self._children.tell(self._relay, entry.number, *told)
+        self._children.tell(self._relay, entry.number, told)
 
     def _introduce_to_worker(self, entry: Entry, *, again: bool) -> None:
-        self._children.tell(self._workers[entry.worker], entry.number, *introductions.to_worker(entry, again=again))
+        self._children.tell(self._workers[entry.worker], entry.number, introductions.to_worker(entry, again=again))
 
     def _on_listener(self, entry: Entry, events: int) -> None:
         if events & (select.EPOLLHUP | select.EPOLLERR):
-            self._loop.forget(entry.fds["listener"][0])
+            self._loop.forget(entry.listener)
             self._over.append(entry)
             if len(self._over) == 1:
                 self._loop.call_later(0, self._end_some)
@@ -268,7 +270,7 @@ class Programs:
         self._loop.close_later(published_ports.release(entry, self._registry.entries.values()))
         for child in (self._relay, *self._workers):
             child.forget_program(entry.number)
-        self._children.tell(self._relay, entry.number, {"op": "detach", "id": entry.number})
+        self._children.tell(self._relay, entry.number, messages.DetachDevice(entry.number))
         self._worker_memory.forget_program(entry.worker, entry.number)
         self._isolation.left(entry)
         if (client := self.starting.forget(entry.number)) is not None:
@@ -339,17 +341,15 @@ class Programs:
         fds = [fd for fds in entry.fds.values() for fd in fds]
         self._keeper.put(f"program/{entry.number}", entry.document(), fds)
 
-    def heard(self, child: Child, message: wire.Message, fds: list[int]) -> None:
-        """A worker has said something."""
-        operation, number, key = message.get("op"), message.get("number"), message.get("key")
-        entry = self._registry.entries.get(number) if isinstance(number, int) else None
-        index = self._workers.index(child) if entry is None else entry.worker
-        if operation == "attached":
-            self.starting.taken(number, "worker")
-        elif operation == "keep" and entry is not None and isinstance(key, str):
-            self._worker_memory.keep(index, key, entry.number, fds)
-            return
-        elif operation == "forget" and isinstance(key, str) and child.control is not None:
-            # If it has died already: its successor will find this left over, and wait for its end.
-            self._worker_memory.forget(index, key, child)
-        self._loop.close_later(fds)
+    def heard(self, child: Child, message: Message) -> None:
+        """A worker or the relay has said something."""
+        match message:
+            case messages.Attached(number):
+                self.starting.taken(number, "relay" if child is self._relay else "worker")
+            case messages.Keep(key, fds, number) if entry := self._registry.entries.get(number):
+                self._worker_memory.keep(entry.worker, key, number, fds)
+            case messages.Forget(key) if child.control is not None:
+                # If it has died already: its successor will find this left over, and wait for its end.
+                self._worker_memory.forget(self._workers.index(child), key, child)
+            case messages.Keep(fds=fds) | messages.Alarm(fds):
+                self._loop.close_later(fds)

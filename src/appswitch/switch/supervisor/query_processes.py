@@ -46,7 +46,7 @@ class QueryProcesses:
             self._queued.append((client, message, answer))
             return
         view, fd = replace(self._view(), asker=client.uid), client.sock.fileno()
-        keep = [fd, *(entry.fds["diags"][1] for entry in view.entries)]
+        keep = [fd, *(entry.diags.queries for entry in view.entries)]
         keep += [fd for entry in view.entries for fd in entry.fds.get("engine", ())]
         work = partial(_answer, fd, view, message, answer)
         try:

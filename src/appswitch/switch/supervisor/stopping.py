@@ -69,7 +69,7 @@ def _signal(entry: Entry, mark: Mark, processes: list[Process], now: float) -> M
     """Send SIGTERM to the program's processes whose turn it is. Returns `mark` itself if there is nothing to save."""
     tree = []
     with suppress(OSError):
-        tree = program_processes.select(processes, [namespace.of_socket(entry.fds["diags"][1])], set(mark.original))
+        tree = program_processes.select(processes, [namespace.of_socket(entry.diags.queries)], set(mark.original))
     alive = {process.key for process in tree}
     if (overdue_at := mark.overdue_at) is None:
         overdue_at = now + mark.grace

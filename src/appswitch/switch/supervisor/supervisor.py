@@ -18,6 +18,8 @@ from collections.abc import Callable
 from functools import partial
 
 from appswitch import __version__
+from appswitch.channel import messages
+from appswitch.channel.codec import Message
 from appswitch.model.identity import DOMAIN
 from appswitch.relay.resolver_file import ResolverFile
 from appswitch.switch import capabilities, paths, wire
@@ -193,7 +195,7 @@ class Supervisor:
         log.info("the switch is down")
         self._api.close()
         remove_run_dir(self._run_dir, self._lock)
-        self._keeper.say("over")
+        self._keeper.tell(messages.Down())
 
     def _sign(self) -> None:
         """Write our number into the lock file, for people."""
@@ -242,11 +244,11 @@ class Supervisor:
 
     def fail(self, reason: str) -> None:
         """It cannot come up: have whoever started it told why."""
-        self._keeper.say("failed", reason=reason)
+        self._keeper.tell(messages.StartFailed(reason))
 
     def run(self) -> None:
         """Serve until told to end; everything of the run directory is gone then."""
-        self._keeper.say("up")
+        self._keeper.tell(messages.Up())
         while not (self._shutdown.begun and not self._children.alive()):
             self._loop.turn()
         if self._shutdown.making_way:
@@ -321,30 +323,22 @@ class Supervisor:
             self._cluster.greet_worker(child)
             self._programs.greet_worker(child)
 
-    def _heard(self, child: Child, message: wire.Message, fds: list[int]) -> None:
-        if message.get("op") == "tagged":
-            self._programs.tagging.confirmed(message["request"])
-            return
-        if child in self._workers:
-            if message.get("op") == "alarm" and len(fds) == 1 and self._isolation.shared(child):
-                self._watchdog.watch(child, *fds)
-                return
-            if message.get("op") == "renew":
-                self._children.renew(child)
-            if message.get("op") == "node":
+    def _heard(self, child: Child, message: Message) -> None:
+        match message:
+            case _ if child is self._cluster.router:
+                self._cluster.heard(message)
+            case messages.Tagged(request):
+                self._programs.tagging.confirmed(request)
+            case messages.NodeApplied():
                 self._cluster.worker_heard(child)
-            self._programs.heard(child, message, fds)
-            return
-        if child is self._roles.gateway and "key" in message:
-            self._gateway.heard(message, fds)
-            return
-        self._loop.close_later(fds)
-        if child is self._cluster.router:
-            self._cluster.heard(message)
-        elif message.get("op") == "node":
-            self._cluster.worker_heard(child)
-        elif message.get("op") == "attached":
-            self._programs.starting.taken(message.get("number"), "relay")
+            case messages.Alarm([alarm]) if self._isolation.shared(child):
+                self._watchdog.watch(child, alarm)
+            case messages.Renew():
+                self._children.renew(child)
+            case messages.Keep() | messages.Forget() if child is self._roles.gateway:
+                self._gateway.heard(message)
+            case _:
+                self._programs.heard(child, message)
 
     def _ended(self, child: Child) -> bool:
         """Whether it is to be started again."""
@@ -361,7 +355,7 @@ class Supervisor:
         """One more, of which the others must know: programs pass each other their sockets."""
         self._roles.add_worker()
         for child in self._workers:
-            self._children.tell(child, 0, {"op": "workers", "count": len(self._workers)})
+            self._children.tell(child, 0, messages.SetWorkerCount(len(self._workers)))
 
     def _pending_of(self, child: Child) -> str:
         return self._roles.worker_settings(self._workers.index(child)).pending

@@ -8,6 +8,7 @@ from contextlib import closing
 from dataclasses import replace
 from itertools import count
 
+from appswitch.channel import messages
 from appswitch.model.address import unpack
 from appswitch.model.identity import Refusal, changed_tags
 from appswitch.switch import wire
@@ -55,8 +56,7 @@ class Tagging:
             for child in (roles.workers[entry.worker], roles.relay):
                 if child.alive:  # else its successor is told of the whole program
                     awaited.add(number := next(self._numbers))
-                    told = {"op": "tag", "id": entry.number, "tags": identity.tags, "request": number}
-                    self._context.children.tell(child, 0, told)
+                    self._context.children.tell(child, 0, messages.SetTags(entry.number, identity.tags, number))
         self.confirmed(-1)
 
     def confirmed(self, number: int) -> None:

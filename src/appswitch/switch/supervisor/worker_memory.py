@@ -6,6 +6,7 @@ import os
 from collections import defaultdict
 from functools import partial
 
+from appswitch.channel import messages
 from appswitch.switch.kept import below
 from appswitch.switch.loop import Loop
 from appswitch.switch.supervisor.child import Child
@@ -43,7 +44,7 @@ class WorkerMemory:
         _, fds = self._of[worker].pop(key, (0, []))
         for fd in fds:
             os.close(fd)  # now; nobody watches it
-        self._forks.when_closed(lambda: self._children.tell(child, 0, {"op": "forgotten", "key": key}))
+        self._forks.when_closed(lambda: self._children.tell(child, 0, messages.Forgotten(key)))
 
     def forget_program(self, worker: int, number: int) -> None:
         """It has ended."""
@@ -59,7 +60,7 @@ class WorkerMemory:
         """Give a new worker what the one before had kept, of all programs or of one."""
         for key, (number, fds) in self._of[worker].items():
             if only in (None, number):
-                self._children.tell(child, number, {"op": "kept", "key": key, "number": number}, fds)
+                self._children.tell(child, number, messages.Keep(key, fds, number))
 
     def _put(self, worker: int, key: str, number: int, fds: list[int]) -> None:
         self._of[worker][key] = (number, fds)

@@ -1,0 +1,128 @@
+"""Messages on a SOCK_SEQPACKET socket: a JSON object per packet, with the message's `op` and its fields.
+
+A field of type `Fd` is sent as an index into the packet's descriptors. Alternatively, a field named `fds` holds all
+of them and is not in the JSON: released versions send that form.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, is_dataclass
+from functools import cache
+from types import UnionType
+from typing import Annotated, Any, ClassVar, Union, dataclass_transform, get_args, get_origin, get_type_hints
+
+from appswitch.linux.fd_passing import receive_with_fds, send_with_fds
+
+#: The sender keeps its descriptor; the receiver owns a duplicate.
+Fd = Annotated[int, "descriptor"]
+
+_BY_OP: dict[str, type[Message]] = {}
+
+
+class InvalidMessage(ValueError):
+    """A packet could not be decoded. Its descriptors have been closed."""
+
+
+class MissingDescriptors(InvalidMessage):
+    """The kernel drops the descriptors that would exceed the receiver's limit."""
+
+
+@dataclass_transform(eq_default=False)
+class Message:
+    """Subclasses are dataclasses, without a repr: some carry keys."""
+
+    op: ClassVar[str]
+
+    def __init_subclass__(cls, op: str) -> None:
+        assert op not in _BY_OP, op
+        cls.op, _BY_OP[op] = op, dataclass(cls, eq=False, repr=False)
+
+
+def encode(message: Message) -> tuple[bytes, list[int]]:
+    fds: list[int] = list(getattr(message, "fds", ()))
+
+    def plain(kind: Any, value: Any) -> Any:
+        if kind == Fd:
+            fds.append(value)
+            return len(fds) - 1
+        if fields := _fields(kind):
+            return {name: _map(fields[name], getattr(value, name), plain) for name in fields if name != "fds"}
+        return value.hex() if kind is bytes else value
+
+    kind: Any = type(message)
+    document = {"op": message.op} | (plain(kind, message) if _fields(kind) else {})
+    return json.dumps(document, separators=(",", ":"), ensure_ascii=False).encode(errors="surrogatepass"), fds
+
+
+def decode(data: bytes, fds: list[int]) -> Message:
+    """Closes those of `fds` that the result does not hold. Ignores unknown fields. Raises InvalidMessage."""
+    unclaimed = dict(enumerate(fds))
+
+    def record(kind: Any, document: dict[str, Any]) -> Any:
+        return kind(**{name: _map(of, document[name], typed) for name, of in _fields(kind).items() if name in document})
+
+    def typed(kind: Any, value: Any) -> Any:
+        if kind == Fd:
+            if value not in unclaimed:
+                raise MissingDescriptors(f"only {len(fds)} descriptors arrived")
+            return unclaimed.pop(value)
+        if kind in (int, str, bool) and not isinstance(value, kind):
+            raise TypeError(f"expected {kind.__name__}, got {type(value).__name__}")
+        if _fields(kind):
+            return record(kind, value)
+        return bytes.fromhex(value) if kind is bytes else value
+
+    try:
+        document = json.loads(data) | {"fds": range(len(fds))}
+        message: Message = record(_BY_OP[document["op"]], document)
+        return message
+    except (ValueError, TypeError, KeyError) as error:
+        unclaimed = dict(enumerate(fds))
+        if isinstance(error, InvalidMessage):
+            raise
+        raise InvalidMessage(f"{type(error).__name__}: {error}") from None
+    finally:
+        for fd in unclaimed.values():
+            os.close(fd)
+
+
+def send(sock: socket.socket, message: Message) -> None:
+    """Raises OSError."""
+    send_with_fds(sock, *encode(message))
+
+
+def receive(sock: socket.socket, flags: int = 0) -> Message:
+    """Raises BlockingIOError, InvalidMessage, or EOFError if the other process has hung up."""
+    try:
+        data, fds = receive_with_fds(sock, flags)
+    except BlockingIOError:
+        raise
+    except OSError as error:
+        raise EOFError from error
+    if not data:
+        raise EOFError
+    return decode(data, fds)
+
+
+@cache
+def _fields(kind: Any) -> dict[str, Any]:
+    """The field types of a dataclass or NamedTuple; empty for any other type."""
+    hints = get_type_hints(kind, include_extras=True) if is_dataclass(kind) or hasattr(kind, "_fields") else {}
+    return {name: hint for name, hint in hints.items() if get_origin(hint) is not ClassVar}
+
+
+def _map(kind: Any, value: Any, convert: Callable[[Any, Any], Any]) -> Any:
+    """Apply `convert` to a value, or to what is inside an `X | None`, a sequence or a tuple."""
+    origin, args = get_origin(kind), get_args(kind)
+    if origin in (Union, UnionType):
+        return None if value is None else _map(args[0], value, convert)
+    if origin in (list, Sequence):
+        return [_map(args[0], item, convert) for item in value]
+    if origin is tuple:
+        kinds = args[:1] * len(value) if args[-1] is ... else args
+        return tuple(_map(of, item, convert) for of, item in zip(kinds, value, strict=True))
+    return convert(kind, value)
