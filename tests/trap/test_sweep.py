@@ -2,7 +2,6 @@
 
 import itertools
 import os
-import time
 from types import SimpleNamespace
 
 import pytest
@@ -80,7 +79,7 @@ def turns(scene):
     found = []
     while True:
         before, rows = scene.table.version(), len(scene.table.services())
-        scene.events.after(time.monotonic(), lambda: None)  # so that it does not wait
+        scene.events.call_later(0, lambda: None)  # so that it does not wait
         scene.events.wait()
         if scene.table.version() == before:
             return found

@@ -2,7 +2,6 @@
 
 import logging
 import socket
-import time
 from types import SimpleNamespace
 from typing import Any
 
@@ -26,13 +25,13 @@ def test_a_program_that_does_not_serve_what_it_publishes_is_told_of_in_time(capl
     worker: Any = SimpleNamespace(
         programs={7: program},
         table=SimpleNamespace(version=lambda: 1, lookup=lambda *_: ([], False), services=lambda _: []),
-        events=SimpleNamespace(after=lambda *timer: timers.append(timer), unwatch=lambda *_: None),
+        events=SimpleNamespace(call_later=lambda *timer: timers.append(timer), unwatch=lambda *_: None),
         listeners=SimpleNamespace(vigilant=False),
     )
     with socket.socket() as port:
         PublishedPorts().publish(worker, program, exposure.places(), [port.detach()])
     [(moment, look)] = timers
-    assert 0 < moment - time.monotonic() <= PATIENCE
+    assert 0 < moment <= PATIENCE
     with caplog.at_level(logging.WARNING):
         look()
         worker.programs.clear()  # it has ended

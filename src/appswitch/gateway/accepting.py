@@ -31,7 +31,7 @@ def watch(context: Context, listener: socket.socket, admit: Callable[[_socket.so
                 if error.errno in _OUT_OF:
                     log.warning("clients wait, for the gateway cannot accept them: %s", error.strerror)
                     context.loop.forget(listener.fileno())
-                    context.loop.after(_PAUSE, lambda: watch(context, listener, admit))
+                    context.loop.call_later(_PAUSE, lambda: watch(context, listener, admit))
                 return
             admit(socket_of(fd), address[0], address[1])
 

@@ -59,7 +59,7 @@ class Context:
     def wait(self, sock: _socket.socket, events: int, ready: Callback, timeout: float, expired: Callback) -> Callback:
         """Watch a socket, with a timeout in seconds. Returns the function that stops both."""
         self.loop.watch(sock.fileno(), events, lambda _: ready())
-        timer = self.loop.after(timeout, expired)
+        timer = self.loop.call_later(timeout, expired)
 
         def stop() -> None:
             self.loop.cancel(timer)

@@ -147,9 +147,9 @@ class _Connect:
             _tell(self._client, egress.HEARD)
             loop.watch(self._server.fileno(), select.EPOLLOUT, self._look)
             if answered_lately:
-                self._timer = loop.after(_MOMENT, self._promise)
+                self._timer = loop.call_later(_MOMENT, self._promise)
             elif hurried:
-                self._timer = loop.after(egress.HURRIED_WAIT, lambda: self._done(errno.ETIMEDOUT))
+                self._timer = loop.call_later(egress.HURRIED_WAIT, lambda: self._done(errno.ETIMEDOUT))
 
     def _promise(self) -> None:
         self._promised = True

@@ -78,7 +78,7 @@ class EgressDatagrams:
             return None
         self._context.loop.watch(talk.sock.fileno(), select.EPOLLIN, lambda _: self._ready(talk))
         self._context.counters.add("gateway_out")
-        self._silence_timer = self._silence_timer or self._context.loop.after(SILENCE, self._close_silent)
+        self._silence_timer = self._silence_timer or self._context.loop.call_later(SILENCE, self._close_silent)
         return talk
 
     def _ready(self, talk: _Conversation) -> None:
@@ -110,7 +110,7 @@ class EgressDatagrams:
         while self._open:
             talk = next(iter(self._open.values()))
             if (left := talk.used + SILENCE - time.monotonic()) > 0:
-                self._silence_timer = self._context.loop.after(left, self._close_silent)
+                self._silence_timer = self._context.loop.call_later(left, self._close_silent)
                 return
             self._close(talk.key)
 
@@ -126,4 +126,4 @@ class EgressDatagrams:
         self._context.loop.cancel(self._dns_timer)
         self._forwarder.expire()
         if (seconds := self._forwarder.timeout()) is not None:
-            self._dns_timer = self._context.loop.after(seconds, self._ask_on)
+            self._dns_timer = self._context.loop.call_later(seconds, self._ask_on)

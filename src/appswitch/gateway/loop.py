@@ -16,8 +16,6 @@ class Loop(EventLoop):
         super().__init__()
         self._counters = counters
 
-    after = EventLoop.call_later
-
     def call(self, function: Callable[..., object], *args: int) -> None:
         try:
             function(*args)

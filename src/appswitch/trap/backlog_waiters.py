@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import time
 from collections.abc import Callable
 from typing import Final
 
@@ -39,12 +38,12 @@ class BacklogWaiters:
         """Call back when there may be room: after an accept() here, at the latest in a moment."""
         key = next(self._order)
         self._waiting.setdefault(cookie, {})[key] = callback
-        self._events.after(time.monotonic() + RETRY, lambda: self._try(cookie, key))
+        self._events.call_later(RETRY, lambda: self._try(cookie, key))
 
     def made(self, cookie: int) -> None:
         """One was taken from this listener's queue: it is the turn of the first that waits."""
         if cookie in self._waiting:
-            self._events.after(0.0, lambda: self._try(cookie))
+            self._events.call_at(0.0, lambda: self._try(cookie))
 
     def _try(self, cookie: int, key: int | None = None) -> None:
         waiting = self._waiting.get(cookie)

@@ -93,8 +93,6 @@ class Events(Timers):
         except FileNotFoundError:
             epoll.add(self._epoll.fileno(), number, events, handle)
 
-    after = Timers.call_at
-
     # the loop ---------------------------------------------------------------------------------------
 
     def wait(self) -> list[tuple[int, int]]:

@@ -270,7 +270,7 @@ class Listeners:
         some = [self._closed.pop(cookie) for cookie in list(islice(self._closed, GO_AT_ONCE))]
         self._dropping = bool(self._closed)
         if self._dropping:
-            self._events.after(time.monotonic(), self._drop_some)
+            self._events.call_later(0, self._drop_some)
         self.drop(*some)
 
     def _withdraw(self, *listeners: Listener) -> None:
@@ -324,7 +324,7 @@ class Listeners:
     def sweep_soon(self) -> None:
         if not self._sweeping:
             self._sweeping = True
-            self._events.after(time.monotonic() + SWEEP_AFTER, self._sweep)
+            self._events.call_later(SWEEP_AFTER, self._sweep)
 
     def _sweep(self) -> None:
         self._sweeping = False

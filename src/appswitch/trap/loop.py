@@ -224,7 +224,7 @@ class Loop:
         """These threads are natively in a call, and wait there for memory of their program's own making."""
         left = [tid for tid in left if not ptrace.let_go(tid)]
         if left:
-            self._events.after(time.monotonic() + _LET_GO_EVERY, lambda: self._let_go(left))
+            self._events.call_later(_LET_GO_EVERY, lambda: self._let_go(left))
 
     def _trace(self, program: Program, fd: int) -> None:
         try:
@@ -253,12 +253,12 @@ class Loop:
         self._by_fd.pop(program.generator.fd, None)
         self._ended.append(program)
         if len(self._ended) == 1:
-            self._events.after(time.monotonic(), self._detach_some)
+            self._events.call_later(0, self._detach_some)
 
     def _detach_some(self) -> None:
         some = [self._ended.popleft() for _ in range(min(_ENDED_AT_ONCE, len(self._ended)))]
         if self._ended:
-            self._events.after(time.monotonic(), self._detach_some)
+            self._events.call_later(0, self._detach_some)
         for program in some:
             self._events.guard(self._detach, program)
 

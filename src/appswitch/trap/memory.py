@@ -91,7 +91,7 @@ class GivingBack:
         """Connections may have been made."""
         if not self._waiting and len(self._ends) >= MANY:
             self._waiting = True
-            self._events.after(time.monotonic() + self._pause, self._see)
+            self._events.call_later(self._pause, self._see)
 
     def _see(self) -> None:
         self._waiting = False

@@ -18,7 +18,6 @@ import errno
 import logging
 import os
 import socket
-import time
 from socket import SO_REUSEADDR, SOL_SOCKET
 
 from appswitch.linux.sockopt import SO_ACCEPTCONN
@@ -95,7 +94,7 @@ class PublishedPorts:
             for row in worker.table.services(program.number, TCP):
                 self.changed(worker, row)
         if places:
-            worker.events.after(time.monotonic() + PATIENCE, lambda: _tell_of_unanswered(worker, program))
+            worker.events.call_later(PATIENCE, lambda: _tell_of_unanswered(worker, program))
 
     def forget(self, worker: Worker, program: Program) -> None:
         """It has ended, and its rows are gone."""
@@ -256,7 +255,7 @@ class PublishedPorts:
     def _pause(self, worker: Worker, gate: PublishedPort) -> None:
         """No descriptor is left for another connection: wait for some to be given back."""
         self._unwatch(worker, gate)
-        worker.events.after(time.monotonic() + RETRY, lambda: self._go_on(worker, gate))
+        worker.events.call_later(RETRY, lambda: self._go_on(worker, gate))
 
     def _go_on(self, worker: Worker, gate: PublishedPort) -> None:
         if not gate.programs:

@@ -11,7 +11,6 @@ import errno
 import logging
 import os
 import socket
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
@@ -120,7 +119,7 @@ class RealPorts:
             if listener.real == port and listener.real_handle == handle:
                 self._watch(listener)
 
-        self._events.after(time.monotonic() + _PAUSE, go_on)
+        self._events.call_later(_PAUSE, go_on)
 
     def close(self, listener: Listener) -> None:
         if listener.real >= 0:

@@ -13,7 +13,6 @@ import fcntl
 import math
 import os
 import socket
-import time
 from collections.abc import Callable, Sequence
 from socket import AF_INET6
 from typing import Final
@@ -168,7 +167,7 @@ class RemoteConnects:
         self._by_cookie.pop(cookie, None)
 
     def _look_later(self, cookie: int, trial: RemoteConnect, looks: int) -> None:
-        self._events.after(time.monotonic() + CONNECT_TIMEOUT, lambda: self._look(cookie, trial, looks))
+        self._events.call_later(CONNECT_TIMEOUT, lambda: self._look(cookie, trial, looks))
 
     def _look(self, cookie: int, trial: RemoteConnect, looks: int) -> None:
         if self.get(cookie) is not trial:

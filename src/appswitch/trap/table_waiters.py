@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -83,7 +82,7 @@ class TableWaiters:
     def _arm(self) -> None:
         self._armed = bool(self._looks)
         if self._armed:
-            self._events.after(time.monotonic() + _LOOK_EVERY, self._look)
+            self._events.call_later(_LOOK_EVERY, self._look)
 
     def _look(self) -> None:
         version = self._table.version()

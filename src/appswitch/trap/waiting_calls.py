@@ -60,7 +60,7 @@ class WaitingCall:
         """At this time of the monotonic clock fail with an errno, or resume; in place of an earlier deadline."""
         self._stop_timer()
         if deadline < math.inf:
-            self._timer = self._pending.events.after(
+            self._timer = self._pending.events.call_at(
                 deadline, lambda: self.answer(late) if isinstance(late, int) else self.resume(late)
             )
 

@@ -202,7 +202,7 @@ class Worker:
     def wait(self, sock: _socket.socket, events: int, ready: Callback, timeout: float, expired: Callback) -> Callback:
         """Watch a socket, with a timeout in seconds. Returns the function that stops both."""
         handle = self.events.watch(sock.fileno(), lambda _: ready(), events)
-        timer = self.events.after(time.monotonic() + timeout, expired)
+        timer = self.events.call_later(timeout, expired)
 
         def stop() -> None:
             self.events.cancel(timer)

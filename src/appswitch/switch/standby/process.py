@@ -9,7 +9,6 @@ import logging
 import os
 import signal
 import socket
-import time
 from array import array
 from collections.abc import Callable
 from contextlib import suppress
@@ -115,7 +114,7 @@ class Standby(Loop):
                 device.write_packet(fd, entry.device, refusal)
 
     def _forgotten(self, key: str) -> None:
-        self._events.after(time.monotonic(), partial(self._worker.listeners.reserved_ports.forgotten, key))
+        self._events.call_later(0, partial(self._worker.listeners.reserved_ports.forgotten, key))
 
     def _detach(self, program: Program) -> None:
         super()._detach(program)

@@ -7,7 +7,6 @@ import fcntl
 import math
 import os
 import socket
-import time
 from socket import SOL_SOCKET
 
 from appswitch.linux import sockaddr
@@ -225,7 +224,7 @@ def resume(worker: Worker, listener: Listener) -> None:
         except OSError as error:
             if not worker.is_short(error):
                 raise
-            worker.events.after(time.monotonic() + _SHORT, lambda: resume(worker, listener))
+            worker.events.call_later(_SHORT, lambda: resume(worker, listener))
             return
         except ShutDown:
             if (waiter := listeners.accepting.next_waiter(listener)) is not None:
@@ -238,7 +237,7 @@ def resume(worker: Worker, listener: Listener) -> None:
         if waiter is None or not give(worker, waiter, listener, *taken):
             put_back(worker, listener, *taken)
         worker.backlog_waiters.made(listener.cookie)
-    worker.events.after(time.monotonic(), lambda: resume(worker, listener))
+    worker.events.call_later(0, lambda: resume(worker, listener))
 
 
 def announced_late(worker: Worker, carrier: int) -> None:

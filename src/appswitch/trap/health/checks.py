@@ -31,7 +31,7 @@ class Checks:
         self._marked = worker.table.marks.of(program.number).get(CHECK)
         self._health = Health(self._marked.state if self._marked else STARTING)
         self._pause, self._began, self._undecided = _FIRST_PAUSE, time.monotonic(), False
-        self._timer = worker.events.after(self._began + self._pause, self._begin)
+        self._timer = worker.events.call_at(self._began + self._pause, self._begin)
         self._mark(self._marked or Mark(STARTING))
 
     def close(self) -> None:
@@ -47,7 +47,7 @@ class Checks:
             self._await_next()
             return
         self._undecided = True
-        self._timer = self._worker.events.after(self._began + self._check.timeout, self._too_late)
+        self._timer = self._worker.events.call_at(self._began + self._check.timeout, self._too_late)
         try:
             self._probe.begin()
         except OSError as error:  # our own trouble says nothing of the program
@@ -82,7 +82,7 @@ class Checks:
         self._undecided = False
         self._pause = min(self._pause * _GROWTH, interval) if self._health.state == STARTING else interval
         events.cancel(self._timer)
-        self._timer = events.after(self._began + self._pause, self._begin)
+        self._timer = events.call_at(self._began + self._pause, self._begin)
 
     def _mark(self, mark: Mark) -> None:
         if mark != self._marked:

@@ -87,7 +87,7 @@ class Queues:
                 self._known[cookie] = row, queue
         if room < 0 or not all(queue.settled for _, queue in self._known.values()):
             self._sampling = True
-            self._worker.events.after(now + SAMPLE_EVERY, self._sample)
+            self._worker.events.call_at(now + SAMPLE_EVERY, self._sample)
 
     def _mark(self, row: Service, state: str) -> bool:
         mark = None if state == UP else Mark(state, REASONS[state])

@@ -68,7 +68,7 @@ class TracingGenerator:
         self._open[call.tid] = _Open(call, time.monotonic(), _given(call))
         if not self._looking:
             self._looking = True
-            self._worker.events.after(time.monotonic() + _LOOK_EVERY, self._look)
+            self._worker.events.call_later(_LOOK_EVERY, self._look)
         return call
 
     def close(self) -> None:
@@ -144,7 +144,7 @@ class TracingGenerator:
                 self._is_over(tid)
         self._looking = bool(self._open)
         if self._looking:
-            self._worker.events.after(time.monotonic() + _LOOK_EVERY, self._look)
+            self._worker.events.call_later(_LOOK_EVERY, self._look)
 
     def _tell(self, tid: int, line: str) -> None:
         self._sink.write(f"{datetime.datetime.now():%H:%M:%S.%f} {tid} {line}")

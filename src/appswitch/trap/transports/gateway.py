@@ -161,9 +161,9 @@ class _ByGateway(Dialer):
     def _within(self, seconds: float, late: Callable[[], None]) -> None:
         self._events.cancel(self._timer)
         if self._outcome is None and time.monotonic() + seconds > self._call_deadline:
-            self._timer = self._events.after(self._call_deadline, lambda: self._finish(errno.ETIMEDOUT))
+            self._timer = self._events.call_at(self._call_deadline, lambda: self._finish(errno.ETIMEDOUT))
         else:
-            self._timer = self._events.after(time.monotonic() + seconds, late)
+            self._timer = self._events.call_later(seconds, late)
 
     def _finish(self, code: int, rule: str = "") -> None:
         self._outcome = code, rule

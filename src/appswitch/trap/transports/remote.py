@@ -185,7 +185,7 @@ def _look_when_silent(
             _look_when_silent(worker, trial, look, wanted)
 
     if wanted():
-        worker.events.after(trial.began + CONNECT_TIMEOUT, tick)
+        worker.events.call_at(trial.began + CONNECT_TIMEOUT, tick)
 
 
 class _Held:
@@ -208,7 +208,7 @@ class _Held:
         self._handle = worker.events.watch(self._sock.fileno(), lambda _: self._look(), CONNECTED)
         # The connection's deadline: it holds for all calls that ask for it, and when none does any more.
         deadline = time.monotonic() + _HELD_MOST if nonblocking else deadline_of(new, socket.SO_SNDTIMEO)
-        self._timer = worker.events.after(deadline, self._expire) if deadline < math.inf else -1
+        self._timer = worker.events.call_at(deadline, self._expire) if deadline < math.inf else -1
         self._park()
 
     def _park(self) -> None:
