@@ -141,21 +141,27 @@ def _call_of(pid: int) -> str:
 
 
 @pytest.mark.parametrize(
-    ("mode", "versions"),
-    [*((mode, "0.1.0") for mode in modes.possible()[:2]), (modes.possible()[0], "0.2.0")],
+    ("mode", "versions", "workers"),
+    # With several workers, 0.2.0 itself loses the addresses of open connections under load.
+    [*((mode, "0.1.0", "2") for mode in modes.possible()[:2]), (modes.possible()[0], "0.2.0", "1")],
     indirect=["versions"],
     ids=str,
 )
 def test_upgraded_under_load(
-    new_switch: Callable[..., Switch], versions: Versions, start: Callable[..., Actor], python: str, public: Path
+    new_switch: Callable[..., Switch],
+    versions: Versions,
+    start: Callable[..., Actor],
+    python: str,
+    public: Path,
+    workers: str,
 ) -> None:
-    switch = new_switch(env={"APPSWITCH_WORKERS": "2"})
+    switch = new_switch(env={"APPSWITCH_WORKERS": workers})
     use(switch, versions.released)
-    switch.up("--workers", "2", *cluster_of_one())
+    switch.up("--workers", workers, *cluster_of_one())
     with closing(Loads(switch, python, public)) as loads, closing(Shop(switch, start)) as shop:
         known, before = shop.identities(), roles(switch)
         use(switch, versions.today)
-        switch.control("up", "--upgrade", "--workers", "2", status=0)
+        switch.control("up", "--upgrade", status=0)
         after = roles(switch)
         assert {role for role in before if before[role] == after[role]} == {"keeper"}
         shop.go_on()
@@ -168,7 +174,7 @@ def test_upgraded_under_load(
         shop.end_waiting()
         shop.close()
         fresh = new_switch()
-        fresh.up("--workers", "2", *cluster_of_one())
+        fresh.up("--workers", workers, *cluster_of_one())
         loads.expect_descriptors_of(fresh)
         loads.finish()
 
