@@ -42,16 +42,19 @@ def test_programs_without_listeners_and_hosts_out_of_reach(hosts: Callable[..., 
     partly = one.control("drain", "local", user=ORDINARY, status=1)
     assert ("a program of user 0" in partly.stderr, partly.stdout.count("draining")) == (True, 1)
 
+    actor_on(two, "remote")("l = listen(80)")
+    one.wait_service("remote")
     two.kill()
-    assert f"{far}: it " in one.control("tag", "--all-hosts", "local", "b=2", status=1).stderr
+    assert f"{far}: it " in one.control("tag", "--all-hosts", "remote", "b=2", status=1).stderr
     wait_until(lambda: one.members("failed"), lambda: "the host to have failed")
-    partly = one.control("stop", "local", "-o", "json", status=1)
+    assert f"{far}: it has failed" in one.control("stop", "remote", status=1).stderr
+    partly = one.control("stop", "local", "-o", "json", status=0)
     assert f"{far}: it has failed" in partly.stderr
     assert [row["state"] for row in json.loads(partly.stdout)] == ["ended"] * 2
 
     one.control("down", status=0)
     one.up()
-    assert "no other host was asked" in one.control("drain", "job", status=1).stderr
+    assert f"{far}: it has failed" in one.control("drain", "job", status=1).stderr
 
 
 def test_a_host_that_misses_a_change_of_keys_is_named(

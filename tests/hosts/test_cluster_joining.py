@@ -79,6 +79,7 @@ def test_one_string_is_all_that_a_host_needs(hosts: Make, mode: Mode) -> None:
             "tags",
             "policy",
             "policy_error",
+            "standby",
             "policy_cut",
             "groups_only",
             "gateway",
@@ -174,7 +175,7 @@ def test_up_joins_only_when_it_says_so_and_says_why_not(hosts: Make) -> None:
     two.control("join", tokens.encode(good), "--timings", "local", status=0)
     await_members([one, two])
     assert "is in another cluster" in refusal(two, "join", tokens.encode(foreign))
-    assert "other settings" in refusal(two, "join", tokens.encode(good), "--gossip-port", "7000")
+    assert "other settings (--gossip-port)" in refusal(two, "join", tokens.encode(good), "--gossip-port", "7000")
     two.control("join", tokens.encode(good), "--timings", "local", status=0)
 
 

@@ -177,3 +177,36 @@ def test_policies_pass_to_and_from_version_0_2(hosts, appswitch_command, public,
     await_policy(lab, 1)
     assert "2 of 2" in apply(joiner, DENY).stdout
     assert (founder.cli("policy", "show"), gauge(new, "policy_conflicts")) == (DENY, 0)
+
+
+def test_a_host_with_programs_on_standby_is_named_and_cuts_when_it_adopts_them(hosts, actor_on):
+    one, two = lab = hosts(2)
+    lab.up()
+    db, web, name = actor_on(two, "db"), actor_on(two, "web"), own(two)["name"]
+    db("ls = [listen(80), listen(81)]")
+    web("ends = [call('db', 80), call('db', 81)]")
+    db("ends = [take(l)[0] for l in ls]")
+    one.wait_service("db", count=2)
+    two.cli("down", "--force")
+    wait_until(lambda: any(row["standby"] for row in one.members("left")), lambda: f"standby: {one.members()}")
+    assert f"{name}: its switch is down" in one.control("stop", "web", status=1).stderr
+    assert "no such program" in one.control("stop", "other", status=1).stderr
+    assert f"{name}: its switch is down" in apply(one, rule("deny", "", "port = 80"), "--cut", status=3).stderr
+    two.up()
+    wait_until(lambda: web.errno("ends[0].send(b'x')"), lambda: "the cut")
+    assert (web("ends[1].send(b'x')"), db("ends[1].recv(1).decode()")) == (1, "x")
+
+
+def test_a_restarted_host_still_counts_a_failed_member_but_not_one_that_has_left(hosts):
+    one, two, failed, retired = lab = hosts(4)
+    lab.up()
+    name = own(failed)["name"]
+    failed.kill()
+    wait_until(lambda: one.members("failed"), lambda: "a host to have failed")
+    two.cli("down")
+    retired.cli("leave")
+    wait_until(lambda: len(one.members("left")) == 2, lambda: "two hosts to have left")
+    two.up()
+    lab.await_members([one, two])
+    assert json.loads(apply(two, DENY, "-o", "json", status=3).stdout)["missing"] == [name]
+    assert f"hosts that do not answer: {name};" in problems(two)

@@ -92,6 +92,9 @@ def test_adopted_programs_get_the_new_settings_and_keep_policy_and_drain(switch:
     switch.cli("down", "--force")
     switch.up("--range", "10.200.0.0/16")
     assert client(nobody) == "EACCES"
+    switch.cli("down", "--force")
+    switch.up("--egress", "allow", "--range", "10.200.0.0/16")
+    assert client(nobody) == "EHOSTUNREACH"
 
 
 @one_mode

@@ -220,7 +220,10 @@ class AddressChanged(Message, op="address_changed"):
 
 
 class MembersChanged(Message, op="members_changed"):
+    """`addresses`: of some live members. `peers`: see `Membership`."""
+
     addresses: list[tuple[str, int]]
+    peers: list[tuple[str, str, int]]
 
 
 class RingChanged(Message, op="ring_changed"):

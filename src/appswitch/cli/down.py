@@ -23,7 +23,7 @@ def main(values: Values) -> int:
         if os.path.isdir(connection.run_dir.standby):
             line += f" The next `appswitch up` adopts {'them' if left > 1 else 'it'}."
         else:
-            line += f" No switch can adopt {'them' if left > 1 else 'it'}: servers may spin until you end them."
+            line += f" No switch can adopt {'them' if left > 1 else 'it'}, and servers may spin: see {connection.run_dir}.log."
         return tell(line)
     return tell("The switch is down.")
 
@@ -40,6 +40,7 @@ COMMAND = Command(
     """
 --force ends no program. Those that run go on, but without network: open connections stay open, servers wait for
 clients, new connections are refused, and published ports are closed. One standby process stays until the last program
-exits, or until the next switch in this run directory adopts the programs, with its own settings and policy.
+exits, or until the next switch in this run directory adopts the programs, with its policy and any --egress given.
+That takes a few MiB of free space beside the run directory.
 The switch's log stays beside its run directory, as RUN_DIR.log.""",
 )

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from appswitch.cli.ask import ask
-from appswitch.cli.main import complain
+from appswitch.cli.main import complain, warn
 from appswitch.cli.options import Values, suggestion
 from appswitch.cli.output import printable
 from appswitch.switch.paths import SwitchError
@@ -15,7 +15,7 @@ Row = dict[str, Any]
 
 
 class Fanout:
-    """`own`: this host's name, None outside a cluster. `all`: the hosts that have not left, failed ones included."""
+    """`own`: this host's name, None outside a cluster. `all`: the hosts that may have programs, in reach or not."""
 
     def __init__(self, values: Values) -> None:
         self._values = values
@@ -25,7 +25,9 @@ class Fanout:
         self.all = [self.own] + [
             member["name"]
             for member in members
-            if not member["own"] and member["state"] != "left" and member.get("kind", "switch") == "switch"
+            if not member["own"]
+            and (member["state"] != "left" or member.get("standby"))
+            and member.get("kind", "switch") == "switch"
         ]
         self.problems: list[str] = []
 
@@ -62,6 +64,8 @@ class Fanout:
             except SwitchError as error:
                 found = {"answers": {}, "problems": dict.fromkeys(others, str(error))}
             answers |= found["answers"]
+            for host, text in sorted(found.get("warnings", {}).items()):
+                warn(printable(f"{host}: {text}"))
             for host, problem in sorted(found["problems"].items()):
                 self.add_problem(host, problem)
         return [{"host": host} | row for host in hosts for row in answers.get(host, ())]

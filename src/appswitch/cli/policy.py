@@ -199,6 +199,9 @@ def _roll_out(values: Values, id_: str, unjudged: list[Row]) -> Row:
                 _say(values, f"{_count(cut['ended'], 'TCP connection')} cut on host {row['name']}.")
         elif values.flag("--cut") and not reason:
             warn(f"host {row['name']} does not report what --cut did there: that takes version 0.3.0 on both hosts")
+    if values.flag("--cut"):
+        text = "its switch is down: the connections of its programs are cut when it is up again"
+        unjudged = unjudged + [{"host": row["name"], "text": text} for row in members if row.get("standby")]
     for line in _first([f"--cut on host {row['host']}: {row['text']}" for row in unjudged]):
         warn(line)
     if not synced:

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Container, Iterable, Mapping
+from contextlib import suppress
 from itertools import islice
+from typing import NamedTuple
 
 from appswitch.cluster import rows
 from appswitch.cluster.replica import Effects, Replica, first_epoch
@@ -17,12 +19,20 @@ from appswitch.model.address import MAPPED, unpack
 from appswitch.model.identity import Claim
 from appswitch.model.service import Service
 from appswitch.table import codec, poke
+from appswitch.table.records import STANDBY
 from appswitch.table.store import AT_ONCE, Table
 
 log = logging.getLogger("appswitch.router")
 
 _LINK_LOCAL = MAPPED + b"\xa9\xfe"
 _VIP_SIZE = 16
+
+
+class LastSeen(NamedTuple):
+    """`names`: the names and virtual IPs of a host's programs; None if unknown. `standby`: see `STANDBY`."""
+
+    names: list[str] | None
+    standby: bool
 
 
 class Mirror:
@@ -56,6 +66,7 @@ class Mirror:
         self._inherited = table.hosts()
         #: Rows that the table had no room for, by host.
         self._unwritten: dict[str, set[bytes]] = {}
+        self._last_seen: dict[str, tuple[tuple[int, int], LastSeen]] = {}
         self._only_kinds: Container[str] | None = None
 
     def restrict(self, kinds: Container[str]) -> None:
@@ -147,10 +158,24 @@ class Mirror:
         if host in self._inherited:
             self._adopt(host)
 
+    def last_seen(self, host: str) -> LastSeen:
+        """Of a host that has failed or left, whose rows are no longer in the table."""
+        version, known = self.replica.version(host), self.replica.last_rows(host)
+        if not known:
+            return LastSeen(None, standby=False)
+        if self._last_seen.get(host, (None,))[0] != version:
+            names = set()
+            for key in filter(rows.vip_of_claims, known):
+                with suppress(rows.Malformed):
+                    for claim in rows.claims(host, key, known[key]):
+                        names |= {unpack(claim.vip), claim.name or unpack(claim.vip)}
+            self._last_seen[host] = version, LastSeen(sorted(names), rows.record_key((STANDBY, "")) in known)
+        return self._last_seen[host][1]
+
     def forget_all_but(self, hosts: Container[str]) -> None:
         """There are these members only, dead ones included."""
         self.replica.forget_all_but(hosts)
-        for known in (self.rings, self.programs):
+        for known in (self.rings, self.programs, self._last_seen):
             for host in [host for host in known if host not in hosts]:
                 del known[host]
 

@@ -98,6 +98,10 @@ class Replica:
         state = self._states.get(host)
         return dict(state.rows) if state is not None and state.alive else {}
 
+    def last_rows(self, host: str) -> Mapping[bytes, bytes]:
+        """What was last heard of a host, live or not."""
+        return self._states[host].rows if host in self._states else {}
+
     def known(self, host: str) -> bool:
         """Is this host there, and has it told its rows?"""
         state = self._states.get(host)

@@ -92,6 +92,9 @@ class Core:
         """Everybody, the dead and this member included."""
         return [record.snapshot() for record in self._roster.records.values()]
 
+    def departed(self) -> set[str]:
+        return self._roster.departed
+
     def member(self, name: str) -> Member | None:
         """The member of this name."""
         record = self._roster.records.get(name)

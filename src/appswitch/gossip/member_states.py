@@ -19,6 +19,8 @@ from appswitch.gossip.settings import Address, NodeSettings
 from appswitch.gossip.suspicion_timeout import Suspicion
 from appswitch.gossip.wire import Alive, Dead, Known, Message, PushPull, Suspect
 
+_MAX_DEPARTED = 4096
+
 
 class Roster:
     """Everybody, this member included."""
@@ -46,6 +48,8 @@ class Roster:
         #: The others in the order in which they are probed.
         self.order: list[Record] = []
         self.suspicions: dict[str, Suspicion] = {}
+        #: Members that had left before we heard of them.
+        self.departed: set[str] = set()
         self.leaving = False
         #: Where a peer has told that we are, if we are not: our address before a restart, and port.
         self.past: tuple[bytes, int] | None = None
@@ -172,6 +176,8 @@ class Roster:
             if known.state == State.ALIVE:
                 self.alive(message, now, urgent=urgent)
             elif known.state == State.LEFT:
+                if message.node not in self.records and len(self.departed) < _MAX_DEPARTED:
+                    self.departed.add(message.node)
                 self.dead(Dead(message.incarnation, message.node, message.node), now)
             else:
                 self.suspect(Suspect(message.incarnation, message.node, self.local.name), now)

@@ -117,6 +117,10 @@ class Node:
         """Everybody: alive, suspect, dead, left; this member included."""
         return self._core.members()
 
+    def departed(self) -> set[str]:
+        """Members that had left before this one heard of them. `members` does not list these."""
+        return self._core.departed()
+
     async def join(self, seeds: list[Address]) -> int:
         """Exchange whole states with each of these; how many answered, 0 when none could be reached.
 

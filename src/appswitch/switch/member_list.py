@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from appswitch.gossip import tags
 from appswitch.gossip.member import Member, State
@@ -12,6 +12,9 @@ from appswitch.linux import clock
 from appswitch.model import event
 from appswitch.table import events
 from appswitch.table.store import Table
+
+if TYPE_CHECKING:
+    from appswitch.cluster.mirror import Mirror
 
 #: The tag that has a member's version of AppSwitch.
 VERSION = "appswitch"
@@ -48,11 +51,11 @@ class MemberList:
         if kind == SERF:
             self._foreign.pop(name, None)
 
-    def write(self, members: Iterable[Member], programs: Mapping[str, int], foreign: Iterable[Member] = ()) -> None:
-        """Keep the list; `programs`: how many each other host has. `foreign`: Serf's members, hosts among them."""
+    def write(self, members: Iterable[Member], mirror: Mirror, foreign: Iterable[Member] = ()) -> None:
+        """Keep the list. `foreign`: Serf's members, hosts among them."""
         self._foreign = {member.name: self._of_serf(member) for member in foreign}
         found = {name: record for name, (_, record) in self._foreign.items()}
-        found |= {member.name: self._record(member, SWITCH) | self._hosted(member, programs) for member in members}
+        found |= {member.name: self._record(member, SWITCH) | self._hosted(member, mirror) for member in members}
         changes: dict[str, dict[str, Any] | None] = {
             name: record
             for name, record in found.items()
@@ -101,10 +104,10 @@ class MemberList:
             "tags": {},
         }
 
-    def _hosted(self, member: Member, programs: Mapping[str, int]) -> dict[str, Any]:
+    def _hosted(self, member: Member, mirror: Mirror) -> dict[str, Any]:
         own = member.name == self._own
         return {
             "own": own,
             "version": tags.unpack(member.meta).get(VERSION, ""),
-            "programs": self._table.program_count() if own else programs.get(member.name, 0),
-        }
+            "programs": self._table.program_count() if own else mirror.programs.get(member.name, 0),
+        } | ({} if member.reachable else mirror.last_seen(member.name)._asdict())

@@ -26,10 +26,12 @@ LAN, WAN, LOCAL = "lan", "wan", "local"
 TIMINGS = (LAN, WAN, LOCAL)
 _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?")
 _STATE = "/var/lib/appswitch"
-MAX_SEEDS = 16
+MAX_SEEDS, MAX_PEERS = 16, 256
 FLAG, ENVIRONMENT = "flag", "environment"
 
 Address = tuple[str, int]
+#: Another member's name, address and gossip port.
+Peer = tuple[str, str, int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +80,7 @@ class Membership:
     `advertise` "": the address is told to others as it is. `seeds`: where other members listen for gossip.
     `serf`: None unless this host is a member of a Serf cluster, too. `wear`: see `cluster.wear`.
     `token_key`: the name of the key in the last token used. `drained` and `options` (see `cli.saved_settings`) are
-    restored when the host rejoins.
+    restored when the host rejoins. `peers`: the other members, failed ones included.
     """
 
     name: str
@@ -95,6 +97,7 @@ class Membership:
     token_key: str = field(default="", compare=False)
     drained: bool = False
     options: Mapping[str, SavedOption] = field(default_factory=dict)
+    peers: tuple[Peer, ...] = field(default=(), compare=False)
 
     def with_seeds(self, live: Sequence[Address]) -> Membership:
         """Keep earlier members behind the live ones: the last host to shut down may be the one that never returns."""
@@ -133,6 +136,7 @@ class Membership:
             str(document.get("token_key", "")),
             bool(document.get("drained")),
             saved_options(document.get("options", {})),
+            tuple((str(name), str(address), int(port)) for name, address, port in document.get("peers", ())),
         )
 
 

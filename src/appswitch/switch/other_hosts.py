@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Mapping
-from typing import Any, TypedDict
+from typing import Any, NotRequired, TypedDict
 
 from appswitch.model.address import unpack
 from appswitch.switch import member_list, wire
@@ -18,17 +18,20 @@ OPERATIONS = ("drain", "events", "flows", "ps", "services", "tag", "traffic")
 GREETING, PATIENCE = 3.0, 10.0
 #: The key of a request that the router makes for a user of another host.
 ON_BEHALF = "on_behalf_of"
+_STANDBY = "its switch is down, with programs on standby: repeat this when it is up, or choose a host with --host"
 
 
 class Answers(TypedDict):
     """By host: its result, which may be of any form; or why there is none.
 
     `unreached`: the hosts among `problems` that did not answer, as opposed to those that declined.
+    `warnings`: in place of a problem, for a failed host that did not run the program in question.
     """
 
     answers: dict[str, Any]
     problems: dict[str, str]
     unreached: list[str]
+    warnings: NotRequired[dict[str, str]]
 
 
 def socket_path(run_dir: RunDir) -> str:
@@ -91,10 +94,18 @@ def forward(run_dir: RunDir, table: Table, uid: int, message: wire.Message) -> A
     if not isinstance(request, dict) or not isinstance(hosts, list):
         raise SwitchError("the request is not as this switch knows it: use `appswitch` of the same version")
     found = ask(run_dir, uid, {host: request for host in known if host in hosts})
+    members, problems = table.members(), found["problems"]
+    for host in map(str, hosts):
+        if host not in known:
+            problems[host] = _STANDBY if members.get(host, {}).get("standby") else "it is no other host of this cluster"
     if isinstance(name := message.get("name"), str):
-        members = table.members()
-        for host in found["problems"].keys() - found["unreached"]:
-            if members.get(host, {}).get("state") == "alive" and not _runs(table, host, name):
-                del found["problems"][host]
-    found["problems"] |= {str(host): "it is no other host of this cluster" for host in hosts if host not in known}
+        found["warnings"] = {}
+        for host in problems.keys() & members.keys():
+            state, last_names = members[host]["state"], members[host].get("names")
+            if state == "alive" and host not in found["unreached"] and not _runs(table, host, name):
+                del problems[host]
+            elif last_names is not None and name not in last_names:
+                del problems[host]
+                if state == "failed":
+                    found["warnings"][host] = f"it has failed and was not asked; it did not run {name} when last seen"
     return found

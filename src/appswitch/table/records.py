@@ -15,6 +15,8 @@ from appswitch.table.writing import Writer
 
 #: Bytes of a key and of a packed value.
 KEY_MOST, VALUE_MOST = 200, 65_000
+#: A kind of record: the switch is going down while programs run, and the next one will adopt them.
+STANDBY = "standby"
 _KIND = re.compile(r"[a-z_-]{1,32}")
 
 Name = tuple[str, str]

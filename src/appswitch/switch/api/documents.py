@@ -151,6 +151,7 @@ class Member(TypedDict):
     services: int | None
     programs: int | None
     own: bool
+    standby: Annotated[bool, "Its switch went down while programs ran; the next one adopts them."]
     version: str | None
     kind: Annotated[str, "switch or serf."]
     tags: dict[str, str]

@@ -52,13 +52,17 @@ class Store:
             self._enforce(kept.version(kept.current), _document(kept, kept.current))
             self._publish(kept, {})
 
-    def catch_up(self) -> bool:
+    def catch_up(self, *, adopted: bool = False) -> bool:
         """Take what other hosts have, and offer what they may lack. Returns whether the result is on disk.
 
+        `adopted`: programs were adopted, which a `--cut` of the current version has not seen.
         Raises SwitchError if the newest version cannot be read, and OSError if the run directory is full.
         """
         with self._locked():
-            self._catch_up()
+            kept = self._catch_up()
+            if adopted and kept.current and kept.version(kept.current).cut:
+                report = self._cut(kept.current).shortened()
+                exchange.put_head(self.table, exchange.head_of(self.table)._replace(cut=report))
             return exchange.head_of(self.table).failure is None
 
     def apply(
@@ -159,7 +163,9 @@ class Store:
             if id_ not in reported and new.current:
                 text = health.conflict(id_, new.current)
                 log.warning("%s", text)
-                events.add(self.table.directory, [event.Event(event.POLICY, event.WENT, new.version(id_).title, text)])
+                events.add(
+                    self.table.directory, [event.Event(event.POLICY, event.CHANGED, new.version(id_).title, text)]
+                )
         exchange.publish(self.table, new, heads, failure, cut)
 
     def _enforce(self, version: Version, document: Document) -> None:

@@ -183,6 +183,7 @@ def members(view: View, table: Table) -> list[Row]:
             "services": (own if record["own"] else count[name]) if member_list.is_switch(record) else None,
             "programs": record["programs"] if member_list.is_switch(record) else None,
             "own": record["own"],
+            "standby": record.get("standby", False),
             "version": record["version"],
             **exchange.of_member(table, "" if record["own"] else name),
             "kind": record.get("kind", member_list.SWITCH),

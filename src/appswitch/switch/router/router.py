@@ -36,6 +36,7 @@ from appswitch.switch import membership
 from appswitch.switch.member_list import SERF, VERSION, MemberList
 from appswitch.switch.membership import Membership
 from appswitch.switch.paths import RunDir, SwitchError
+from appswitch.switch.router import absent_members
 from appswitch.switch.router.host_queries import HostQueries
 from appswitch.switch.router.joining import Failure, Unreachable, join, listening, reconnect
 from appswitch.switch.router.key_changes import KeyChanges
@@ -86,9 +87,7 @@ class Router:
         )
         self._key_names = self._settings.ring.names
         wear = Wear(self._settings.wear)
-        self._key_changes = KeyChanges(
-            self._settings.ring, self._use, self._mirror.rings, lambda: self._node.members(), wear
-        )
+        self._key_changes = KeyChanges(self._settings.ring, self._use, self._mirror.rings, self._members, wear)
         self._key_renewal = KeyRenewal(
             wear,
             self._key_changes,
@@ -107,6 +106,9 @@ class Router:
         self._replication = Replication(self._mirror, self._others, self._refuse, self._start, self._member_changed)
         self._gate = PolicyGate(self._table, self._mirror, self._replication, self._settings.label, message.starting)
         self._told_members: list[tuple[str, int]] = []
+        self._absent = self._saved_peers = list(self._settings.peers)
+        # If only the router has restarted, the others are probably alive: they get time to answer first.
+        self._lists_absent = message.starting
         self._node: Node
 
     # life ------------------------------------------------------------------------------------------------
@@ -132,6 +134,7 @@ class Router:
             self._tell(messages.Joined())
             await self._ending.wait()
         log.info("leaving the cluster")
+        self._replication.announce()  # whether programs stay on standby
         await asyncio.gather(*(one.leave(_FAREWELL) for one in (self._node, self._serf) if one is not None))
 
     async def _begin(self) -> None:
@@ -234,11 +237,13 @@ class Router:
             self._start(self._serf.keep_joined(self._hosts_in_serf))
         loop.call_later(_INHERITANCE, self._replication.disinherit)
         loop.call_later(_INHERITANCE, self._member_list.disinherit)
+        loop.call_later(_TIMINGS[self._settings.timings].forget_dead, self._forget_absent)
 
     async def _keep_trying(self) -> None:
         """Reach the cluster that we were in; from then on the gossip sees to it."""
 
         def attempted() -> None:
+            self._lists_absent = True
             self._gate.seeds_tried()
             self._replication.announce()
 
@@ -356,14 +361,26 @@ class Router:
             await asyncio.sleep(_FORGET)
             self._mirror.forget_all_but({member.name for member in self._node.members()})
 
+    def _forget_absent(self) -> None:
+        self._absent = []
+
+    def _members(self) -> list[Member]:
+        """The members that gossip knows, and as failed those that it has not found since the start."""
+        known = self._node.members()
+        if self._absent:
+            self._absent = absent_members.still_absent(self._absent, known, self._node.departed())
+        return known + absent_members.as_failed(self._absent if self._lists_absent else ())
+
     def _list(self) -> None:
         """Keep the table's list of members, and the addresses to come back by."""
         foreign = self._serf.members() if self._serf is not None else ()
-        self._member_list.write(self._node.members(), self._mirror.programs, foreign)
-        told = self._addresses()[:_REMEMBERED]
-        if told and set(told) != set(self._told_members):
-            self._told_members = told
-            self._tell(messages.MembersChanged(told))
+        self._member_list.write(self._members(), self._mirror, foreign)
+        live = self._addresses()[:_REMEMBERED]
+        everybody = [*self._node.members(), *absent_members.as_failed(self._absent)]
+        peers = absent_members.to_save(everybody, self._settings.name)
+        if (live and set(live) != set(self._told_members)) or peers != self._saved_peers:
+            self._told_members, self._saved_peers = live, peers
+            self._tell(messages.MembersChanged(live, peers))
 
 
 def _gossip_keys(ring: Ring) -> tuple[bytes, ...]:

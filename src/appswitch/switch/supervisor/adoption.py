@@ -17,6 +17,7 @@ from appswitch.switch import paths, published_ports, unserved_programs
 from appswitch.switch.kept import below, descriptors
 from appswitch.switch.paths import RunDir, SwitchError
 from appswitch.switch.registry import Entry
+from appswitch.switch.settings import Settings
 from appswitch.switch.standby import process
 from appswitch.switch.standby.directory import Directory
 from appswitch.switch.standby.snapshot import Snapshot, entries_of, item_of, running
@@ -27,7 +28,6 @@ from appswitch.table import store
 from appswitch.table.store import Table
 from appswitch.trap import loop as trap_loop
 from appswitch.trap import real_port
-from appswitch.trap.options import ALLOW, DENY
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -89,8 +89,8 @@ def _start_standby(context: Context, snapshot: Snapshot, place: RunDir | None) -
     return pid
 
 
-def adopt_programs(context: Context, programs: Programs, egress: str) -> None:
-    """Take over the programs of a standby process. `egress` is for those that did not choose their own.
+def adopt_programs(context: Context, programs: Programs, settings: Settings) -> None:
+    """Take over the programs of a standby process.
 
     Call it when the policy is loaded and the start cannot fail any more, before the first client is served.
     """
@@ -100,7 +100,7 @@ def adopt_programs(context: Context, programs: Programs, egress: str) -> None:
         log.error("cannot adopt the programs of the previous switch: %s", error)
     else:
         if snapshot is not None:
-            _enter(context, programs, snapshot, egress)
+            _enter(context, programs, snapshot, settings)
     for row in unserved_programs.living(context.run_dir):
         log.warning("process %d (%s) %s", row["pid"], " ".join(row["argv"])[:200], unserved_programs.REMEDY)
 
@@ -135,7 +135,7 @@ def _fetch(run_dir: RunDir) -> Snapshot | None:
     return snapshot
 
 
-def _enter(context: Context, programs: Programs, snapshot: Snapshot, egress: str) -> None:
+def _enter(context: Context, programs: Programs, snapshot: Snapshot, settings: Settings) -> None:
     """Give the keeper the programs, then resume them as after the death of a supervisor."""
     keeper, workers = context.keeper, context.roles.workers
     entries = entries_of(snapshot.items)
@@ -143,9 +143,9 @@ def _enter(context: Context, programs: Programs, snapshot: Snapshot, egress: str
     context.children.trust(snapshot.pids)
     for index, entry in enumerate(entries):
         entry.worker, entry.fenced = index % len(workers), ""
-        # Never loosened: a plain `run` may have started this switch, with default settings.
-        if not entry.chose_egress and (entry.options.egress == ALLOW or egress == DENY):
-            entry.options = replace(entry.options, egress=egress)
+        # The default never loosens it: a plain `run` may have started this switch.
+        if not entry.chose_egress and "egress" in settings.options:
+            entry.options = replace(entry.options, egress=settings.egress)
         _publish_again(entry, entries)
         item = item_of(entry)
         keeper.put(f"program/{entry.number}", item.document, item.fds)

@@ -35,6 +35,9 @@ log = logging.getLogger("appswitch.supervisor")
 #: Seconds for a router to say whether it has joined, and to leave.
 _PATIENCE = 20.0
 OPERATIONS = frozenset({"join", "leave", "token", "key"})
+_FLAGS = {"name": "--node-name", "interface": "--node-interface"} | {
+    key: f"--{key.replace('_', '-')}" for key in ("advertise", "port_range", "gossip_port", "timings", "serf")
+}
 _OTHER_VERSION = "the request is not as this switch knows it: use `appswitch` of the same version"
 _NOT_IN_A_CLUSTER = (
     "this switch is in no cluster: begin one with `appswitch up --node-interface eth0`, or with the address at which "
@@ -173,9 +176,10 @@ class Cluster:
                 "switch out with `appswitch leave`, then join again"
             )
         if replace(settings, seeds=()) != replace(self.membership, seeds=()):
+            flags = [flag for key, flag in _FLAGS.items() if getattr(settings, key) != getattr(self.membership, key)]
             raise SwitchError(
-                "this switch is a member with other settings: to change them, run `appswitch down`, then "
-                "`appswitch up` with the new ones"
+                f"this switch is a member with other settings ({', '.join(flags)}): to change them, run "
+                "`appswitch down`, then `appswitch up` with the new ones"
             )
         if wish.token is not None:
             self.failure = None
@@ -266,9 +270,9 @@ class Cluster:
                 self._update(replace(member, wear=wear))
             case messages.KeyReply(number, reply):
                 self._answer(number, reply)
-            case messages.MembersChanged(addresses) if member:
-                self._join_seeds = addresses
-                self._update(member.with_seeds(addresses))
+            case messages.MembersChanged(addresses, peers) if member and not self._leaving:
+                self._join_seeds = addresses or self._join_seeds
+                self._update(replace(member.with_seeds(addresses), peers=tuple(peers)))
 
     def _update(self, member: Membership) -> None:
         self.membership = member

@@ -36,7 +36,7 @@ class PolicyUpdates:
     def __init__(self, context: Context, cluster: Cluster, view: Callable[[], View], memory: str) -> None:
         self._run_dir, self._loop, self._forks = context.run_dir, context.loop, context.forks
         self._cluster, self._view, self._path = cluster, view, history.path_beside(memory)
-        self._wanted = False
+        self._wanted = self._adopted = False
         #: The pidfd of the process that is catching up.
         self._running: int | None = None
         self._not_before = 0.0
@@ -71,6 +71,10 @@ class PolicyUpdates:
         with closing(Table(self._run_dir.table)) as table:
             return requests.answer(self._store(view, table), uid, message)
 
+    def programs_adopted(self) -> None:
+        self._adopted = True
+        self._request()
+
     def _request(self) -> None:
         self._wanted = True
         if self._running is None:
@@ -82,13 +86,13 @@ class PolicyUpdates:
         view = self._view()
         keep = [entry.diags.queries for entry in view.entries]
         process = self._forks.spawn("appswitch-policy", partial(self._run, view), keep, signal.SIGTERM, self._on_exit)
-        self._wanted, self._running = False, process.pidfd
+        self._wanted, self._adopted, self._running = False, False, process.pidfd
         self._timer.cancel()
 
     def _run(self, view: View) -> None:
         with closing(Table(self._run_dir.table)) as table:
             try:
-                if not self._store(view, table).catch_up():
+                if not self._store(view, table).catch_up(adopted=self._adopted):
                     raise SystemExit(1)
             except (SwitchError, OSError) as error:
                 log.error("cannot update the policy of this host: %s", error)

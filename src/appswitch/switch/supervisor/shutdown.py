@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import logging
 import os
+from contextlib import closing, suppress
+
+import lmdb
 
 from appswitch import __version__
 from appswitch.linux.timers import Timer
@@ -13,6 +16,8 @@ from appswitch.switch.paths import SwitchError
 from appswitch.switch.supervisor import orphans, run_dir_watch
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
+from appswitch.table.records import STANDBY
+from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -135,5 +140,8 @@ class Shutdown:
         self.begun = True
         self._keeper.put("end", {})
         self._control.close("the switch is going down: start it again with `appswitch up`")
+        if self._registry.attached() and not self._lost:
+            with suppress(OSError, lmdb.Error), closing(Table(self._run_dir.table)) as table:
+                table.records.put(STANDBY, "", True)
         self._children.dismiss_all()
         self._kill_timer.start(FAREWELL)

@@ -151,7 +151,9 @@ class Supervisor:
         listener = control.listen(self._run_dir.control, self._settings.socket_mode, self._settings.socket_gid)
         self._keeper.put("control", {}, [listener.fileno()])
         self._control.open(listener)
-        adoption.adopt_programs(self._context, self._programs, self._settings.egress)
+        adoption.adopt_programs(self._context, self._programs, self._settings)
+        if self._registry.entries:
+            self._policy.programs_adopted()
         self._start_gateway()
         self._draining.attend()
         log.info("the switch is up: %d workers, names in %s", len(self._workers), self._settings.network)
