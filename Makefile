@@ -145,6 +145,7 @@ compat: dev ## Some forty programs, natively and by every transport; writes docs
 lint: dev ## Style, types and import layers
 	$(VENV)/bin/ruff check .
 	$(VENV)/bin/ruff format --check --quiet .
+	$(VENV)/bin/clang-format --dry-run --Werror native/*.[ch] native/container/*.c
 	$(VENV)/bin/mypy
 	$(VENV)/bin/lint-imports
 

@@ -26,7 +26,9 @@ struct call call_from(Object program, Object object)
     struct call call = {
         .program = program,
         .listener = (int)GET_INT(GET(program, generator), fd),
-        .raw = {fields[Call_id], (uint32_t)fields[Call_tid], (uint32_t)fields[Call_flags],
+        .raw = {fields[Call_id],
+                (uint32_t)fields[Call_tid],
+                (uint32_t)fields[Call_flags],
                 {(int)fields[Call_nr], (uint32_t)fields[Call_arch], fields[Call_ip], {0}}},
     };
     memcpy(call.raw.data.args, fields + Call_a0, sizeof call.raw.data.args);

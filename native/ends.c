@@ -52,7 +52,9 @@ Object end_add(Object program, Object cookie, int family, bool server, const str
         .program = (uint32_t)as_int(number),
         .kind = note->kind,
         .family = (uint8_t)family,
-        .flags = server ? SERVER : connected ? 0 : CLOSED,
+        .flags = server      ? SERVER
+                 : connected ? 0
+                             : CLOSED,
         .local_port = ntohs(local.port),
         .peer_port = ntohs(peer.port),
     };

@@ -22,14 +22,27 @@ static void dispatch(void *argument)
     struct handling *handling = argument;
     bool (*handler)(struct call *);
     switch (handling->call->raw.data.nr) {
-    case SYS_connect: handler = handle_connect; break;
+    case SYS_connect:
+        handler = handle_connect;
+        break;
     case SYS_accept:
-    case SYS_accept4: handler = handle_accept; break;
-    case SYS_getsockname: handler = handle_getsockname; break;
-    case SYS_getpeername: handler = handle_getpeername; break;
-    case SYS_getsockopt: handler = handle_getsockopt; break;
-    case SYS_setsockopt: handler = handle_setsockopt; break;
-    default: return;
+    case SYS_accept4:
+        handler = handle_accept;
+        break;
+    case SYS_getsockname:
+        handler = handle_getsockname;
+        break;
+    case SYS_getpeername:
+        handler = handle_getpeername;
+        break;
+    case SYS_getsockopt:
+        handler = handle_getsockopt;
+        break;
+    case SYS_setsockopt:
+        handler = handle_setsockopt;
+        break;
+    default:
+        return;
     }
     handling->answered = handler(handling->call);
 }

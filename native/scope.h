@@ -48,16 +48,31 @@ struct slot {
 };
 Object get_attribute(Object object, Object name, struct slot *);
 void set_attribute(Object object, Object name, Object value, struct slot *);
-#define GET(object, name) get_attribute(object, NAME_##name, ({ static struct slot slot; &slot; }))
-#define SET(object, name, value) set_attribute(object, NAME_##name, value, ({ static struct slot slot; &slot; }))
+#define GET(object, name) \
+    get_attribute(object, NAME_##name, ({ \
+                      static struct slot slot; \
+                      &slot; \
+                  }))
+#define SET(object, name, value) \
+    set_attribute(object, NAME_##name, value, ({ \
+                      static struct slot slot; \
+                      &slot; \
+                  }))
 /* An object that is looked up once in a process: all attributes on the way to it are Final in Python. */
-#define FINAL(way) ({ static Object found; found ? found : (found = new_reference(way)); })
+#define FINAL(way) \
+    ({ \
+        static Object found; \
+        found ? found : (found = new_reference(way)); \
+    })
 #define GET_INT(object, name) as_int(GET(object, name))
 #define IS(object, name) is_true(GET(object, name))
-#define CALL(function, ...) keep(PyObject_CallFunctionObjArgs(function, __VA_ARGS__ __VA_OPT__(,) NULL))
-#define METHOD(object, name, ...) \
-    keep(PyObject_CallMethodObjArgs(object, NAME_##name, __VA_ARGS__ __VA_OPT__(,) NULL))
-#define TUPLE(...) ({ Object items[] = {__VA_ARGS__}; tuple_of(items, sizeof items / sizeof *items); })
+#define CALL(function, ...) keep(PyObject_CallFunctionObjArgs(function, __VA_ARGS__ __VA_OPT__(, ) NULL))
+#define METHOD(object, name, ...) keep(PyObject_CallMethodObjArgs(object, NAME_##name, __VA_ARGS__ __VA_OPT__(, ) NULL))
+#define TUPLE(...) \
+    ({ \
+        Object items[] = {__VA_ARGS__}; \
+        tuple_of(items, sizeof items / sizeof *items); \
+    })
 
 Py_ssize_t no_exception(Py_ssize_t result);
 Object integer(long value);
@@ -86,6 +101,6 @@ bool contains(Object container, Object key);
 /* NULL when the dictionary has no such key. */
 Object lookup(Object dictionary, Object key);
 void store(Object dictionary, Object key, Object value);
-void delete(Object dictionary, Object key);
+void delete (Object dictionary, Object key);
 /* If it is there; also from an OrderedDict. */
 void discard(Object dictionary, Object key);
