@@ -202,7 +202,9 @@ class Copy:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        shutil.copytree(ROOT, path, symlinks=True, ignore=shutil.ignore_patterns(".git", ".*_cache", ".hypothesis"))
+        shutil.copytree(
+            ROOT, path, symlinks=True, ignore=shutil.ignore_patterns(".git", ".*_cache", ".hypothesis", "kernels")
+        )
         self._write("__init__", self._read("__init__") + _MARK.encode())
 
     def try_all(self, mistakes: list[Mistake], file: str) -> Iterator[tuple[Mistake, str]]:

@@ -23,7 +23,8 @@ def main(values: Values) -> int:
         if os.path.isdir(connection.run_dir.standby):
             line += f" The next `appswitch up` adopts {'them' if left > 1 else 'it'}."
         else:
-            line += f" No switch can adopt {'them' if left > 1 else 'it'}, and servers may spin: see {connection.run_dir}.log."
+            line += f" No switch can adopt {'them' if left > 1 else 'it'}, and servers may spin:"
+            line += f" see {connection.run_dir}.log."
         return tell(line)
     return tell("The switch is down.")
 
