@@ -40,9 +40,10 @@ def test_each_decision_is_one_flow(switch, program_on):
     [row] = [row for row in switch.services("db", 80) if row["protocol"] == "tcp"]
     for client in (web, other, web):
         client("visit('db', 80)")
+    usual = "unix" if switch.mode.has_unix_pairs else "tcp"
     assert flows(switch, 3, "client service instance transport verdict") == [
         (client, "db", row["instance"], transport, "allowed")
-        for client, transport in (("web", "unix"), ("other", "tcp"), ("web", "unix"))
+        for client, transport in (("web", usual), ("other", "tcp"), ("web", usual))
     ]
     assert all(0 < taken < DEADLINE * 1e6 for [taken] in flows(switch, 3, "setup_us"))
 

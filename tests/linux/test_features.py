@@ -36,6 +36,8 @@ def test_what_this_kernel_has_is_not_missing() -> None:
 @pytest.mark.parametrize("name", features.FEATURES)
 def test_what_is_left_out_is_missing(name: str) -> None:
     there = set(probe.missing())
+    if name == features.NOTIFY:
+        there.discard(features.SYNC_WAKE_UP)  # it cannot be tried then
     features.leave_out(name)
     assert set(probe.missing()) == there | {name}
 

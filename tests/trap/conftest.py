@@ -106,7 +106,7 @@ def play(python: str, scenes: Path) -> Callable[..., Seen]:
         env: dict[str, str] | None = None,
         nested: bool = False,
     ) -> Seen:
-        environment = {"SCENE_HOST": VIP, **(env or {})}
+        environment = {"SCENE_HOST": VIP, "SCENE_LIMIT": os.environ.get("SCENE_LIMIT", "60"), **(env or {})}
         result = switch.check(
             [*(in_namespace(switch.mode.program_owner.uid) if nested else []), python, scenes / file, *names],
             ip=VIP,

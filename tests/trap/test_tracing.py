@@ -68,6 +68,16 @@ def pipe() -> Iterator[tuple[int, int]]:
             pass
 
 
+def test_a_named_pipe_gets_lines_but_not_through_its_read_end(tmp_path: Path) -> None:
+    os.mkfifo(path := tmp_path / "trace")
+    with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as reader:
+        for fd, line in ((os.dup(reader.fileno()), "refused"), (os.open(path, os.O_WRONLY), "written")):
+            out = sink.Sink(fd)
+            out.write(line)
+            out.close()
+        assert reader.read(100) == b"written\n"
+
+
 def test_a_pipe_that_nobody_reads_loses_lines_and_says_how_many(pipe: tuple[int, int]) -> None:
     read, write = pipe
     out = sink.Sink(os.dup(write))

@@ -1,7 +1,7 @@
 #!/bin/bash
 # Process 1 of an emulated machine: complete the system, run /script in the checkout, tell its status, power off.
 [[ $$ -eq 1 ]] || exit 1
-export PATH=/usr/sbin:/usr/bin:/sbin:/bin:/busybox LANG=C.UTF-8 HOME=/tmp
+export PATH=/usr/sbin:/usr/bin:/sbin:/bin:/busybox LANG=C.UTF-8 HOME=/tmp SCENE_LIMIT=300
 export PYTEST_ADDOPTS='-v --one-mode --tb=short --assert=plain -p no:cacheprovider'
 mkdir -p /busybox /proc /sys /dev /run /tmp /var/tmp
 /bin/busybox --install -s /busybox
@@ -17,7 +17,8 @@ modprobe tun
 chmod 666 /dev/net/tun
 hostname emulated
 ip link set lo up
-echo 'root:x:0:0::/tmp:/bin/sh' >/etc/passwd
+printf '%s\n' root:x:0:0::/tmp:/bin/sh daemon:x:1:1::/usr/sbin:/usr/sbin/nologin >/etc/passwd
+printf '%s\n' root:x:0: daemon:x:1: tty:x:5: >/etc/group
 printf '%s\n' '127.0.0.1 localhost emulated' '::1 localhost' >/etc/hosts
 echo 'nameserver 127.0.0.1' >/etc/resolv.conf
 echo 'hosts: files dns' >/etc/nsswitch.conf

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 import stat
@@ -61,7 +62,7 @@ def _writer(fd: int) -> tuple[Write, Callable[[], None]]:
         sock = socket.socket(fileno=fd)
         return lambda data: sock.send(data, _AT_ONCE), sock.close
     if stat.S_ISFIFO(mode):
-        return lambda data: os.pwritev(fd, [data], -1, _RWF_NOWAIT), lambda: os.close(fd)
+        return lambda data: _write_to_pipe(fd, data), lambda: os.close(fd)
     if stat.S_ISREG(mode):  # with the same offset as the program's own writes
         return lambda data: os.write(fd, data), lambda: os.close(fd)
     try:
@@ -71,6 +72,19 @@ def _writer(fd: int) -> tuple[Write, Callable[[], None]]:
     return lambda data: os.write(ours, data), lambda: os.close(ours)
 
 
+def _write_to_pipe(fd: int, data: bytes) -> int:
+    try:
+        return os.pwritev(fd, [data], -1, _RWF_NOWAIT)
+    except OSError as error:
+        if error.errno != errno.EOPNOTSUPP:  # an older kernel, or a named pipe; a read end gives EBADF
+            raise
+    ours = _open_again(fd)
+    try:
+        return os.write(ours, data)
+    finally:
+        os.close(ours)
+
+
 def _open_again(fd: int) -> int:
-    """The terminal that a descriptor writes to, for writes that never wait."""
+    """The terminal or pipe that a descriptor writes to, for writes that never wait."""
     return os.open(f"/proc/self/fd/{fd}", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC)
