@@ -68,6 +68,7 @@ def test_the_port_is_on_loopback_and_has_only_metrics(shop: Shop, text: str) -> 
     response, body = fetch(shop.metrics_port, "/metrics", Accept="application/openmetrics-text;version=1.0.0")
     assert response.headers["Content-Type"] == metrics.OPENMETRICS
     assert "# TYPE appswitch_flows counter\n" in body
+    assert "# UNIT appswitch_uptime_seconds seconds\n" in body
     assert body.endswith("\n# EOF\n")
 
 

@@ -112,3 +112,10 @@ def test_two_projects_share_a_name_only_when_it_is_given() -> None:
     assert wishes.address(wishes.decide(Facts("x", {"appswitch.name": "db"})), running) is None
     with pytest.raises(Refusal, match="in use by project a"):
         wishes.address(wishes.decide(Facts("db")), running)
+
+
+def test_the_limit_of_single_ports() -> None:
+    ports = ",".join(map(str, range(1, 2049)))
+    assert len(wishes.decide(Facts("a", {"appswitch.ports": ports})).ports) == 2048
+    with pytest.raises(Refusal, match="more than 2048"):
+        wishes.decide(Facts("a", {"appswitch.ports": f"{ports},2049"}))

@@ -32,7 +32,7 @@ def resolve(query, _peer):
 
 @pytest.fixture(scope="module")
 def edge(lab):
-    lab.begin(g1=GATEWAY, g2=GATEWAY[2:], a=("--egress", "gateway"))
+    lab.begin(g1=GATEWAY, g2=(*GATEWAY[2:], "--gateway-connections", "40"), a=("--egress", "gateway"))
     with ExitStack() as servers:
         servers.enter_context(lab.server(OUTSIDE4, 53, SOCK_DGRAM, resolve))
         for address in (OUTSIDE4, OUTSIDE6):
@@ -69,6 +69,11 @@ def test_connections_and_datagrams_are_balanced_over_the_gateways(client):
             assert set(client(f"[{function}({far!r}, 7) for _ in range(30)]")) == seen
     own, peer = client("story(call(FAR, 7))")
     assert (own[0], peer) == (client("gethostbyname('client')"), [OUTSIDE4, 7])
+
+
+def test_finished_connections_do_not_count_against_the_limit(edge, client):
+    assert client("[hear(FAR, 7) for _ in range(120)]").count("10.78.0.2") > 40
+    assert edge.g2.counters()["gateway_full"] == 0
 
 
 def test_a_program_may_choose_otherwise_than_its_host(edge, actor_on):

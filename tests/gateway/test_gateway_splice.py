@@ -1,5 +1,6 @@
 """What one side of a spliced pair does, the other sees: through pipes, and when there are none."""
 
+import os
 import random
 import select
 import socket
@@ -121,6 +122,16 @@ def test_a_slow_reader_holds_nobody_up_and_its_data_reaches_nobody_else(bench):
         assert bench.recv(server) == b"mine"
         slow.close()
         bench.until(lambda: its.fileno() < 0)
+
+
+def test_a_pair_that_ends_with_data_in_its_pipe_leaves_no_descriptor(bench):
+    before = set(os.listdir("/proc/self/fd"))
+    slow, sender = bench.pair()
+    bench.fill(sender)
+    slow.close()
+    bench.until(lambda: not bench.splices.count)
+    sender.close()
+    assert len(os.listdir("/proc/self/fd")) <= len(before)
 
 
 def test_an_urgent_byte_stays_urgent(bench):

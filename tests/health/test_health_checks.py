@@ -145,3 +145,11 @@ def test_one_failure_after_a_workers_restart_leaves_an_instance_up(switch: Switc
     server("site.requests.clear()")
     wait_until(lambda: server("len(site.requests)") > 2, lambda: "the new worker's checks")
     assert switch.services("web", 80)[0]["state"] == "up"
+
+
+def test_the_end_of_the_commands_runner_is_reported(shared: Switch, actor: Start) -> None:
+    site(actor("orphan", options=["--health", "cmd:echo $PPID >next; mv next its-runner", *QUICK]), "a")
+    await_states(shared, "orphan", "up")
+    os.kill(int((shared.work / "its-runner").read_text()), signal.SIGKILL)
+    reason = "the process that runs the command (appswitch-check) has ended: restart the program"
+    await_states(shared, "orphan", "unhealthy", reason=reason)

@@ -89,7 +89,7 @@ def test_mistakes_get_one_sentence(shared: Switch) -> None:
     for words, status, said in (
         ("stop", 2, "`appswitch down` ends the switch"),
         ("stop 7", 2, "--program 7"),
-        ("stop web --drain soon", 2, "such as 5s"),
+        ("stop web --drain soon", 2, "such as 500ms"),
         ("drain nobody", 1, "no such program"),
         ("drain --host far", 1, "no member is called 'far'"),
         ("run --health http://localhost/ true", 125, "such as http:8080:/ready"),

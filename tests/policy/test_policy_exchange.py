@@ -212,6 +212,9 @@ def test_malformed_additions_to_heads_and_versions_are_not_used(stores):
     record = {"cluster": "ours", "has": [], "offers": [], "overruled": 7, "failure": [1, 2], "cut": ["x", "y", 3]}
     hear(two, one, lambda _: {(exchange.HEAD, ""): msgpack.packb(record)})
     assert exchange.head_of(two.table, "a") == exchange.Head("ours", [], [], [])
+    many = record | {"has": [f"{number}-{'0' * 12}" for number in range(1, 99)]}
+    hear(two, one, lambda _: {(exchange.HEAD, ""): msgpack.packb(many)})
+    assert exchange.head_of(two.table, "a").has == many["has"][-20:]
     for ancestors in (7, ["x"]):
         with pytest.raises(ValueError, match="ancestors"):
             Version.unpack(Version(1, "", False, "", "", "", "", ancestors).pack())

@@ -1,6 +1,5 @@
 """Asking other hosts who takes a datagram: without sockets, devices or a clock."""
 
-import json
 import socket
 import struct
 from collections import Counter
@@ -10,11 +9,13 @@ from typing import Any
 
 import pytest
 
+from appswitch.channel.messages import AttachDevice
 from appswitch.header import datagram
 from appswitch.header.datagram import Datagram
 from appswitch.linux import device
 from appswitch.model.access import Access
 from appswitch.model.address import pack
+from appswitch.model.identity import Identity
 from appswitch.model.service import Place
 from appswitch.relay import packets, who_takes
 from appswitch.relay.packets import Packet, Reason
@@ -87,11 +88,10 @@ def cluster() -> Cluster:
 
 @pytest.fixture
 def program() -> Iterator[Program]:
-    identity = {"name": None, "vip": pack(CLIENT).hex(), "tags": [], "uid": 0, "named": True}
-    message = {"id": 1, "kind": device.TUN, "vips": [CLIENT], "identity": identity}
+    identity = Identity(None, pack(CLIENT), (), 0, True)
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        yield Program(json.loads(json.dumps(message)), [ours.fileno()])
+        yield Program(AttachDevice(1, device.TUN, [CLIENT], ours.fileno(), identity=identity))
 
 
 def test_every_host_of_the_address_is_asked_once_and_the_first_that_has_a_taker_gets_all(

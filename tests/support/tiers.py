@@ -19,6 +19,7 @@ TIERS: dict[str, list[str]] = tomllib.loads((Path(__file__).parents[1] / "tiers.
 _PROBE = """
 import os
 from appswitch.linux import features, namespace, probe
+features.leave_out(os.environ.get(features.ENVIRONMENT, ""))
 for name, reason in probe.missing().items():
     if features.FEATURES[name].needed:
         print(reason)

@@ -169,7 +169,7 @@ def test_whatever_is_asked_it_lives_on(switch: Switch) -> None:
     replies: list[dict[str, Any]] = []
 
     @given(st.lists(MESSAGES, min_size=1, max_size=3), st.lists(st.sampled_from(range(5)), max_size=6))
-    @settings(max_examples=80, suppress_health_check=list(HealthCheck))
+    @settings(max_examples=160, suppress_health_check=list(HealthCheck))
     def ask(messages: list[dict[str, Any]], kinds: list[int]) -> None:
         with open("/dev/null") as null, socket.socket() as tcp, caller.connect() as sock:
             files = [null.fileno(), tcp.fileno(), sock.fileno(), 0, 1]

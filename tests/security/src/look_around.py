@@ -10,8 +10,8 @@ import sys
 def usable(path):
     try:
         if stat.S_ISSOCK(os.stat(path).st_mode):
-            kinds = {"dns.sock": socket.SOCK_SEQPACKET, "udp.sock": socket.SOCK_DGRAM}
-            kind = kinds.get(os.path.basename(path), socket.SOCK_STREAM)
+            kinds = {"dns.sock": socket.SOCK_SEQPACKET, "udp.sock": socket.SOCK_DGRAM, "queues": socket.SOCK_SEQPACKET}
+            kind = kinds.get(os.path.basename(path).partition("-")[0], socket.SOCK_STREAM)
             with socket.socket(socket.AF_UNIX, kind) as sock:
                 sock.connect(path)
         elif os.path.isdir(path):
