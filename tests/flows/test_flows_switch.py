@@ -34,16 +34,15 @@ def kill(switch, role):
 
 @pytest.mark.parametrize("switch", [{}, {"APPSWITCH_WITHOUT": "core"}], indirect=True, ids=["default", "python"])
 def test_each_decision_is_one_flow(switch, program_on):
-    db, web = program_on(switch, "db"), program_on(switch, "web")
+    db, web = program_on(switch, "db"), program_on(switch, "web", options=["--transport", "unix"])
     other = program_on(switch, "other", options=["--transport", "tcp"])
     db(SERVE + "; l = listen(81); full = listen(82, backlog=0)")
     [row] = [row for row in switch.services("db", 80) if row["protocol"] == "tcp"]
     for client in (web, other, web):
         client("visit('db', 80)")
-    usual = "unix" if switch.mode.has_unix_pairs else "tcp"
     assert flows(switch, 3, "client service instance transport verdict") == [
         (client, "db", row["instance"], transport, "allowed")
-        for client, transport in (("web", usual), ("other", "tcp"), ("web", usual))
+        for client, transport in (("web", "unix"), ("other", "tcp"), ("web", "unix"))
     ]
     assert all(0 < taken < DEADLINE * 1e6 for [taken] in flows(switch, 3, "setup_us"))
 

@@ -13,6 +13,7 @@ import pytest
 
 from appswitch.relay import egress_sockets
 from appswitch.relay.egress_sockets import SHARE, SILENCE, EgressSocket, EgressSockets
+from support.modes import MYSELF
 from support.program import DEADLINE
 
 SOURCE = b"\x0a\0\0\1"
@@ -52,7 +53,7 @@ class Bench:
     def _silent(self, outlet: EgressSocket) -> None:
         self.outlets.close(outlet)
 
-    def open(self, port: int, uid: int = 0) -> EgressSocket:
+    def open(self, port: int, uid: int = MYSELF.uid) -> EgressSocket:
         program: Any = SimpleNamespace(outer_network=nullcontext, id=1, identity=SimpleNamespace(uid=uid))
         return self.outlets.get(program, SOURCE, port)
 

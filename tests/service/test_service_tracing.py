@@ -52,7 +52,7 @@ class Trace:
 def test_what_a_client_sees_of_its_connects(switch: Switch, own_actor: Start) -> None:
     trace = Trace(switch, "client")
     web, other = own_actor("web", tags=["group=1"]), own_actor("other", tags=["group=2"])
-    client = own_actor("client", tags=["group=1"], options=[trace.option])
+    client = own_actor("client", tags=["group=1"], options=[trace.option, "--transport=unix"])
     for server in (web, other):
         server("l = listen(80)")
     vip = {name: switch.services(name)[0]["vip"] for name in ("web", "other")}
@@ -87,7 +87,7 @@ def test_what_a_client_sees_of_its_connects(switch: Switch, own_actor: Start) ->
 @one_mode
 def test_calls_that_wait_are_shown_when_they_return(switch: Switch, own_actor: Start) -> None:
     trace = Trace(switch, "server")
-    server, client = own_actor("server", options=[trace.option]), own_actor("client")
+    server, client = own_actor("server", options=[trace.option]), own_actor("client", options=["--transport=unix"])
     server("l = listen(80); fd = l.fileno()")
     fd = server("fd")
     trace.wait(f"listen({fd}, 16) = 0")

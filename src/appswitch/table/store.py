@@ -12,6 +12,7 @@ import os
 import struct
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -71,6 +72,9 @@ class Table:
 
     def __init__(self, path: str, *, readonly: bool = False) -> None:
         self.directory = os.path.abspath(path)
+        if not readonly and not os.path.isdir(path):
+            with suppress(OSError):  # lmdb reports it; it would create the directory with the files' mode
+                os.mkdir(path, 0o700)
         self._env: Final = lmdb.open(
             path,
             map_size=MAP_SIZE,
