@@ -192,20 +192,30 @@ def test_a_host_with_programs_on_standby_is_named_and_cuts_when_it_adopts_them(h
     assert f"{name}: its switch is down" in one.control("stop", "web", status=1).stderr
     assert "no such program" in one.control("stop", "other", status=1).stderr
     assert f"{name}: its switch is down" in apply(one, rule("deny", "", "port = 80"), "--cut", status=3).stderr
+    apply(one, rule("deny", "", "port = 80"))  # it must not cancel the cut
     two.up()
     wait_until(lambda: web.errno("ends[0].send(b'x')"), lambda: "the cut")
     assert (web("ends[1].send(b'x')"), db("ends[1].recv(1).decode()")) == (1, "x")
 
 
-def test_a_restarted_host_still_counts_a_failed_member_but_not_one_that_has_left(hosts):
+@pytest.mark.parametrize("state", ["failed", "left"])
+def test_a_restarted_host_still_counts_a_member_that_may_have_programs(hosts, actor_on, state):
     one, two, failed, retired = lab = hosts(4)
     lab.up()
     name = own(failed)["name"]
-    failed.kill()
-    wait_until(lambda: one.members("failed"), lambda: "a host to have failed")
+    if state == "failed":
+        failed.kill()
+    else:
+        actor_on(failed, "job")("1")
+        failed.cli("down", "--force")
+    for host in (one, two):
+        wait_until(
+            lambda host=host: any(row["standby"] == (state == "left") for row in host.members(state)),
+            lambda: f"a host to have {state}",
+        )
     two.cli("down")
     retired.cli("leave")
-    wait_until(lambda: len(one.members("left")) == 2, lambda: "two hosts to have left")
+    wait_until(lambda: len(one.members("left") + one.members("failed")) == 3, lambda: "two hosts to have left")
     two.up()
     lab.await_members([one, two])
     assert json.loads(apply(two, DENY, "-o", "json", status=3).stdout)["missing"] == [name]

@@ -201,7 +201,7 @@ def _roll_out(values: Values, id_: str, unjudged: list[Row]) -> Row:
             warn(f"host {row['name']} does not report what --cut did there: that takes version 0.3.0 on both hosts")
     if values.flag("--cut"):
         text = "its switch is down: the connections of its programs are cut when it is up again"
-        unjudged = unjudged + [{"host": row["name"], "text": text} for row in members if row.get("standby")]
+        unjudged = [{"host": row["name"], "text": text} for row in members if row.get("standby")] + unjudged
     for line in _first([f"--cut on host {row['host']}: {row['text']}" for row in unjudged]):
         warn(line)
     if not synced:

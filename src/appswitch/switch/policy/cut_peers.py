@@ -49,7 +49,7 @@ class Peers:
         self._hosts_at: dict[bytes, list[str]] = defaultdict(list)
         self._members = table.members()
         for name, member in self._members.items():
-            if member_list.is_switch(member) and member["state"] != "left":
+            if member_list.is_switch(member) and (member["state"] != "left" or member.get("standby")):
                 self._hosts_at[_packed(member["address"])].append(_THIS_HOST if member["own"] else name)
         places = [one.connections.address for one in gateways.gateways(table.records, "") if one.connections]
         self._egress_gateways = {(_packed(address), port) for address, port in places}

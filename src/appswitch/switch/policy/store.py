@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from appswitch.model import event
 from appswitch.model.policy_document.reader import Document, Invalid, read, read_stored
 from appswitch.model.policy_document.review import failed_tests
-from appswitch.model.policy_versions import PACKED_MOST, Version, id_of, number_of
+from appswitch.model.policy_versions import PACKED_MOST, Version, id_of, is_behind, number_of
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.policy import cut, exchange, health, history, users
 from appswitch.switch.policy.exchange import CutReport, Failure, Head
@@ -55,12 +55,12 @@ class Store:
     def catch_up(self, *, adopted: bool = False) -> bool:
         """Take what other hosts have, and offer what they may lack. Returns whether the result is on disk.
 
-        `adopted`: programs were adopted, which a `--cut` of the current version has not seen.
+        `adopted`: programs were adopted, which the last `--cut` has not seen.
         Raises SwitchError if the newest version cannot be read, and OSError if the run directory is full.
         """
         with self._locked():
             kept = self._catch_up()
-            if adopted and kept.current and kept.version(kept.current).cut:
+            if adopted and kept.current and (exchange.head_of(self.table).cut or kept.version(kept.current).cut):
                 report = self._cut(kept.current).shortened()
                 exchange.put_head(self.table, exchange.head_of(self.table)._replace(cut=report))
             return exchange.head_of(self.table).failure is None
@@ -144,7 +144,8 @@ class Store:
         if current != before.current:
             version = new.version(current)
             self._enforce(version, _document(new, current))
-            report = self._cut(current) if version.cut else None
+            missed = (new.version(id_) for id_ in new.packed if is_behind(before.current, id_))
+            report = self._cut(current) if version.cut or any(each.cut for each in missed) else None
         try:
             # After a failed fsync the file may look right without being on disk.
             (history.save if before.failure else history.ensure_saved)(self.path, new)

@@ -17,6 +17,7 @@ from appswitch.switch.policy import exchange
 from appswitch.switch.router.joining import Failure
 from appswitch.switch.router.replication import Replication
 from appswitch.table.policy import USERS
+from appswitch.table.records import STANDBY
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.router")
@@ -27,7 +28,7 @@ SYNC_TIMEOUT = 16.0
 CONTACT_TIMEOUT = 2.0
 _RETRY_INTERVAL = 1.0
 #: The kinds of records that pass a closed gate.
-_KINDS = frozenset({exchange.HEAD, exchange.PIECE, exchange.SYNCING, USERS})
+_KINDS = frozenset({exchange.HEAD, exchange.PIECE, exchange.SYNCING, STANDBY, USERS})
 
 
 class PolicyGate:

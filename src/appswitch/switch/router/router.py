@@ -106,7 +106,8 @@ class Router:
         self._replication = Replication(self._mirror, self._others, self._refuse, self._start, self._member_changed)
         self._gate = PolicyGate(self._table, self._mirror, self._replication, self._settings.label, message.starting)
         self._told_members: list[tuple[str, int]] = []
-        self._absent = self._saved_peers = list(self._settings.peers)
+        self._saved_peers = list(self._settings.peers)
+        self._absent = absent_members.AbsentMembers(self._table.records, self._saved_peers)
         # If only the router has restarted, the others are probably alive: they get time to answer first.
         self._lists_absent = message.starting
         self._node: Node
@@ -131,6 +132,7 @@ class Router:
             self._told_node()
             self._serve(loop)
             await self._gate.wait()
+            self._list()
             self._tell(messages.Joined())
             await self._ending.wait()
         log.info("leaving the cluster")
@@ -237,7 +239,7 @@ class Router:
             self._start(self._serf.keep_joined(self._hosts_in_serf))
         loop.call_later(_INHERITANCE, self._replication.disinherit)
         loop.call_later(_INHERITANCE, self._member_list.disinherit)
-        loop.call_later(_TIMINGS[self._settings.timings].forget_dead, self._forget_absent)
+        loop.call_later(_TIMINGS[self._settings.timings].forget_dead, self._absent.forget)
 
     async def _keep_trying(self) -> None:
         """Reach the cluster that we were in; from then on the gossip sees to it."""
@@ -361,23 +363,21 @@ class Router:
             await asyncio.sleep(_FORGET)
             self._mirror.forget_all_but({member.name for member in self._node.members()})
 
-    def _forget_absent(self) -> None:
-        self._absent = []
-
     def _members(self) -> list[Member]:
         """The members that gossip knows, and as failed those that it has not found since the start."""
         known = self._node.members()
-        if self._absent:
-            self._absent = absent_members.still_absent(self._absent, known, self._node.departed())
-        return known + absent_members.as_failed(self._absent if self._lists_absent else ())
+        return known + self._absent.as_failed(known, self._node.departed()) if self._lists_absent else known
 
     def _list(self) -> None:
         """Keep the table's list of members, and the addresses to come back by."""
         foreign = self._serf.members() if self._serf is not None else ()
         self._member_list.write(self._members(), self._mirror, foreign)
         live = self._addresses()[:_REMEMBERED]
-        everybody = [*self._node.members(), *absent_members.as_failed(self._absent)]
-        peers = absent_members.to_save(everybody, self._settings.name)
+        known = self._node.members()
+        standby = {one.name for one in known if one.state == State.LEFT and self._mirror.last_seen(one.name).standby}
+        self._absent.report_standby(standby - {self._settings.name})
+        everybody = known + self._absent.as_failed(known, self._node.departed())
+        peers = absent_members.to_save(everybody, self._settings.name, standby)
         if (live and set(live) != set(self._told_members)) or peers != self._saved_peers:
             self._told_members, self._saved_peers = live, peers
             self._tell(messages.MembersChanged(live, peers))
