@@ -67,10 +67,14 @@ def test_the_life_of_the_deb_on_a_bare_system(release: str) -> None:
             system(f"{NEXT_DEB} dpkg -i /next.deb")
             assert status(system)["version"] == "99.0"
         check_libraries(system)
+        pids = " ".join(str(row["pid"]) for row in json.loads(system("appswitch ps -o json")))
         system("dpkg --remove appswitch")
         assert system(f"tail -1 {SETTINGS}; test -e /var/lib/appswitch/cluster.json") == "workers = 1"
         system("test ! -e /run/appswitch; dpkg --purge appswitch")
-        assert system("find /etc /usr /var/lib /run -name '*appswitch*'") == ""
+        leftovers = "find /etc /usr /var/lib /run -name '*appswitch*'"
+        assert system(leftovers) == "/run/appswitch.standby"  # for as long as programs run
+        system(f"kill {pids}")
+        system.until(f"{leftovers} | wc -l", "0")
 
 
 def test_the_life_of_the_rpm() -> None:
