@@ -112,6 +112,7 @@ def broken_pipe_signal() -> object:
     """SIGPIPE, unless MSG_NOSIGNAL."""
     client, server = pair()
     server.close()
+    await_data(client)  # the worker may hold its copy of the accepted socket a moment longer
     caught: list[int] = []
     signal.signal(signal.SIGPIPE, lambda number, _: caught.append(number))
     told(client.send, b"x")
