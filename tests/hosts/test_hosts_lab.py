@@ -2,12 +2,14 @@
 
 import os
 import socket
+import struct
 from collections.abc import Callable
 from functools import partial
 
 import pytest
 
 from service.acting import Actor
+from support.delay import slow_link
 from support.hosts import Host, Hosts
 from support.modes import MODES, Mode
 from support.needs import need
@@ -73,3 +75,14 @@ def test_real_programs_run_on_a_host(hosts: Callable[..., Hosts]) -> None:
     host.run([need("redis-server"), "--save", "", "--protected-mode", "no"], name="db")
     host.wait_service("db", 6379)
     assert host.check([need("redis-cli"), "-h", "db", "ping"], status=0).stdout == "PONG\n"
+
+
+def test_a_slow_link_delays_and_loses_packets(hosts):
+    one, two = hosts(2)
+    with two.namespace.call(lambda: socket.create_server((two.address, 80))), slow_link(one.namespace, 0.05):
+        with one.namespace.call(lambda: socket.create_connection((two.address, 80), DEADLINE)) as sock:
+            [microseconds] = struct.unpack_from("=68xI", sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 72))
+        assert microseconds >= 50_000
+    with slow_link(one.namespace, 0, loss=1):
+        assert not hears(one, two)
+    assert hears(one, two, DEADLINE)

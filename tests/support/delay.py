@@ -1,4 +1,4 @@
-"""A slow network: packets that a namespace receives wait for a while each, and so overtake each other.
+"""A slow network for a namespace: delay, reordering and loss.
 
 iptables hands them to a queue (nfnetlink_queue), of which only their numbers come here: the kernel keeps them until it
 is told to let them go. Not nftables, for its `queue` is missing in many kernels.
@@ -26,7 +26,8 @@ _ATTRIBUTE = struct.Struct("=HH")
 _CFG_CMD, _CFG_PARAMS, _CFG_QUEUE_MAXLEN = 1, 2, 3
 _BIND, _COPY_META = 1, 1
 _PACKET_HDR, _VERDICT_HDR = 1, 2
-_ACCEPT = 1
+_DROP, _ACCEPT = 0, 1
+_SO_RCVBUFFORCE = 33
 _NUMBER = 7
 _HELD = 16384
 
@@ -34,9 +35,31 @@ _HELD = 16384
 @contextlib.contextmanager
 def delaying(namespace: Namespace, least: float, most: float, seed: int = 1) -> Iterator[list[int]]:
     """Each IPv4 packet waits from `least` to `most` seconds at random; the list's one number counts them."""
+    rng = random.Random(seed)
+    with _queued(namespace, [("INPUT",)], lambda: rng.uniform(least, most)) as delayed:
+        yield delayed
+
+
+@contextlib.contextmanager
+def slow_link(
+    namespace: Namespace, round_trip: float, loss: float = 0.0, device: str = "eth0", seed: int = 1
+) -> Iterator[list[int]]:
+    """Delay the IPv4 packets of one device in both directions, in order, and drop the fraction `loss` of them."""
+    rng = random.Random(seed)
+    chains = [("INPUT", "-i", device), ("OUTPUT", "-o", device)]
+    with _queued(namespace, chains, lambda: None if rng.random() < loss else round_trip / 2) as delayed:
+        yield delayed
+
+
+@contextlib.contextmanager
+def _queued(
+    namespace: Namespace, chains: list[tuple[str, ...]], wait: Callable[[], float | None]
+) -> Iterator[list[int]]:
+    """`wait` gives each packet's delay in seconds, or None to drop it."""
     iptables = (need("iptables"), "-w")
-    rule = ("INPUT", "-j", "NFQUEUE", "--queue-num", str(_NUMBER), "--queue-bypass")
+    rules = [(*chain, "-j", "NFQUEUE", "--queue-num", str(_NUMBER), "--queue-bypass") for chain in chains]
     queue = namespace.call(lambda: socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER))
+    queue.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, 1 << 24)
     for attribute, value in (
         (_CFG_CMD, struct.pack("!BxH", _BIND, 0)),
         (_CFG_PARAMS, struct.pack("!IB", 0, _COPY_META)),
@@ -47,14 +70,15 @@ def delaying(namespace: Namespace, least: float, most: float, seed: int = 1) -> 
         assert error == 0, f"nfnetlink_queue: error {-error}"
     delayed = [0]
     ending, told = socket.socketpair()
-    rng = random.Random(seed)
-    thread = threading.Thread(target=_work, args=(queue, told, lambda: rng.uniform(least, most), delayed))
+    thread = threading.Thread(target=_work, args=(queue, told, wait, delayed))
     thread.start()
     try:
-        namespace.do(*iptables, "-I", *rule)
+        for rule in rules:
+            namespace.do(*iptables, "-I", *rule)
         yield delayed
     finally:
-        namespace.do(*iptables, "-D", *rule)
+        for rule in rules:
+            namespace.do(*iptables, "-D", *rule)
         ending.close()
         thread.join()
         queue.close()  # what it still holds is dropped
@@ -67,8 +91,8 @@ def _message(kind: int, flags: int, attribute: int, value: bytes) -> bytes:
     return _HEADER.pack(_HEADER.size + len(body), kind, flags, 0, 0) + body
 
 
-def _work(queue: socket.socket, told: socket.socket, wait: Callable[[], float], delayed: list[int]) -> None:
-    held: list[tuple[float, int]] = []
+def _work(queue: socket.socket, told: socket.socket, wait: Callable[[], float | None], delayed: list[int]) -> None:
+    held: list[tuple[float, int, int]] = []
     poll = select.poll()
     poll.register(queue, select.POLLIN)
     poll.register(told, select.POLLIN)
@@ -80,11 +104,12 @@ def _work(queue: socket.socket, told: socket.socket, wait: Callable[[], float], 
         if queue.fileno() in ready:
             with contextlib.suppress(OSError):  # ENOBUFS: some were not told of, and are lost as on any network
                 for number in _numbers(queue.recv(65536)):
-                    heapq.heappush(held, (time.monotonic() + wait(), number))
+                    delay = wait()
+                    heapq.heappush(held, (time.monotonic() + (delay or 0), number, _DROP if delay is None else _ACCEPT))
                     delayed[0] += 1
         while held and held[0][0] <= time.monotonic():
-            _, number = heapq.heappop(held)
-            queue.send(_message(_VERDICT, _REQUEST, _VERDICT_HDR, struct.pack("!II", _ACCEPT, number)))
+            _, number, verdict = heapq.heappop(held)
+            queue.send(_message(_VERDICT, _REQUEST, _VERDICT_HDR, struct.pack("!II", verdict, number)))
 
 
 def _numbers(data: bytes) -> Iterator[int]:
