@@ -9,8 +9,8 @@
 
 /* clang-format off */
 #define LAYOUT(CLASS, CREATED, X, AT) \
-    CLASS(Worker) X(accepted) X(alone) X(backlog_waiters) X(balancer) X(buffers) X(connecting) X(counters) X(decide) \
-        X(decisions) X(ends) X(events) X(failed) X(flows) X(held) X(hosts) X(last_reference) X(listeners) \
+    CLASS(Worker) X(accepted) X(alone) X(background) X(backlog_waiters) X(balancer) X(buffers) X(connecting) \
+        X(counters) X(decide) X(decisions) X(ends) X(events) X(failed) X(flows) X(hosts) X(last_reference) X(listeners) \
         X(option_oracle) X(peers) X(pending) X(receiver) X(remote_connects) X(source_ports) X(table) X(table_waiters) \
     CLASS(Events) X(_at_rest) X(_begin) X(_callbacks) X(_epoll) X(_nothing) X(_serve_timers) X(_timers) X(guard) \
     CLASS(Program) X(_fdinfo) X(_groups) X(_namespace) X(_pidfds) X(accepted) X(acceptors) X(acting_uid) X(copy) \

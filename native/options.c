@@ -28,6 +28,8 @@ bool handle_setsockopt(struct call *call)
         return false;
     int sock = caller_copy(call, INT_ARGUMENT(call, 0));
     Object cookie = cookie_of(sock), end = lookup(core.ends_by_cookie, cookie);
+    if (end && contains(FINAL(GET(core.worker, background)), cookie))
+        return false;
     if (!end) {
         if (!is_own_socket(call->program, sock) || tcp_state(sock) != TCP_CLOSE)
             return false;
@@ -44,17 +46,18 @@ bool handle_setsockopt(struct call *call)
     return true;
 }
 
-/* Is SO_ERROR the kernel's to tell: no connect() waits for its service, and this one has no instances left to try? */
+/* Is SO_ERROR the kernel's to tell: the connect() neither waits, nor fails over, nor runs in the background? */
 static bool error_is_native(const struct call *call)
 {
     Object held = FINAL(GET(GET(core.worker, table_waiters), held)),
-           remote = FINAL(GET(GET(core.worker, remote_connects), _by_cookie));
-    if (!length(held) && !length(remote))
+           remote = FINAL(GET(GET(core.worker, remote_connects), _by_cookie)),
+           background = FINAL(GET(core.worker, background));
+    if (!length(held) && !length(remote) && !length(background))
         return true;
     int sock = caller_copy(call, INT_ARGUMENT(call, 0));
     Object cookie = cookie_of(sock);
     close_now(sock);
-    return !contains(held, cookie) && !contains(remote, cookie);
+    return !contains(held, cookie) && !contains(remote, cookie) && !contains(background, cookie);
 }
 
 bool handle_getsockopt(struct call *call)

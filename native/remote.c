@@ -50,7 +50,7 @@ bool connect_remote(struct attempt *attempt)
 {
     const struct call *call = attempt->call;
     Object real = GET(attempt->row, real), family = integer(attempt->family);
-    if (!is_well_known(item(real, 0)) || contains(FINAL(GET(core.worker, held)), attempt->cookie))
+    if (!is_well_known(item(real, 0)))
         return false;
     if (length(attempt->rows) > 1)
         family = PYTHON(host_family, family, attempt->rows);

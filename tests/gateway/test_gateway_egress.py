@@ -20,7 +20,7 @@ from appswitch.table.store import Table
 from gateway.edge import GATEWAY, OUTSIDE4, OUTSIDE6, SERVE
 from support.program import DEADLINE, wait_until
 
-BOTH = {"10.78.0.1", "10.78.0.2"}
+G1, G2 = BOTH = "10.78.0.1", "10.78.0.2"
 
 
 def resolve(query, _peer):
@@ -48,6 +48,16 @@ def client(edge, actor_on):
     return started
 
 
+def user_of(edge, actor_on, gateway):
+    """A program that goes out by the gateway with this address."""
+    for number in range(1, 40):
+        program = actor_on(edge.a, ip=f"10.9.0.{number}")
+        program(SERVE + f"FAR = {OUTSIDE4!r}")
+        if program("hear(FAR, 7)") == gateway:
+            return program
+    raise AssertionError(f"no program goes out by {gateway}")
+
+
 def real_port(host):
     table = Table(str(host.run_dir / "table"), readonly=True)
     try:
@@ -63,16 +73,16 @@ def test_the_gateways_socket_belongs_to_the_programs_user(edge, actor_on):
         assert any("uid:2345 " in host.namespace.do("ss", "-tne", "dport = 8123") for host in (edge.g1, edge.g2))
 
 
-def test_connections_and_datagrams_are_balanced_over_the_gateways(client):
-    for far, seen in ((OUTSIDE4, BOTH), (OUTSIDE6, {"fd78::1", "fd78::2"})):
-        for function in ("hear", "by_udp"):
-            assert set(client(f"[{function}({far!r}, 7) for _ in range(30)]")) == seen
+def test_a_program_keeps_one_gateway_and_programs_are_spread(edge, client, actor_on):
+    for far in (OUTSIDE4, OUTSIDE6):
+        assert len(set(client(f"[ask({far!r}, 7) for _ in range(15) for ask in (hear, by_udp)]"))) == 1
+    assert all(user_of(edge, actor_on, gateway) for gateway in BOTH)
     own, peer = client("story(call(FAR, 7))")
     assert (own[0], peer) == (client("gethostbyname('client')"), [OUTSIDE4, 7])
 
 
-def test_finished_connections_do_not_count_against_the_limit(edge, client):
-    assert client("[hear(FAR, 7) for _ in range(120)]").count("10.78.0.2") > 40
+def test_finished_connections_do_not_count_against_the_limit(edge, actor_on):
+    assert set(user_of(edge, actor_on, G2)("[hear(FAR, 7) for _ in range(60)]")) == {G2}
     assert edge.g2.counters()["gateway_full"] == 0
 
 
@@ -88,12 +98,12 @@ def test_names_are_asked_of_the_gateways_resolvers(client):
 
 
 def test_the_destinations_error_is_the_programs(edge, client):
-    assert client("outcome(FAR, 8)") == client("begin_call(FAR, 8)[1]") == "ECONNREFUSED"
+    client("later = lambda host, port: [events(s) and pending_error(s) for s, _ in [begin_call(host, port)]][0]")
+    assert client("outcome(FAR, 8)") == client("later(FAR, 8)") == "ECONNREFUSED"
     assert client.errno("by_udp(FAR, 8)") == "ECONNREFUSED"
-    assert client("outcome('192.0.2.1', 7)") == "ENETUNREACH"  # the lab has no route to there
-    assert client("[(os.get_blocking(s.fileno()), code) for s, code in [begin_call(FAR, 7)]]") == [[False, 0]]
-    edge.outside.drop("tcp dport 9")
-    assert client("begin_call(FAR, 9)[1]") == "ETIMEDOUT"
+    # The lab has no route to there.
+    assert client("outcome('192.0.2.1', 7)") == client("later('192.0.2.1', 7)") == "ENETUNREACH"
+    assert re.search("gateway g.: Network is unreachable", str(edge.a.ask("flows")))
 
 
 def test_a_connect_that_signals_interrupt_is_made_once(edge, client):
@@ -107,12 +117,64 @@ def test_a_connect_that_signals_interrupt_is_made_once(edge, client):
     assert sum(host.counters()["gateway_out"] for host in (edge.g1, edge.g2)) == before + 1
 
 
-def test_a_gateway_that_hangs_is_passed_over(edge, client):
-    os.kill(gateway := edge.g2.role("gateway"), signal.SIGSTOP)
+def test_a_drained_gateway_keeps_its_connections_and_gets_no_new_ones(edge, actor_on):
+    program = user_of(edge, actor_on, G2)
+    program("held = socket(type=SOCK_DGRAM); held.connect((FAR, 7)); held.settimeout(TIMEOUT)")
+    assert program("held.send(b'?') and held.recv(99).decode()") == G2
+
+    def drain(action, host, expected):
+        edge.a.cli(action, "--host", host)
+        wait_until(lambda: [row["name"] for row in edge.a.members() if row["drained"]] == expected, lambda: "members")
+
     try:
-        assert client("[hear('far.test.', 7) for _ in range(4)]") == ["10.78.0.1"] * 4
+        drain("drain", "g2", ["g2"])
+        assert re.search(r"^g2 .* alive,drained ", edge.a.cli("members"), re.MULTILINE)
+        assert program("[hear(FAR, 7), by_udp(FAR, 7), held.send(b'?') and held.recv(99).decode()]") == [G1, G1, G2]
+        drain("drain", "g1", ["g1", "g2"])
+        assert program("outcome(FAR, 7)") == "ENETUNREACH"
+        assert "all egress gateways are drained" in str(edge.a.ask("flows"))
+    finally:
+        edge.a.cli("undrain", "--host", "g1")
+        drain("undrain", "g2", [])
+    edge.a.cli("up", "--upgrade")
+    assert program("[hear(FAR, 7), by_udp(FAR, 7)]") == [G1, G1]  # it does not move back
+
+
+@pytest.mark.parametrize("fault", ["hang", "uplink"])
+def test_a_program_leaves_a_failed_gateway_without_an_error(edge, actor_on, fault):
+    edge.a.cli("up", "--upgrade")  # the workers forget earlier failures
+    program = user_of(edge, actor_on, G2)
+    program("held = socket(type=SOCK_DGRAM); held.connect((FAR, 7))")
+    talk = "held.send(b'?') and events(held, select.POLLIN, 1) and held.recv(99).decode()"
+    assert program(talk) == G2
+    before, gateway = edge.a.counters()["passed_over"], edge.g2.role("gateway")
+    if fault == "hang":
+        os.kill(gateway, signal.SIGSTOP)
+    else:
+        edge.outside.drop(f"ip saddr {G2}")
+    try:
+        assert program("[hear('far.test.', 7) for _ in range(4)]") == [G1] * 4
+        assert edge.a.counters()["passed_over"] == before + 1
+        wait_until(lambda: program(talk) == G1, lambda: "the conversation to move")
     finally:
         os.kill(gateway, signal.SIGCONT)
+        edge.outside.pass_all()
+    edge.a.cli("up", "--upgrade")
+    assert program("hear(FAR, 7)") == G1
+
+
+def test_a_connect_outlasts_an_outage_of_the_destination(edge, client):
+    client("hear(FAR, 7)")
+    before = edge.a.counters()["passed_over"]
+    edge.outside.drop("tcp dport 7")
+    client("s, _ = begin_call(FAR, 7)")
+    wait_until(lambda: edge.a.counters()["passed_over"] >= before + 2, lambda: "both gateways to time out")
+    edge.outside.pass_all()
+    assert client("[events(s, select.POLLIN) & select.POLLERR, pending_error(s), s.recv(5).decode()]") == [
+        0,
+        None,
+        "10.78",
+    ]
 
 
 def test_a_header_of_another_key_leads_nowhere(edge):
@@ -126,11 +188,12 @@ def test_a_header_of_another_key_leads_nowhere(edge):
     assert edge.g1.counters()["header_forged"] == 1
 
 
-def test_with_one_gateway_left_and_with_none(edge, client, publish):
+def test_with_one_gateway_left_and_with_none(edge, actor_on, publish):
     """Last, for it takes the gateways down."""
+    client = user_of(edge, actor_on, G2)
     client("held = [socket(type=SOCK_DGRAM) for _ in range(20)]")
     talk = "[s.sendto(b'?', (FAR, 7)) and events(s, 1, 1) and s.recv(99).decode() for s in held]"
-    wait_until(lambda: set(client(talk)) == BOTH, lambda: "conversations by both")
+    wait_until(lambda: set(client(talk)) == {G2}, lambda: "conversations")
     edge.g2.cli("down")
     edge.await_gateways(edge.a, 1)
     wait_until(lambda: set(client(talk)) == {"10.78.0.1"}, lambda: "conversations to move")

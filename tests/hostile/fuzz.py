@@ -461,7 +461,7 @@ class Bench:
             "natives": worker.listeners._natives,
             "leaving": worker.listeners.reserved_ports._leaving,
             "connecting": worker.connecting,
-            "held": worker.held,
+            "background": worker.background,
             "looks": worker.table_waiters._looks,
             "parked": self._parked(),
             "rows": [row for row in worker.table.services() if row.program <= self._number],

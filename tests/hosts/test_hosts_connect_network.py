@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.peer.hosts import MAX_LOST_SYNS
 from appswitch.table.codec import host_id
 from hosts.by_hand import carry, counters, name_of, put, remote_row, row_of, tell, up_all, vip_of
 from service.acting import Actor
@@ -117,7 +118,7 @@ def test_without_fast_open(ab: Hosts, actor_on: Start, side: str, way: str) -> N
     assert client(f"reach('{way}', vip, 81)") == "ECONNREFUSED"
 
 
-def test_a_network_that_drops_syns_with_data_is_learned_of_once(ab: Hosts, actor_on: Start, way: str) -> None:
+def test_a_network_that_drops_syns_with_data_is_detected(ab: Hosts, actor_on: Start, way: str) -> None:
     a, b = ab
     serve(b, actor_on)
     carry(b, a)
@@ -125,17 +126,52 @@ def test_a_network_that_drops_syns_with_data_is_learned_of_once(ab: Hosts, actor
     client(f"vip = '{vip_of(b, 'web')}'")
     before = counters(a)["early_data_lost"], counters(b)["arrived"]
     b.namespace.drop(SYNS_WITH_DATA)
-    assert client(f"reach('{way}', vip, 80)") == 0
-    assert client("read_all(s)") == "web"
-    # How a non-blocking one fared is looked at after a while.
-    wait_until(lambda: counters(a)["early_data_lost"] == before[0] + 1, lambda: "the loss to be found out")
-    dropped = b.namespace.dropped()
-    assert dropped == 1
-    for _ in range(3):
+    connects = 0
+
+    def is_detected() -> bool:
+        nonlocal connects
+        connects += 1
         assert client(f"reach('{way}', vip, 80)") == 0
         assert client("read_all(s)") == "web"
+        return counters(a)["early_data_lost"] == before[0] + 1
+
+    wait_until(is_detected, lambda: "the loss to be found out")
+    dropped = b.namespace.dropped()
+    assert dropped >= MAX_LOST_SYNS
+    assert all(is_detected() for _ in range(3))
     assert b.namespace.dropped() == dropped
-    assert counters(b)["arrived"] - before[1] == 4
+    assert counters(b)["arrived"] - before[1] == connects
+
+
+def test_one_lost_syn_is_not_taken_for_that(ab: Hosts, actor_on: Start) -> None:
+    a, b = ab
+    serve(b, actor_on)
+    carry(b, a)
+    client, before = client_on(a, actor_on), counters(a)["early_data_lost"]
+    b.namespace.drop("tcp flags syn")
+    client.begin(f"reach('blocking', '{vip_of(b, 'web')}', 80)")
+    wait_until(b.namespace.dropped, lambda: "the SYN")
+    b.namespace.pass_all()
+    assert client.end() == 0
+    assert counters(a)["early_data_lost"] == before
+
+
+@pytest.mark.parametrize("asks", [True, False])
+def test_without_fast_open_a_connect_does_not_wait(ab: Hosts, actor_on: Start, asks: bool) -> None:
+    a, b = ab
+    a.namespace.sysctl("net/ipv4/tcp_fastopen", 0)
+    server = actor_on(b, "web")
+    server("l = listen(80)")
+    carry(b, a)
+    client, before = client_on(a, actor_on), counters(a)["spliced"]
+    b.namespace.drop("tcp flags syn")
+    client(f"s, code = begin_call('{vip_of(b, 'web')}', 80)")
+    assert client("[code, events(s, timeout=0), pending_error(s)]") == ["EINPROGRESS", 0, None]
+    b.namespace.pass_all()
+    assert client(f"[events(s), {asks} and pending_error(s) or None, s.send(b'first')]") == [select.POLLOUT, None, 5]
+    server("s, peer = take(l)")
+    assert server("[s.recv(9).decode(), peer]") == ["first", client("s.getsockname()")]
+    assert counters(a)["spliced"] - before == (not asks)
 
 
 def test_a_header_that_does_not_fit_a_syn(ab: Hosts, actor_on: Start, way: str) -> None:
@@ -301,6 +337,22 @@ def test_all_that_refuse_give_the_error_of_the_last(ab: Hosts, gone_client: Acto
     assert gone_client(f"reach('{way}', '{vip}', 80, prepare)") == "ETIMEDOUT"
 
 
+@pytest.mark.parametrize("refusals", [1, 3])
+def test_so_error_does_not_wait_for_the_next_instance(ab: Hosts, gone_client: Actor, vip: str, refusals: int) -> None:
+    """The first refuses, the others are slow to answer, and only the last works."""
+    a, b = ab
+    carry(b, a, since=9.0)
+    first = refusing(b)
+    for name in GONE_FIRST[:refusals]:
+        put(a, name, [remote_row(vip, 80, first if name == GONE_FIRST[0] else refusing(b), host=name, since=0.0)])
+    b.namespace.drop("tcp flags syn")
+    gone_client(f"s, _ = begin_call('{vip}', 80)")
+    b.namespace.drop(f"tcp flags syn tcp dport != {first[1]}")
+    assert gone_client("events(s) and [pending_error(s), story(s)[1]]") == [None, [vip, 80]]
+    b.namespace.pass_all()
+    assert gone_client("s.settimeout(TIMEOUT) or read_all(s)") == "here"
+
+
 def test_a_local_instance_is_the_fall_back_of_remote_ones(ab: Hosts, actor_on: Start, vip: str, way: str) -> None:
     a, b = ab
     options = ["--balance", "spread"]
@@ -358,9 +410,7 @@ def test_signals_while_a_connect_waits(ab: Hosts, gone_client: Actor, vip: str, 
         assert code == 0
     else:
         assert code == "EINTR"
-        if fast_open:  # as natively: it goes on, and is passed over when it is silent
-            assert gone_client("events(s, select.POLLOUT)") & select.POLLOUT
-            assert gone_client("pending_error(s)") is None
-        else:
-            assert gone_client(f"s.connect_ex(('{vip}', 80))") == 0
+        # As natively it goes on, and is passed over when it is silent.
+        assert gone_client("events(s, select.POLLOUT)") & select.POLLOUT
+        assert gone_client("pending_error(s)") is None
     assert gone_client("read_all(s)") == "here"

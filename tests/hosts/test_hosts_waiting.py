@@ -8,6 +8,7 @@ import pytest
 
 from service.acting import Actor
 from support.hosts import Hosts
+from support.program import wait_until
 
 Start = Callable[..., Actor]
 
@@ -64,12 +65,36 @@ def test_news_that_are_late_are_waited_for_when_somebody_is_known_to_listen(
     os.kill(router, signal.SIGSTOP)
     try:
         server("greet(listen(80), 'here')")
-        client.begin(f"hear('{name}', 80)" if blocking else f"begin_call('{name}', 80)[1] and 'begun'")
+        if not blocking:
+            assert client(f"s, code = begin_call(gethostbyname('{name}'), 80)") is None
+            assert client("code") == "EINPROGRESS"
+        client.begin(f"hear('{name}', 80)" if blocking else "events(s) and (pending_error(s) or 'here')")
         # Far more than what is waited for where nobody is known to listen.
         assert client.still_busy(1.0)
     finally:
         os.kill(router, signal.SIGCONT)
-    assert client.end() == ("here" if blocking else "begun")
+    assert client.end() == "here"
+
+
+@pytest.mark.parametrize("port", [79, 80], ids=["drained", "closed"])
+def test_a_non_blocking_connect_does_not_wait_for_the_other_host(trio: Hosts, actor_on: Start, port: int) -> None:
+    one, two, _ = trio
+    server, client = actor_on(two, f"shut-{port}"), actor_on(one)
+    server("l = listen(79)")
+    two.cli("drain", f"shut-{port}")
+    [row] = one.wait_service(f"shut-{port}", 79)
+    wait_until(lambda: one.wait_service(f"shut-{port}", 79)[0]["state"] == "draining", lambda: "the drain")
+    os.kill(relay := two.role("relay"), signal.SIGSTOP)
+    try:
+        client(f"s, code = begin_call('{row['vip']}', {port}); early = events(s, timeout=0)")
+    finally:
+        os.kill(relay, signal.SIGCONT)
+    assert client("[code, early, events(s) & select.POLLERR, pending_error(s)]") == [
+        "EINPROGRESS",
+        0,
+        8,
+        "ECONNREFUSED",
+    ]
 
 
 def test_where_nobody_listens_each_connect_asks_anew(trio: Hosts, actor_on: Start) -> None:

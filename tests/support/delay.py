@@ -12,7 +12,7 @@ import socket
 import struct
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 
 from .hosts import Namespace
 from .needs import need
@@ -53,7 +53,7 @@ def slow_link(
 
 @contextlib.contextmanager
 def _queued(
-    namespace: Namespace, chains: list[tuple[str, ...]], wait: Callable[[], float | None]
+    namespace: Namespace, chains: Sequence[tuple[str, ...]], wait: Callable[[], float | None]
 ) -> Iterator[list[int]]:
     """`wait` gives each packet's delay in seconds, or None to drop it."""
     iptables = (need("iptables"), "-w")

@@ -102,6 +102,16 @@ class NodeApplied(Message, op="node"):
     """The sender uses the address and keys of a `SetNode`."""
 
 
+# Worker to gateway (stable)
+
+
+class Splice(Message, op="splice"):
+    """Carry data between a placeholder's peer and the real socket (trap/transports/background.py)."""
+
+    near: Fd
+    far: Fd
+
+
 # Supervisor to worker, relay or gateway
 
 
@@ -165,6 +175,12 @@ class SetWorkerCount(Message, op="set_worker_count"):
 
 class Forgotten(Message, op="forgotten"):
     key: str
+
+
+class SpliceQueue(Message, op="splice_queue"):
+    """The end of the socket pair for `Splice` that a worker writes, or the one that the gateway reads."""
+
+    queue: Fd
 
 
 class StartGateway(Message, op="start_gateway"):

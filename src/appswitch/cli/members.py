@@ -20,7 +20,7 @@ def main(values: Values) -> int:
         (
             row["name"],
             row["address"],
-            row["state"],
+            row["state"] + (",drained" if row.get("drained") else ""),
             age_since(row["since"]),
             row["services"],
             row["programs"],
@@ -51,7 +51,7 @@ COMMAND = Command(
 JSON: [{name, address, port (of its gossip), state, since (ISO 8601: of the state), services, programs (counts),
 own (is it this host?), version (of AppSwitch), kind (switch or serf), tags (Serf's, by name), policy (the id of the
 one in force there, or null), policy_error: {id, text} or null, policy_cut: {id, ended, unjudged} or null,
-standby (its switch is down, but programs wait for the next),
+drained (by `drain --host`), standby (its switch is down, but programs wait for the next),
 groups_only (its version knows no policy), gateway: [ingress, egress]}]; empty when the
 switch is in no cluster. Of kind serf are members of the Serf cluster of `up --serf` that are no switches of this
 cluster; they have neither services nor programs (null).""",

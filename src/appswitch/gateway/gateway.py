@@ -53,6 +53,7 @@ class Process:
         self._cuts = context.table.records.watch(CUT)
         self._addresses = addresses.watch()
         self._begun = self._leaving = False
+        self._queue: socket.socket | None = None
         self._retry = Timer(self._loop, self._follow)
 
     def run(self, leave: signal.Signals) -> NoReturn:
@@ -81,11 +82,22 @@ class Process:
                 self._kept.inherited[key] = fds
             case messages.SetNode(node):
                 self._context.hosts.join(node)
-                self._relays.join(self._context.hosts.node)
+                if self._context.settings.wanted:
+                    self._relays.join(self._context.hosts.node)
                 self._kept.tell(messages.NodeApplied())
             case messages.StartGateway():
-                self._begun = True
+                self._begun = self._context.settings.wanted
+            case messages.SpliceQueue(fd):
+                self._queue = socket.socket(fileno=fd)
+                self._loop.watch(fd, select.EPOLLIN, self._on_splice)
         self._follow()
+
+    def _on_splice(self, _events: int) -> None:
+        """A connection of this host's program, from a worker."""
+        assert self._queue is not None
+        with suppress(BlockingIOError):
+            if isinstance(message := codec.receive(self._queue), messages.Splice):
+                self._context.splices.join(socket.socket(fileno=message.near), socket.socket(fileno=message.far))
 
     def _on_change(self, _events: int) -> None:
         self._publications.clear()
@@ -131,6 +143,8 @@ class Process:
         self._leaving = True
         for fd in (self._signal, self._control.fileno(), self._publications.fd, self._addresses.fileno()):
             self._loop.forget(fd)
+        if self._queue is not None:
+            self._loop.forget(self._queue.fileno())
         self._ports.leave()
         self._egress.leave()
         self._relays.close()

@@ -15,7 +15,7 @@ _MAPPED = bytes(10) + b"\xff\xff"
 _TRIES = 5
 _ALL = 0xFFFFFFFF
 LISTEN = 1 << 10
-_TIME_WAIT = 1 << 6
+_SYN_SENT, _TIME_WAIT = 1 << 2, 1 << 6
 _RECEIVE_SHUT = 1
 _DIAG_SHUTDOWN = 6  # UNIX_DIAG_SHUTDOWN
 _SHOW_QUEUE = 0x10  # UDIAG_SHOW_RQLEN
@@ -64,13 +64,17 @@ def tcp_cookies(netlink: socket.socket, states: int = _ALL) -> set[int]:
 
 def tcp_peers(netlink: socket.socket) -> dict[int, tuple[bytes, int]]:
     """Of those that do not listen, the other end's address (as IPv6) and port, by cookie."""
-    return {
-        _cookie(body, 44): (
-            _MAPPED + body[24:28] if body[0] == socket.AF_INET else body[24:40],
-            int.from_bytes(body[6:8]),
-        )
-        for body in _tcp_sockets(netlink, _ALL & ~LISTEN)
-    }
+    return {_cookie(body, 44): _peer(body) for body in _tcp_sockets(netlink, _ALL & ~LISTEN)}
+
+
+def tcp_connecting_to(netlink: socket.socket, address: bytes) -> dict[int, int]:
+    """The inodes of the sockets in SYN_SENT to this address (as IPv6), by cookie."""
+    bodies = (body for body in _tcp_sockets(netlink, _SYN_SENT) if _peer(body)[0] == address)
+    return {_cookie(body, 44): struct.unpack_from("=I", body, 68)[0] for body in bodies}
+
+
+def _peer(body: bytes) -> tuple[bytes, int]:
+    return _MAPPED + body[24:28] if body[0] == socket.AF_INET else body[24:40], int.from_bytes(body[6:8])
 
 
 def _tcp_sockets(netlink: socket.socket, states: int) -> list[bytes]:

@@ -44,6 +44,9 @@ class Flow(NamedTuple):
     def refused(self, reason: str = NO_LISTENER) -> Flow:
         return self._replace(verdict=REFUSED, rule=reason, transport=None)
 
+    def abandoned(self) -> Flow:
+        return self._replace(verdict=FAILED, rule="no answer before the client gave up")
+
     def ended(self, code: int) -> Flow:
         """With this errno, or 0."""
         if code in (0, errno.EINPROGRESS):

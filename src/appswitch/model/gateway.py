@@ -14,6 +14,7 @@ CONNECTIONS = 50_000
 #: The destination by which a datagram asks an egress gateway's own DNS servers.
 RESOLVER = ANY
 NO_WAY_OUT = "the program goes out by gateways, and no host with --egress-gateway is up"
+ALL_DRAINED = "all egress gateways are drained"
 
 Publishers = Sequence[tuple[int, str]]
 """User ids, each with a pattern of the names that it may publish."""

@@ -25,6 +25,8 @@ _GRAVITY = (UP, SLOW, STALLED, STARTING, UNHEALTHY, DRAINING, STOPPING)
 
 #: Causes that concern all instances of a program.
 CHECK, DRAIN = "check", "drain"
+#: Marks that change no state. Their reason names the program's egress gateway, for each address family.
+GATEWAY4, GATEWAY6 = "gateway 4", "gateway 6"
 #: In place of a program's number: all programs of this host, future ones too.
 HOST = 0
 DEFAULT_GRACE = 15.0

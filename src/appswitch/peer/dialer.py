@@ -108,8 +108,7 @@ class Dialer(ABC):
                 return self._connected()
             if self._clock() < self.deadline:
                 return self.state
-            if self.row.remote:
-                self._hosts.was_silent(self.row.real[0], self._clock())
+            self._timed_out()
             raise TimeoutError(errno.ETIMEDOUT, "no answer")
         except OSError as error:
             self._failed(error)
@@ -127,6 +126,10 @@ class Dialer(ABC):
         self.attempts += 1
         if row.remote:
             self._hosts.dialing(row, self.began + 2 * CONNECT_TIMEOUT)
+
+    def _timed_out(self) -> None:
+        if self.row.remote:
+            self._hosts.was_silent(self.row.real[0], self._clock())
 
     def _connected(self) -> State:
         self.state = State.CONNECTED

@@ -19,8 +19,10 @@ from appswitch.model.service import Service
 
 #: Seconds for which a host that did not answer is tried last.
 _SILENT = 10.0
-#: Seconds for which no data goes with a SYN to a host, once the network has dropped one that had some.
+#: Seconds for which no data goes with a SYN to a host, once the network is found to drop those.
 _PLAIN = 600.0
+#: Consecutive connects, each begun after the last was checked, that must lose their first SYN before that is assumed.
+MAX_LOST_SYNS = 3
 #: Seconds between two looks at how a non-blocking connect to a host has fared.
 _LOOK = 10.0
 _KEPT = 4096
@@ -29,23 +31,32 @@ _KEPT = 4096
 class Peer:
     """Another host's address. Times are of the monotonic clock, in seconds."""
 
-    __slots__ = ("_look_at", "_plain_until", "unanswered")
+    __slots__ = ("_look_at", "_lost", "_lost_at", "_plain_until", "unanswered")
 
     def __init__(self) -> None:
         self._plain_until = 0.0
         self._look_at = 0.0
+        self._lost, self._lost_at = 0, 0.0
         self.unanswered = False
 
     def takes_early_data(self, now: float) -> bool:
         """May data go with the SYN?"""
         return now >= self._plain_until
 
-    def early_data_was_lost(self, now: float) -> None:
-        self._plain_until = now + _PLAIN
+    def early_data_sent(self, began: float, now: float, *, lost: bool) -> bool:
+        """Note how a SYN with data has fared. Returns True if that makes the next ones go without data."""
+        if not lost or now > self._lost_at + _PLAIN:
+            self._lost = 0
+        if lost and began >= self._lost_at:
+            self._lost, self._lost_at = self._lost + 1, now
+        if self._lost < MAX_LOST_SYNS:
+            return False
+        self._lost, self._plain_until = 0, now + _PLAIN
+        return True
 
     def to_be_looked_at(self, now: float) -> bool:
         """Is it time to see how a connect that nobody waits for has fared?"""
-        if now < self._look_at:
+        if now < self._look_at and not self._lost:
             return False
         self._look_at = now + _LOOK
         return True

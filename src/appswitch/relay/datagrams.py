@@ -13,12 +13,12 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from appswitch.dns.forward import Poller, Stats
-from appswitch.header.datagram import ANSWER, DATA, LIFE_SIZE, Datagram
+from appswitch.header.datagram import ANSWER, DATA, Datagram
 from appswitch.linux.routes import is_routed
 from appswitch.model import balance
 from appswitch.model.address import is_any, is_link_local, is_loopback, is_multicast
 from appswitch.model.egress import OUTSIDE, Nobody, Outside, Virtual, leave
-from appswitch.model.gateway import NO_WAY_OUT, RESOLVER
+from appswitch.model.gateway import ALL_DRAINED, NO_WAY_OUT, RESOLVER
 from appswitch.model.identity import Tags, behind
 from appswitch.model.node import Node
 from appswitch.model.party import outsider
@@ -29,7 +29,7 @@ from appswitch.relay.bound_ports import BoundPorts
 from appswitch.relay.burst import Burst
 from appswitch.relay.cut import Cuts, retag
 from appswitch.relay.egress_conversations import EgressConversations
-from appswitch.relay.egress_gateways import EgressGateways
+from appswitch.relay.egress_gateways import DatagramGateways
 from appswitch.relay.engine_ports import EnginePorts, Outsider
 from appswitch.relay.flows import Change, Flows, Hop, Key, Owner
 from appswitch.relay.host_socket import OtherHost, PeerRelays
@@ -40,7 +40,7 @@ from appswitch.relay.packets import Packet, Reason
 from appswitch.relay.program import Program, Write
 from appswitch.relay.readdress import complaint, readdressed
 from appswitch.relay.recording import Recording
-from appswitch.relay.remote_conversations import ASKED, DENIED, OTHERS, RemoteConversations
+from appswitch.relay.remote_conversations import ASKED, DENIED, RemoteConversations
 from appswitch.relay.who_listens import ABOUT_TCP, ListenerQuestions
 from appswitch.relay.who_takes import Question, TakerQuestions
 from appswitch.table.outcomes import Outcomes
@@ -54,6 +54,10 @@ class _Refused(NamedTuple):
     """The end of a way that leads nowhere."""
 
     reason: Reason
+
+
+def _is_by_gateway(to: object) -> bool:
+    return isinstance(to, OtherHost) and to.kind == DATA and not to.row and not to.host
 
 
 class Datagrams:
@@ -74,7 +78,7 @@ class Datagrams:
         )
         self._egress = EgressConversations(poller, self._flows, stats, write, self._refuse, self._is_open)
         self._hosts = PeerRelays(poller, stats, self._arrived)
-        self.gateways = EgressGateways(poller, table, self._hosts, self._gateways_gone)
+        self.gateways = DatagramGateways(poller, table, self._hosts, self._gateways_changed)
         self._listening = ListenerQuestions(self._hosts, table, stats)
         self._cuts = Cuts(poller, table, self._flows)
         self._loopback = Loopback(run_dir)
@@ -117,9 +121,11 @@ class Datagrams:
         else:
             self._remote.arrived(found, address, time.monotonic())
 
-    def _gateways_gone(self, lives: set[bytes]) -> None:
-        for flow in {hop.flow for key, hop in self._flows.hops(OTHERS).items() if key[:LIFE_SIZE] in lives}:
-            self._flows.drop(flow)
+    def _gateways_changed(self) -> None:
+        for program in [program for program in self._programs.values() if program.by_gateway]:
+            for flow in {hop.flow for hop in self._flows.hops(program.id).values() if _is_by_gateway(hop.to)}:
+                if self.gateways.is_stale(program.id, flow.peer.destination, flow.peer.life):
+                    self._flows.drop(flow)
 
     def _is_virtual(self, address: bytes) -> bool:
         return address in self._virtual or self._table.lookup(address, 0, UDP)[1]
@@ -336,10 +342,13 @@ class Datagrams:
     def _by_gateway(self, program: Program, packet: Packet, key: bytes, now: float) -> Hop:
         who, destination = program.identity, packets.stored(packet.destination)
         assert who is not None
-        if not self.gateways.places:
-            return self._deny(program, packet, key, Deny(NO_WAY_OUT, OUTSIDE), now)
-        place = self.gateways.pick(program.id, *struct.unpack_from("!H", packet.raw, packet.at))
-        away = OtherHost(*place, DATA, 0, who.source_for(destination), 0, destination, packet.port, who.tags)
+        gateway = self.gateways.pick(program.id, who.vip, destination)
+        if gateway is None:
+            return self._deny(
+                program, packet, key, Deny(ALL_DRAINED if self.gateways.any else NO_WAY_OUT, OUTSIDE), now
+            )
+        source = who.source_for(destination)
+        away = OtherHost(gateway.real, gateway.epoch, DATA, 0, source, 0, destination, packet.port, who.tags)
         away.party = self._table.policy.access().party(who)
         self._stats.add("egress")
         return self._remote.lead(program, packet, key, away, now)

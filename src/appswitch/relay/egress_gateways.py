@@ -13,10 +13,13 @@ from appswitch.dns import resolv_conf
 from appswitch.dns.forward import Attempt, Heard, Poller
 from appswitch.dns.inquiries import Send
 from appswitch.header.datagram import DATA, Datagram
+from appswitch.model import balance
 from appswitch.model.gateway import RESOLVER
-from appswitch.model.service import Place
+from appswitch.model.service import UDP, Place, Service
+from appswitch.model.states import OPEN
+from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.relay.host_socket import OtherHost, PeerRelays
-from appswitch.table import gateways
+from appswitch.table import drained_hosts, gateways
 from appswitch.table.store import Table
 
 
@@ -24,32 +27,50 @@ class _Question(NamedTuple):
     close: Callable[[], None]
 
 
-class EgressGateways:
-    """`gone` is given the lives of gateways that are no more."""
+class DatagramGateways:
+    """`changed` is called when conversations may have lost their gateway; see `is_stale`."""
 
-    def __init__(self, poller: Poller, table: Table, hosts: PeerRelays, gone: Callable[[set[bytes]], None]) -> None:
-        self._table, self._hosts, self._gone = table, hosts, gone
-        self.places: list[Place] = []
+    def __init__(self, poller: Poller, table: Table, hosts: PeerRelays, changed: Callable[[], None]) -> None:
+        self._hosts, self._changed, self._gateways = hosts, changed, EgressGateways(table, UDP)
         #: The gateways as DNS servers.
         self.resolvers = resolv_conf.parse("")
         self._questions: dict[int, Heard] = {}
-        self._watcher = table.records.watch(gateways.GATEWAY)
-        self.close = self._watcher.close
-        poller.watch(self._watcher.fd, select.EPOLLIN, self._read)
-        self._read(0)
+        self._watchers = [
+            table.records.watch(kind) for kind in (gateways.GATEWAY, gateways.FAILOVER, drained_hosts.KIND)
+        ]
+        for watcher in self._watchers:
+            poller.watch(watcher.fd, select.EPOLLIN, self._on_change)
+        self._read()
 
-    def _read(self, _events: int) -> None:
-        self._watcher.clear()
-        before = self.places
-        self.places = [each.datagrams for each in gateways.gateways(self._table.records, "") if each.datagrams]
-        if self.places != before:
-            servers = tuple((socket.AF_UNSPEC, place) for place in self.places)
-            self.resolvers = dataclasses.replace(self.resolvers, servers=servers, rotate=True)
-            self._gone({place.life for place in before if place not in self.places})
+    def close(self) -> None:
+        for watcher in self._watchers:
+            watcher.close()
 
-    def pick(self, program: int, source_port: int) -> Place:
-        """The same for all of a socket's conversations: its peers see one address. There must be `places`."""
-        return max(self.places, key=lambda place: hash((place, program, source_port)))
+    def _on_change(self, _events: int) -> None:
+        for watcher in self._watchers:
+            watcher.clear()
+        self._read()
+        self._changed()
+
+    def _read(self) -> None:
+        rows = self._gateways.all()
+        self.any = bool(rows)
+        servers = tuple((socket.AF_UNSPEC, Place(row.real, row.epoch)) for row in balance.usable(rows) or rows)
+        self.resolvers = dataclasses.replace(self.resolvers, servers=servers, rotate=True)
+
+    def pick(self, program: int, vip: bytes, destination: bytes) -> Service | None:
+        """The program's gateway, for a new conversation. None if no gateway takes any."""
+        rows = self._gateways.order(program, vip, destination)
+        if rows:
+            self._gateways.choose(program, destination, rows[0])
+        return rows[0] if rows else None
+
+    def is_stale(self, program: int, destination: bytes, life: bytes) -> bool:
+        """Whether a conversation's gateway is gone, or has failed the program. Draining moves none."""
+        row = next((row for row in self._gateways.all() if row.epoch == life), None)
+        return row is None or (
+            row.state in OPEN and self._gateways.chosen(program, destination) not in (None, row.host)
+        )
 
     def ask(self, send: Send, heard: Heard) -> Attempt:
         """For a `Forwarder` of `resolvers`. The answer is whole, as over TCP."""

@@ -7,14 +7,14 @@ from functools import partial
 from appswitch.dns import resolv_conf
 from appswitch.dns.forward import Answer, Attempt, Forwarder, Heard, Poller, Stats, by_socket
 from appswitch.dns.inquiries import Send
-from appswitch.relay.egress_gateways import EgressGateways
+from appswitch.relay.egress_gateways import DatagramGateways
 from appswitch.relay.program import Program
 
 
 class Resolvers:
     """A container asks its engine's servers from its engine's network, so the engine's rules hold for DNS too."""
 
-    def __init__(self, poller: Poller, stats: Stats, of_host: Forwarder, gateways: EgressGateways | None) -> None:
+    def __init__(self, poller: Poller, stats: Stats, of_host: Forwarder, gateways: DatagramGateways | None) -> None:
         """`gateways`: asked for programs that go out by them."""
         self._gateways = gateways
         if gateways is not None:
@@ -31,7 +31,7 @@ class Resolvers:
         forwarder.submit(query, number, over_tcp, deliver)
 
     def _of(self, program: Program) -> Forwarder:
-        if program.by_gateway and self._gateways is not None and self._gateways.places:
+        if program.by_gateway and self._gateways is not None and self._gateways.any:
             return self._of_gateways
         if program.container is None or not program.container.resolvers:  # none: started before an upgrade
             return self._of_host

@@ -11,6 +11,7 @@ The keeper and the supervisor both hold all of it. Keys:
     program/NUMBER               a program's entry, with its descriptors
     worker/INDEX/KEY             {"number": of the program}: what a worker wants kept for the one after it
     gateway/port/KEY             a socket of the gateway's
+    gateway/queue                the socket pair by which workers pass connections to the gateway
     gateway/former/PID           the pidfd of an earlier gateway, which still carries connections
     cluster                      {"membership", "node"}
     standby                      the programs were left to a standby process

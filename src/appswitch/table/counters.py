@@ -89,6 +89,7 @@ MEANING = {
     "gateway_bytes": "bytes that this gateway carried",
     "gateway_refused": "clients of this gateway whom no instance or destination took",
     "gateway_full": "connections that this gateway reset, for it was at its limit",
+    "spliced": "background connects whose data the switch carries: the program did not ask for the result",
 }
 PLACE = {name: index for index, name in enumerate(MEANING)}
 _SIZE = 4096

@@ -13,6 +13,8 @@ from appswitch.model.service import PROTOCOLS, Place
 from appswitch.table.records import Records
 
 GATEWAY, PUBLICATION = "gateway", "publication"
+#: A kind of change (`table.changes`): a program has moved to another egress gateway.
+FAILOVER = "failover"
 
 
 def put_gateway(records: Records, gateway: Gateway) -> None:

@@ -114,7 +114,7 @@ def unix_options(program: Program, cookie: int, old: int, new: int) -> Options:
 
 
 def remote_options(touched: Iterable[tuple[int, int]], old: int, new: int) -> None:
-    remote.carry(read_options(view(old), touched), view(new))
+    sockets.carry(read_options(view(old), touched), view(new))
 
 
 def swap_dups(program: Program, call: Call, description: bytes, ours: int, holder: int) -> int:

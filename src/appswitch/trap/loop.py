@@ -29,7 +29,7 @@ from appswitch.model.node import Node
 from appswitch.table.counters import Counters
 from appswitch.table.ends import RESERVED, TCP
 from appswitch.trap import accepted_sockets, core, core_support, inheritance, waiting_calls
-from appswitch.trap.calls import HANDLERS
+from appswitch.trap.calls import HANDLERS, reconnect
 from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.health.monitor import Monitor
@@ -77,6 +77,7 @@ class Loop:
         #: Programs that have ended and have yet to go.
         self._ended: deque[Program] = deque()
         self._kept: dict[int, dict[str, list[int]]] = {}
+        self._placeholders = reconnect.left_over(self._worker)
         #: The cookies of local TCP connections that a predecessor accepted, by program.
         self._accepted_before: dict[int, list[int]] = {}
         for end in self._worker.ends:
@@ -85,7 +86,12 @@ class Loop:
 
     def end_at(self, fd: int) -> None:
         """Exit as soon as this descriptor is readable."""
-        self._events.watch(fd, lambda _: os._exit(0))
+        self._events.watch(fd, lambda _: self._exit())
+
+    def _exit(self) -> NoReturn:
+        for connect in list(self._worker.background.values()):
+            self._events.guard(connect.splice)  # the next worker recovers only those that are still pending
+        os._exit(0)
 
     def run(self) -> NoReturn:
         self._events.watch(self._supervisor.fileno(), self._on_message)
@@ -152,6 +158,9 @@ class Loop:
             case messages.SetNode(node):
                 self._join(node)
                 self._supervisor.tell(messages.NodeApplied())
+            case messages.SpliceQueue(fd):
+                self._worker.splices = SupervisorLink(socket.socket(fileno=fd))
+                self._worker.splices.use(self._events)
             case messages.Forgotten(key):
                 self._worker.listeners.reserved_ports.forgotten(key)
 
@@ -189,6 +198,7 @@ class Loop:
         self._recover_ends(program, kept)
         self._worker.listeners.recover(program, kept)
         retag(self._worker, program, program.identity.tags)  # it may have died before it heard of new ones
+        self._events.guard(reconnect.recover, self._worker, program, self._placeholders)
         self._make_again(self._worker.pending.left_over())
         if program.generator.has_unanswered():
             # one that could not even be listed any more

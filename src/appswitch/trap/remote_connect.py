@@ -10,7 +10,6 @@ from __future__ import annotations
 import _socket
 import errno
 import fcntl
-import math
 import os
 import socket
 from collections.abc import Callable, Sequence
@@ -61,6 +60,8 @@ class RemoteConnect(Dialer):
         self.family = host_family(family, rows)
         #: The program has the socket: whatever goes out next may be its own.
         self.given = False
+        #: SO_ERROR has reported success while the next instance was still being tried.
+        self.promised = False
         #: The socket was made non-blocking here.
         self.set_nonblocking = False
         self.waiting: WaitingCall | None = None
@@ -85,12 +86,9 @@ class RemoteConnect(Dialer):
         self._begin(self._rows.pop(0))
         self._early, self.unsent = True, unsent
 
-    def look(self, sock: _socket.socket, *, bounded: bool = False) -> int | None:
-        """Poll. Returns 0 when connected, the errno when all instances have failed, and None in between.
-
-        The last instance has as long as the kernel tries, unless it is `bounded` like the others.
-        """
-        self._sock, self._last_timeout = sock, CONNECT_TIMEOUT if bounded else math.inf
+    def look(self, sock: _socket.socket) -> int | None:
+        """Poll. Returns 0 when connected, the errno when all instances have failed, and None in between."""
+        self._sock = sock
         state = self.poll()
         return None if state is State.CONNECTING else self.code if state is State.FAILED else 0
 
@@ -130,11 +128,12 @@ class RemoteConnect(Dialer):
         rest, self.unsent = self.unsent, b""
         if rest:
             tcp.send_header(sock, rest)
-        now = self._clock()
-        if self._early and now - self.began > CONNECT_TIMEOUT / 2 and tcp.retransmissions(sock) > 1:
-            # one is what did not go with the SYN, or was not taken from it
-            self._hosts.peer(self.row.real[0]).early_data_was_lost(now)
-            self._counters.add("early_data_lost")
+        if self._early:
+            now = self._clock()
+            # One retransmission is normal: most servers do not take the data from the SYN.
+            lost = now - self.began > CONNECT_TIMEOUT / 2 and tcp.retransmissions(sock) > 1
+            if self._hosts.peer(self.row.real[0]).early_data_sent(self.began, now, lost=lost):
+                self._counters.add("early_data_lost")
 
     def _abort(self, error: OSError) -> None:
         tcp.disconnect(self._sock)

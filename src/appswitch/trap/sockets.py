@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import _socket
 from dataclasses import dataclass, field
-from socket import SOL_SOCKET
+from socket import IPPROTO_IPV6, IPPROTO_TCP, IPV6_V6ONLY, SOL_SOCKET
 from typing import NamedTuple
 
 from appswitch.header.connection import Header
@@ -30,6 +30,8 @@ KEPT_BY_UNIX = {(SOL_SOCKET, name) for name in (SO_REUSEADDR, SO_OOBINLINE, SO_P
 _DOUBLED = {(SOL_SOCKET, SO_SNDBUF), (SOL_SOCKET, SO_RCVBUF)}
 #: What they name is in the program's namespace; the socket may be one of the host's.
 _OF_PLACE = {(SOL_SOCKET, SO_BINDTODEVICE), (SOL_SOCKET, SO_BINDTOIFINDEX)}
+#: TCP_FASTOPEN_CONNECT would hold the SYN back until the program sends. IPV6_V6ONLY would bar hosts reached by IPv4.
+_NOT_CARRIED = {(IPPROTO_TCP, 30), (IPPROTO_IPV6, IPV6_V6ONLY)}
 
 
 def set_again(sock: _socket.socket, options: Options) -> None:
@@ -43,6 +45,11 @@ def set_again(sock: _socket.socket, options: Options) -> None:
             sock.setsockopt(level, name, value)
         except OSError:
             continue  # such as options that only a bound or connected socket takes
+
+
+def carry(options: Options, new: _socket.socket) -> None:
+    """Set a program's options on a socket of the host's that is to reach another host."""
+    set_again(new, {key: value for key, value in options.items() if key not in _NOT_CARRIED})
 
 
 class Admitted(NamedTuple):

@@ -64,11 +64,13 @@ class TableWaiters:
         """News of this place will come: they are waited for until then."""
         self._nobody[vip, port] = deadline
 
-    def add(self, look: Look, cookie: int, raw: bytes) -> None:
-        """Have `look` called when the table has changed, for as long as it says so."""
-        self._looks.append(look)
+    def hold(self, cookie: int, raw: bytes) -> None:
         _make_room(self.held)
         self.held[cookie] = raw
+
+    def add(self, look: Look) -> None:
+        """Have `look` called when the table has changed, for as long as it says so."""
+        self._looks.append(look)
         self._seen = -1  # something may have changed since it looked
         if not self._armed:
             self._arm()

@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from appswitch.linux import epoll, procfs, sock_diag
 from appswitch.linux.routes import is_routed
@@ -25,6 +25,7 @@ from appswitch.linux.seccomp import Call
 from appswitch.model.egress import Virtual
 from appswitch.model.service import Service, instance_number
 from appswitch.peer import handoff
+from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.peer.header_reader import Callback
 from appswitch.peer.hosts import Hosts
 from appswitch.peer.open_connections import OpenConnections
@@ -36,7 +37,6 @@ from appswitch.trap import engine_network
 from appswitch.trap.accepted_sockets import AcceptedSockets
 from appswitch.trap.backlog_waiters import BacklogWaiters
 from appswitch.trap.decisions import Decisions
-from appswitch.trap.egress_gateways import EgressGateways
 from appswitch.trap.events import Events
 from appswitch.trap.listeners import Listeners
 from appswitch.trap.memory import GivingBack
@@ -68,6 +68,18 @@ class Connecting(Protocol):
     """A connect() under way whose outcome a further, blocking connect() waits for."""
 
     def park(self, program: Program, call: Call, sock: Borrowed) -> None: ...
+
+
+class Background(Protocol):
+    """A `transports.background.BackgroundConnect`. An attempt is a `transports.attempt.Attempt`."""
+
+    program: Program
+    promised: bool
+
+    def pending_error(self, attempt: Any) -> int: ...
+    def connect_again(self, attempt: Any) -> bool: ...
+    def splice(self) -> None: ...
+    def close(self) -> None: ...
 
 
 class Reactions(Protocol):
@@ -129,8 +141,10 @@ class Worker:
         #: Connections that wait for room in a listener's queue, by the cookie of the client's end.
         self.connecting: Final[dict[int, Connecting]] = {}
         self.remote_connects: Final = RemoteConnects(self.events)
-        #: Connects to other hosts whose sockets the programs have not yet, by the cookie of the caller's own.
-        self.held: Final[dict[int, object]] = {}
+        #: By the cookie of the placeholder.
+        self.background: Final[dict[int, Background]] = {}
+        #: The queue of `messages.Splice` to the gateway process, once the supervisor has sent it.
+        self.splices: SupervisorLink | None = None
         self.random = random.Random()
         self.decisions: Final = Decisions(self.table)
         self.decide = self.decisions.decide
@@ -210,6 +224,10 @@ class Worker:
 
         return stop
 
+    def gateways_for(self, program: Program, destination: bytes) -> list[Service]:
+        """The egress gateways, in the order in which this connect tries them."""
+        return self.egress_gateways.order(program.number, program.identity.vip, destination, self.hosts.silent())
+
     def new_instance(self, program: Program) -> int:
         return instance_number(program.number, next(self._instances))
 
@@ -218,6 +236,9 @@ class Worker:
         del self.programs[program.number]
         self.listeners.drop_program(program)
         self.pending.forget_program(program)
+        for connect in [connect for connect in self.background.values() if connect.program is program]:
+            connect.splice()  # it may have written before it exited
+            connect.close()
         self.accepted.forget_program(program.number)
         self.source_ports.forget(program.identity.vip)
 

@@ -13,7 +13,7 @@ from ipaddress import ip_address
 from typing import Any
 
 from appswitch.model.access import caller
-from appswitch.model.address import is_link_local, pack, show, unpack
+from appswitch.model.address import is_link_local, is_loopback, pack, show, unpack
 from appswitch.model.identity import link_local
 from appswitch.model.party import Party, outsider
 from appswitch.model.resolve import where
@@ -96,6 +96,8 @@ class Peers:
         found = found or [Peer(Party(address=_certain(vip)), EXITED)]
         may_leave = end.kind == REMOTE and not end.server and entry.options.egress == GATEWAY
         if may_leave and not self._table.claims(vip) and ip_address(unpack(vip)) not in self._view.network:
+            if real is not None and is_loopback(real[0]):  # a placeholder (linux/placeholder.py)
+                return [outside]
             found.append(outside)  # by a gateway that has moved or failed since
         return found
 

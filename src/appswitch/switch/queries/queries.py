@@ -27,7 +27,7 @@ from appswitch.switch.queries.gateways import Gateways
 from appswitch.switch.queries.problems import problems
 from appswitch.switch.queries.view import Row, View, iso
 from appswitch.switch.registry import Entry
-from appswitch.table import counters
+from appswitch.table import counters, drained_hosts
 from appswitch.table.store import Table
 from appswitch.trap import core, sigpipe
 
@@ -172,7 +172,7 @@ def members(view: View, table: Table) -> list[Row]:
         return []
     count = table.counts()
     gateways = Gateways(table, view.host)
-    own = len(live_services(table))
+    own, drained = len(live_services(table)), drained_hosts.read(table.records)
     return [
         {
             "name": name,
@@ -183,6 +183,7 @@ def members(view: View, table: Table) -> list[Row]:
             "services": (own if record["own"] else count[name]) if member_list.is_switch(record) else None,
             "programs": record["programs"] if member_list.is_switch(record) else None,
             "own": record["own"],
+            "drained": ("" if record["own"] else name) in drained,
             "standby": record.get("standby", False),
             "version": record["version"],
             **exchange.of_member(table, "" if record["own"] else name),

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from appswitch.linux.fd_passing import MAX_FDS, receive_with_fds, send_with_fds
 from appswitch.model.service import TCP
-from appswitch.model.states import CHECK, DRAIN, Mark
+from appswitch.model.states import CHECK, DRAIN, GATEWAY4, GATEWAY6, Mark
 from appswitch.switch import published_ports, wire
 from appswitch.switch.kept import EARLIER, FORMAT, Item, Kept, below, descriptors
 from appswitch.switch.paths import RunDir
@@ -63,7 +63,9 @@ class Snapshot:
             items[f"state/{number}"] = Item(
                 {
                     "rows": [encode_service(replace(row, real=("", 0), epoch=b"")).hex() for row in rows],
-                    "marks": {cause: mark for cause, mark in marks.items() if cause in (CHECK, DRAIN)},
+                    "marks": {
+                        cause: mark for cause, mark in marks.items() if cause in (CHECK, DRAIN, GATEWAY4, GATEWAY6)
+                    },
                     "ends": ends[number],
                     "threads": threads[number],
                 }

@@ -7,7 +7,7 @@ import logging
 import os
 from collections import Counter
 from collections.abc import Callable, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import fields, replace
 from functools import partial
 from ipaddress import IPv4Network
@@ -28,6 +28,7 @@ from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
 from appswitch.switch.supervisor.membership_file import MembershipFile
+from appswitch.table import drained_hosts
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
@@ -90,6 +91,7 @@ class Cluster:
         if settings.drained:
             with closing(Table(self._run_dir.table)) as table:
                 table.marks.put([states.HOST], states.DRAIN, draining.Request(draining.DRAIN).mark(0))
+                drained_hosts.announce(table)
         settings = self._with_host_state(settings)
         self._file.load()
         self._rejoining, self._must_save = rejoining, not self._file.restores(settings)
@@ -106,6 +108,8 @@ class Cluster:
         if item is not None:
             self.membership = self._with_host_state(Membership.of(item.document["membership"]))
             self._node = Node.of(item.document["node"])
+            with suppress(OSError), closing(Table(self._run_dir.table)) as table:
+                drained_hosts.announce(table)  # an earlier version may have drained this host
             self._join_seeds = list(self.membership.seeds)
             self._file.load()
             if not self._file.restores(self.membership):

@@ -22,6 +22,7 @@ from appswitch.switch.registry import Entry
 from appswitch.switch.supervisor import stopping
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
+from appswitch.table import drained_hosts
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
@@ -107,6 +108,7 @@ def _mark(table: Table, request: Request, entries: list[Entry]) -> None:
     numbers = [states.HOST] if request.of_host else [entry.number for entry in entries]
     if numbers:
         table.marks.put(numbers, states.DRAIN, request.mark(time.monotonic()))
+        drained_hosts.announce(table)
         log.info("%s: %s", request.action, "this host" if request.of_host else f"programs {numbers}")
 
 

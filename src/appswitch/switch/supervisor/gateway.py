@@ -3,20 +3,45 @@
 from __future__ import annotations
 
 import select
+import socket
 from functools import partial
 
 from appswitch.channel import messages
 from appswitch.switch.kept import below
 from appswitch.switch.processes import kill
+from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.context import Context
 
 _PORT, _FORMER = "gateway/port/", "gateway/former/"
+_QUEUE = "gateway/queue"
 
 
 class GatewayLink:
     def __init__(self, context: Context) -> None:
         self._loop, self._keeper, self._children = context.loop, context.keeper, context.children
         self._child = context.roles.gateway
+
+    def start(self, *, has_roles: bool) -> None:
+        """Without a role, the process starts when a worker first has a connection for it to splice."""
+        if has_roles:
+            self._children.start(self._child)
+        else:
+            self._loop.watch(self._queue()[1], select.EPOLLIN, self._on_first_splice)
+
+    def _on_first_splice(self, _events: int) -> None:
+        self._loop.forget(self._queue()[1])
+        if self._keeper.kept.keys().isdisjoint(("end", "way")):
+            self._children.start(self._child)
+
+    def _queue(self) -> list[int]:
+        """The workers' end and the gateway's. What is queued between them survives a restart of either."""
+        if _QUEUE not in self._keeper.kept:
+            pair = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+            self._keeper.put(_QUEUE, {}, [end.detach() for end in pair])
+        return self._keeper.kept[_QUEUE].fds
+
+    def greet_worker(self, worker: Child) -> None:
+        self._children.tell(worker, 0, messages.SpliceQueue(self._queue()[0]))
 
     def resume(self) -> None:
         """The gateway of the supervisor before this one is not waited for, as its other children are."""
@@ -37,6 +62,7 @@ class GatewayLink:
             kill(item.fds[0])
 
     def greet(self) -> None:
+        self._children.tell(self._child, 0, messages.SpliceQueue(self._queue()[1]))
         for key, item in below(self._keeper.kept, _PORT).items():
             self._children.tell(self._child, 0, messages.Keep(key, item.fds))
         self._children.tell(self._child, 0, messages.StartGateway())

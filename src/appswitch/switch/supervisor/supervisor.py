@@ -182,8 +182,7 @@ class Supervisor:
         log.info("the switch goes on: version %s, %d programs", __version__, len(self._registry.entries))
 
     def _start_gateway(self) -> None:
-        if self._settings.gateway.wanted:
-            self._children.start(self._roles.gateway)
+        self._gateway.start(has_roles=self._settings.gateway.wanted)
 
     def finish(self) -> None:
         """Take the switch down in place of a supervisor that died over it."""
@@ -323,6 +322,7 @@ class Supervisor:
             self._gateway.greet()
         else:
             self._cluster.greet_worker(child)
+            self._gateway.greet_worker(child)
             self._programs.greet_worker(child)
 
     def _heard(self, child: Child, message: Message) -> None:

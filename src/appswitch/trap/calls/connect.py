@@ -21,21 +21,24 @@ from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_ERROR
 from appswitch.model.address import is_loopback, is_v4
 from appswitch.model.egress import OUTSIDE, Nobody, Outside, leave
-from appswitch.model.flow import NO_OWNER
+from appswitch.model.flow import NO_OWNER, Flow
+from appswitch.model.gateway import ALL_DRAINED, NO_WAY_OUT
 from appswitch.model.party import outsider
 from appswitch.model.resolve import Audited, Deny, Reach, Refuse
 from appswitch.model.service import Service
 from appswitch.model.states import STALLED
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
-from appswitch.table.ends import TCP, UNIX, End
+from appswitch.table.ends import REMOTE, TCP, UNIX, End
 from appswitch.trap import memory, options, receive_windows
-from appswitch.trap.calls import waiting
+from appswitch.trap.calls import reconnect, unknown_port, waiting
 from appswitch.trap.calls.accept import to_waiting_call
 from appswitch.trap.program import Borrowed, Failure, Program, as_int
 from appswitch.trap.sockets import Listener
-from appswitch.trap.transports import egress, full_queue, gateway, remote, tcp, unix
+from appswitch.trap.transports import egress, full_queue, remote, tcp, unix
 from appswitch.trap.transports.attempt import Attempt, inside, raw_connect
+from appswitch.trap.transports.background import BackgroundConnect
+from appswitch.trap.transports.gateway import GatewayConnect
 from appswitch.trap.worker import Handler, Worker
 
 _DNS = 53
@@ -74,6 +77,8 @@ def connect_to(worker: Worker, program: Program, call: Call, raw: bytes | None, 
         if not connects:
             _disconnect(worker, program, call, sock, end)
             return
+        if (background := worker.background.get(cookie)) is not None and background.connect_again(attempt):
+            return
         if end is not None and not end.closed and _connected_before(worker, program, call, sock, end):
             return
         destination, port = _destination(raw or b"", family)
@@ -81,7 +86,7 @@ def connect_to(worker: Worker, program: Program, call: Call, raw: bytes | None, 
             raise Failure(errno.ENETUNREACH)
         if memory.own.short():
             raise Failure(errno.ENOBUFS)
-        if program.options.wait_for or worker.hosts.ring is not None:
+        if program.options.wait_for:
             destination = waiting.meant(worker, program, destination, port)
             if waiting.hold(attempt, destination, port, raw or b"", again):
                 return
@@ -165,6 +170,8 @@ def _connected_before(worker: Worker, program: Program, call: Call, sock: Borrow
     # a TCP socket knows its own state
     state = sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, 1)[0]
     if state == _TCP_CLOSE and end.kind != TCP:
+        if (code := sock.getsockopt(SOL_SOCKET, SO_ERROR)) not in (0, errno.ECONNRESET, errno.EPIPE):
+            raise Failure(code)  # the result of a non-blocking connect()
         return False
     if state == _TCP_SYN_SENT:
         if fcntl.fcntl(sock.fileno(), fcntl.F_GETFL) & os.O_NONBLOCK:
@@ -193,6 +200,8 @@ def _disconnect(worker: Worker, program: Program, call: Call, sock: Borrowed, en
         if code:
             raise Failure(code)
     else:
+        if (background := worker.background.get(end.cookie)) is not None:
+            background.close()
         try:
             sock.shutdown(socket.SHUT_RDWR)
         except OSError:
@@ -215,7 +224,7 @@ def _go(attempt: Attempt, destination: bytes, port: int) -> None:
     if isinstance(decision, Reach):
         _reach(attempt, decision, port)
     elif isinstance(decision, Refuse):
-        _refuse(attempt, destination, port)
+        _refuse_unless_new(attempt, destination, port)
     elif isinstance(decision, Deny):
         _deny(attempt, decision.service, destination, port, decision.rule)
     else:
@@ -236,12 +245,32 @@ def _leave(attempt: Attempt, destination: bytes, port: int) -> None:
         attempt.record(flow.refused(NO_OWNER))
         raise Failure(errno.EHOSTUNREACH)
     elif way == options.GATEWAY:
-        flow = flow.judged(verdict, "gateway")
-        gateway.join(
-            attempt, destination, port, flow, lambda later, rule: _deny(later, OUTSIDE, destination, port, rule)
-        )
+        _by_gateway(attempt, destination, port, flow.judged(verdict, "gateway"))
     else:
         egress.join(attempt, destination, port, flow.judged(verdict, "egress"))
+
+
+def _by_gateway(attempt: Attempt, destination: bytes, port: int, flow: Flow) -> None:
+    if gateways := attempt.worker.gateways_for(attempt.program, destination):
+        GatewayConnect(_in_background(attempt, destination, port), gateways, flow, attempt.began).start()
+    elif attempt.worker.egress_gateways.all():
+        attempt.record(flow.ended(errno.ENETUNREACH)._replace(rule=ALL_DRAINED))
+        raise Failure(errno.ENETUNREACH)
+    else:
+        _deny(attempt, OUTSIDE, destination, port, NO_WAY_OUT)
+
+
+def _in_background(attempt: Attempt, destination: bytes, port: int) -> BackgroundConnect:
+    source = attempt.source_name(attempt.program.identity.source_for(destination))
+    return BackgroundConnect.begin(attempt, Note(REMOTE, *source, destination, port))
+
+
+def _refuse_unless_new(attempt: Attempt, destination: bytes, port: int) -> None:
+    if until := unknown_port.deadline(attempt.worker, attempt.program, destination, port):
+        background, flow = _in_background(attempt, destination, port), attempt.flow(destination, port)
+        unknown_port.wait(background, until, flow, attempt.began, partial(reconnect.resolve, background, attempt.began))
+    else:
+        _refuse(attempt, destination, port)
 
 
 def _refuse(attempt: Attempt, destination: bytes, port: int) -> None:

@@ -7,6 +7,7 @@ import errno
 from appswitch.linux import sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.view import release
+from appswitch.peer.tcp import is_under_way
 from appswitch.table.ends import UNIX
 from appswitch.trap.lost_ends import end_or_placeholder
 from appswitch.trap.program import Borrowed, Failure, Program, cookie_of
@@ -40,6 +41,8 @@ def getpeername(worker: Worker, program: Program, call: Call) -> None:
         if end is None and worker.listeners.of(cookie, sock) is not None:
             raise Failure(errno.ENOTCONN)
         connected = end is None or end.kind == UNIX or _is_connected(sock)
+        if not connected and (pending := worker.background.get(cookie) or worker.remote_connects.get(cookie)):
+            connected = pending.promised and is_under_way(sock)
     finally:
         release(sock)
     if end is None:

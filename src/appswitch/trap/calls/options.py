@@ -59,6 +59,7 @@ from appswitch.trap.option_oracle import LARGEST
 from appswitch.trap.program import Failure, Program, as_int, cookie_of
 from appswitch.trap.sockets import KEPT_BY_UNIX
 from appswitch.trap.transports import remote
+from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.worker import Worker
 
 _BINDTODEVICE = (SOL_SOCKET, SO_BINDTODEVICE)
@@ -191,7 +192,7 @@ def _set_priority(program: Program, call: Call, tos: int) -> None:
 
 
 def _pending_error(worker: Worker, program: Program, call: Call) -> None:
-    """SO_ERROR: the kernel's, unless a connect() has instances of other hosts left to try, or waits for its service."""
+    """SO_ERROR: the kernel's, unless the connect() runs in the background, fails over, or waits for its service."""
     if worker.table_waiters.held and (raw := waiting.interrupted(worker, program, call)) is not None:
         _write_int(program, call, 0)
 
@@ -200,6 +201,12 @@ def _pending_error(worker: Worker, program: Program, call: Call) -> None:
 
         go_on(worker, program, call)
         return
+    if worker.background:
+        with Attempt(worker, program, call, program.borrow(call, call.a0)) as attempt:
+            if (background := worker.background.get(cookie_of(attempt.sock))) is not None:
+                _write_int(program, call, 0)  # a bad pointer must fail before anything changes
+                _answer_int(program, call, background.pending_error(attempt))
+                return
     if worker.remote_connects:
         sock = program.borrow(call, call.a0)
         try:
@@ -264,6 +271,8 @@ def _subject(
         if end is not None:
             if end.kind in OF_HOST and (is_netfilter(level, name) or (level, name) in _BINDING):
                 raise Failure(errno.EPERM)  # those are the host's
+            if setting and cookie in worker.background:
+                program.touch(cookie, level, name)
             stands_in = end.kind == UNIX or (end.kind in (REMOTE, INGRESS) and (level, name) == _DOMAIN and not setting)
             stands_in |= (level, name) == _PEERNAME and not setting
             return (end.family, False, end.options, cookie) if stands_in else None

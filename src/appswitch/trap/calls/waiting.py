@@ -1,10 +1,7 @@
 """`--wait-for`: a connect() to a service that is not there yet is held until it is, or until the time-out.
 
 It is decided again when the table has changed. A non-blocking connect() is held as well, in the call itself
-(docs/transparency.md). In a cluster a connect() to a port where nobody listens is held for a moment, too: what another
-host's program has just begun to serve it may tell a peer (FTP's PORT …) before the switch there has told ours.
-Meanwhile the hosts where the virtual IP has programs are asked: if none has a listener there, it is refused at once.
-"""
+(docs/transparency.md)."""
 
 from __future__ import annotations
 
@@ -25,13 +22,6 @@ if TYPE_CHECKING:
     from appswitch.trap.transports.attempt import Attempt
     from appswitch.trap.worker import Handler, Worker
 
-#: Seconds that news may take from one host to another: 0.014 for 99 of 100 (docs/cluster-benchmarks.md), but more
-#: than 0.1 for 1 of 300 where a host is overloaded, and 0.2 until what was lost is asked for.
-_NEWS = 0.3
-#: The same when another host has said that it has a listener: they will come, and who lost them asks for them.
-_SURE_NEWS = 5.0
-_DNS = 53
-
 
 def meant(worker: Worker, program: Program, destination: bytes, port: int) -> bytes:
     """The address to decide on: where the name that is waited for lives, if that is not where it was expected."""
@@ -51,20 +41,10 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, again: Han
     worker, program, call = attempt.worker, attempt.program, attempt.call
     worker.table_waiters.forget(attempt.cookie)
     decision = worker.decide(program, destination, port)
-    if not isinstance(decision, Refuse | Egress):
+    if not isinstance(decision, Refuse | Egress) or not _waited_for(attempt, destination, port):
         return False
     key = call.tid, destination, port
-    now = time.monotonic()
-    asks = False
-    if _waited_for(attempt, destination, port):
-        deadline = worker.table_waiters.until(key, now, program.options.wait_timeout)
-    elif isinstance(decision, Refuse) and port != _DNS and _is_elsewhere(attempt, destination):
-        deadline = worker.table_waiters.until_known(destination, port, now, _NEWS)
-        if deadline <= now:
-            return False
-        asks = True
-    else:
-        return False
+    deadline = worker.table_waiters.until(key, time.monotonic(), program.options.wait_timeout)
     code = errno.ECONNREFUSED if isinstance(decision, Refuse) else errno.EHOSTUNREACH
     latest = deadline_of(attempt.sock, SO_SNDTIMEO)
     if latest < deadline:
@@ -82,7 +62,6 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, again: Han
 
     def go_on() -> None:
         worker.table_waiters.forget(cookie, key)
-        worker.table_waiters.somebody_came(destination, port)
         worker.handle(again, program, call)
 
     def give_up() -> None:
@@ -91,24 +70,9 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, again: Han
         attempt.record(attempt.flow(destination, port).refused())
         program.fail(call, code)
 
-    def heard(there: bool) -> None:
-        """Other hosts have said whether anybody listens there."""
-        nonlocal code
-        if not there:
-            worker.table_waiters.somebody_came(destination, port)  # they can be asked again
-            if look():  # the news may have come since
-                waiting.resume(give_up)
-        elif waiting.is_made():
-            until = time.monotonic() + _SURE_NEWS
-            worker.table_waiters.somebody_is_there(destination, port, until)
-            if latest < until:
-                until, code = latest, errno.EINPROGRESS
-            waiting.until(until, give_up)
-
     waiting.until(deadline, give_up)
-    worker.table_waiters.add(look, cookie, raw)
-    if asks:
-        worker.relay.ask(destination, port, heard)
+    worker.table_waiters.hold(cookie, raw)
+    worker.table_waiters.add(look)
     return True
 
 
@@ -136,10 +100,3 @@ def _waited_for(attempt: Attempt, destination: bytes, port: int) -> bool:
         if vip in (there, expected) or (own and wanted and there is None):
             return True
     return False
-
-
-def _is_elsewhere(attempt: Attempt, destination: bytes) -> bool:
-    """Is it a virtual IP that a program on another host has, and none on this one?"""
-    worker, identity = attempt.worker, attempt.program.identity
-    vip, _ = where(identity, destination)
-    return worker.hosts.ring is not None and vip != identity.vip and not worker.table.own_claims(vip)

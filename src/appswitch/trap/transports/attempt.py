@@ -184,10 +184,7 @@ class Attempt:
 
     def flow(self, destination: bytes, port: int) -> Flow:
         """As far as it is known without an instance."""
-        who = self.program.identity
-        vip, _ = where(who, destination)
-        name = next(iter(self.worker.table.names_of(vip) or ()), None)
-        return Flow(who.label, self.program.number, name, unpack(destination), port, IPPROTO_TCP)
+        return flow_of(self.worker, self.program, destination, port)
 
     def record(self, flow: Flow) -> None:
         self.worker.flows.add(flow, self.began)
@@ -272,6 +269,13 @@ class Attempt:
             # connected by a worker that died before it could say so, and nobody has the other end
             raw_connect(self.sock.fileno(), _DISCONNECT)
         return raw_connect(self.sock.fileno(), address)
+
+
+def flow_of(worker: Worker, program: Program, destination: bytes, port: int) -> Flow:
+    """A connect's flow, as far as it is known without an instance."""
+    vip, _ = where(program.identity, destination)
+    name = next(iter(worker.table.names_of(vip) or ()), None)
+    return Flow(program.identity.label, program.number, name, unpack(destination), port, IPPROTO_TCP)
 
 
 def inside(family: int, port: int, *, v4: bool, to_v6: bool = False) -> bytes:

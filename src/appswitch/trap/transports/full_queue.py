@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import _socket
 import errno
 import os
 import select
@@ -10,14 +9,14 @@ import socket
 from collections.abc import Callable
 from socket import SOL_SOCKET
 
-from appswitch.linux import pidfd, procfs
 from appswitch.linux.seccomp import Call
 from appswitch.linux.view import view
 from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
 from appswitch.table.ends import UNIX, End
-from appswitch.trap.program import Borrowed, Program, as_int, cookie_of
+from appswitch.trap.holder import Holder
+from appswitch.trap.program import Borrowed, Program, cookie_of
 from appswitch.trap.transports import tcp, unix
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.waiting_calls import WaitingCall, deadline_of
@@ -40,7 +39,7 @@ def wait(attempt: Attempt, row: Service, note: Note, again: Callable[[], None]) 
             options = attempt.options()
             if attempt.swap(ours):
                 end = attempt.remember(cookie_of(ours), UNIX, note, options, in_progress=True, connected=False)
-                holder = Holder(attempt.program, attempt.call, ours)
+                holder = Holder.of_call(attempt.program, attempt.call, ours)
                 waiting = InProgress(worker, row, note, end, theirs, holder, attempt.recorder("unix"))
                 if nonblocking:
                     attempt.program.fail(attempt.call, errno.EINPROGRESS)
@@ -74,39 +73,6 @@ def _connecting_pair() -> tuple[socket.socket, socket.socket]:
             ours.send(bytes(256), socket.MSG_DONTWAIT)
     except BlockingIOError:
         return ours, theirs
-
-
-class Holder:
-    """Where the program has its end: we keep none, or the server would meet clients that have long given up."""
-
-    def __init__(self, program: Program, call: Call, ours: _socket.socket) -> None:
-        self._pid = program.group(call.tid)
-        self._number = as_int(call.a0)
-        self._inode = os.fstat(ours.fileno()).st_ino
-        self._namespace = procfs.network_namespace(self._pid)
-
-    def copy(self) -> int:
-        """A descriptor of ours for the end; -1 when the program has it no more."""
-        link = f"socket:[{self._inode}]"
-        try:
-            if os.readlink(f"/proc/{self._pid}/fd/{self._number}") == link:
-                return self._copy(self._pid, self._number)
-        except OSError:
-            pass  # closed there, or that process has ended
-        for pid in procfs.processes():
-            if procfs.network_namespace(pid) == self._namespace:
-                for number in procfs.descriptors_of_kind(pid, link):
-                    if (fd := self._copy(pid, number)) >= 0:
-                        self._pid, self._number = pid, number
-                        return fd
-        return -1
-
-    def _copy(self, pid: int, number: int) -> int:
-        fd = pidfd.copy_of(pid, number)
-        if fd >= 0 and os.fstat(fd).st_ino != self._inode:
-            os.close(fd)
-            return -1
-        return fd
 
 
 class InProgress:

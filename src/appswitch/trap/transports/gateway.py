@@ -1,124 +1,84 @@
-"""Out of the table by an egress gateway (`header.egress`). The program gets the socket when the gateway has said yes.
+"""Out of the table by an egress gateway (`header.egress`).
 
-So even a connect() that should not block waits: a socket that is connected to the gateway is writable, and would tell
-the program of a success that nobody knows yet.
+A socket that is connected to the gateway is writable, and would report a success that nobody knows yet. So the
+connect runs in the `background` until the gateway has reported the outcome of its own.
 """
 
 from __future__ import annotations
 
+import _socket
 import errno
-import math
 import os
 import select
 import socket
-import time
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
 
 from appswitch.header import egress
-from appswitch.linux.view import release
+from appswitch.linux.timers import Timer
+from appswitch.model.egress import OUTSIDE
 from appswitch.model.flow import Flow
-from appswitch.model.gateway import NO_WAY_OUT
 from appswitch.model.party import outsider
-from appswitch.model.service import TCP, Place
+from appswitch.model.service import TCP, Service
 from appswitch.peer import tcp
-from appswitch.peer.dialer import CONNECT_TIMEOUT, LAST_TIMEOUT, Dialer, State
-from appswitch.peer.handoff import Note
-from appswitch.table.ends import REMOTE
-from appswitch.trap.program import Failure, cookie_of
+from appswitch.peer.dialer import State
+from appswitch.peer.gateway_dialer import Declined, GatewayDialer
 from appswitch.trap.remote_connect import host_family
-from appswitch.trap.transports.attempt import Attempt
-from appswitch.trap.transports.egress import confirm
-from appswitch.trap.transports.remote import carry
-from appswitch.trap.waiting_calls import deadline_of
+from appswitch.trap.transports.background import BackgroundConnect
 
-#: Another gateway may fare better.
-_OF_THE_GATEWAY = (errno.ENETUNREACH, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.ENOBUFS, errno.EMFILE)
-#: Seconds for a gateway's own connect(), which the kernel gives up before.
-_OUTSIDE_TIMEOUT = 150.0
 _EVENTS = select.EPOLLOUT | select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET
-#: Seconds for which an outcome waits for a call that a signal has interrupted.
-_KEPT = 1.0
-
-Denied = Callable[[Attempt, str], None]
-"""Records a gateway's denial with its rule, and raises Failure."""
 
 
-def join(attempt: Attempt, destination: bytes, port: int, flow: Flow, denied: Denied) -> None:
-    held = attempt.worker.held.get(attempt.cookie)
-    if isinstance(held, _ByGateway) and held.again(attempt, (destination, port)):
-        return
-    if attempt.cookie in attempt.worker.held:
-        raise Failure(errno.EALREADY)
-    gateways = attempt.worker.egress_gateways.order()
-    if not gateways:
-        denied(attempt, NO_WAY_OUT)
-    source = attempt.source_name(attempt.program.identity.source_for(destination))
-    _ByGateway(attempt, gateways, Note(REMOTE, *source, destination, port), flow, denied)
+class GatewayConnect(GatewayDialer):
+    """The I/O of one connect(). `flow` and `began` are what `flows` is to show of it."""
 
+    def __init__(self, connect: BackgroundConnect, gateways: Sequence[Service], flow: Flow, began: int) -> None:
+        destination, port = connect.end.peer
+        super().__init__(connect.worker.hosts, [replace(row, vip=destination, port=port) for row in gateways])
+        self._connect, self._worker, self._flow, self._flow_began = connect, connect.worker, flow, began
+        self._sock: _socket.socket | None = None
+        self._handle, self._header_sent = 0, False
+        self._timer = Timer(self._worker.events, self._resume)
+        connect.abort, connect.veto = self._give_up, self._check_policy
 
-class _Declined(OSError):
-    """This gateway cannot take this connection, but is not at fault."""
-
-
-class _ByGateway(Dialer):
-    """One connect(), which tries one gateway after the other."""
-
-    def __init__(self, attempt: Attempt, gateways: list[Place], note: Note, flow: Flow, denied: Denied) -> None:
-        rows = [egress.row(gateway, note.server, note.server_port) for gateway in gateways]
-        super().__init__(attempt.worker.hosts, rows, LAST_TIMEOUT)
-        self._note, self._flow, self._denied = note, flow, denied
-        self._hurried = bool(attempt.describe() & os.O_NONBLOCK)
-        self._call_deadline = math.inf if self._hurried else deadline_of(attempt.sock, socket.SO_SNDTIMEO)
-        self._options = attempt.options()
-        attempt.keep_options(self._options)
-        self._worker, self._events = attempt.worker, attempt.worker.events
-        self._sock: socket.socket | None = None
-        self._handle, self._timer = 0, -1
-        self._outcome: tuple[int, str] | None = None
-        self._attempt = attempt.detach()
-        self._worker.held[attempt.cookie] = self
-        self._waiting = self._worker.park(attempt.program, attempt.call)
+    def start(self) -> None:
         self._enter(self.next())
-
-    def again(self, attempt: Attempt, target: tuple[bytes, int]) -> bool:
-        """The call was interrupted and is made again. False when it goes elsewhere; Failure when it still waits."""
-        if self._waiting.is_made():
-            raise Failure(errno.EALREADY)
-        if target != (self._note.server, self._note.server_port):
-            self._give_up()
-            return False
-        self._attempt.call, self._attempt.number = attempt.call, attempt.number
-        self._waiting = self._worker.park(attempt.program, attempt.call)
-        if self._outcome is not None:  # later: until then `attempt` has a copy of the socket that is to be replaced
-            outcome = self._outcome
-            self._within(0, lambda: self._finish(*outcome))
-        return True
-
-    def _enter(self, state: State) -> None:
-        if state is State.CONNECTING:
-            self._within(self.deadline - self._clock(), self._resume)
-        elif state is State.FAILED:
-            self._finish(self.code if self.code == errno.ENOBUFS else errno.ENETUNREACH)
-        else:
-            self._finish(self._reply.code, self._reply.rule)
 
     def _resume(self, _events: int = 0) -> None:
         self._enter(self.poll())
 
+    def _enter(self, state: State) -> None:
+        if state is State.CONNECTING:
+            self._timer.start(self.deadline - self._clock())
+            return
+        connect, sock = self._connect, self._detach()
+        code = self.reply.code if state is State.CONNECTED else self.program_error
+        if state is State.FAILED:
+            self._record(self._flow.ended(code)._replace(rule=self.failure))
+        elif self.reply.rule:
+            self._deny(self.reply.rule)
+        else:
+            if self.is_new_home:
+                self._worker.egress_gateways.choose(connect.program.number, connect.end.peer[0], self.row)
+            if code or not (code := self._check_policy()):
+                self._record(self._flow.ended(code))
+        if sock is not None and not code:
+            self._worker.counters.add("egress")
+            connect.succeed(sock)
+            return
+        if sock is not None:
+            tcp.reset(sock)
+        connect.fail(code)
+
     def _open(self) -> bool:
-        family = host_family(self._attempt.family, [self.row])
         try:
-            sock = self._sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-            if self._attempt.program.identity.uid != os.geteuid():
-                os.fchown(sock.fileno(), self._attempt.program.identity.uid, -1)
-            carry(self._options, sock)
+            sock = self._sock = self._connect.new_socket(host_family(self._connect.end.family, [self.row]))
         except OSError as error:
-            raise _Declined(errno.ENOBUFS, "no socket") from error
-        with suppress(OSError):  # the watch reports it
-            tcp.connect(sock, self.row.real)
+            raise Declined(errno.ENOBUFS, os.strerror(errno.ENOBUFS)) from error
+        tcp.connect(sock, self.row.real)
         self._header_sent = False
-        self._handle = self._events.watch(sock.fileno(), self._resume, _EVENTS)
+        self._handle = self._worker.events.watch(sock.fileno(), self._resume, _EVENTS)
         return False
 
     def _is_ready(self) -> bool:
@@ -128,92 +88,58 @@ class _ByGateway(Dialer):
             with suppress(BlockingIOError):
                 return self._read_reply(self._sock)
         elif tcp.is_connected(self._sock):
-            tcp.send_header(self._sock, self._header() + (egress.HURRIED if self._hurried else egress.PATIENT))
+            tcp.send_header(self._sock, self._header() + egress.PATIENT)
             self._header_sent = True
         return False
 
     def _header(self) -> bytes:
         if not self._hosts.reaches(self.row):
             raise ConnectionError("the cluster was left meanwhile")
-        who, note = self._attempt.program.identity, self._note
-        client, server = (note.client, note.client_port), (note.server, note.server_port)
-        return self._hosts.header(self.row, client, server, who.tags, self._worker.table.policy.access().party(who))
+        who, end = self._connect.program.identity, self._connect.end
+        return self._hosts.header(
+            self.row, end.local, end.peer, who.tags, self._worker.table.policy.access().party(who)
+        )
 
-    def _read_reply(self, sock: socket.socket) -> bool:
+    def _read_reply(self, sock: _socket.socket) -> bool:
         while data := sock.recv(egress.REPLY_MOST, socket.MSG_PEEK):
             if (reply := egress.read_reply(data)) is None:
                 return False
             sock.recv(reply.size)
-            if reply.code in _OF_THE_GATEWAY:
-                raise _Declined(reply.code, "declined by the gateway")
-            if reply.code != egress.HEARD:
-                self._reply = reply
+            if self.replied(reply):
                 return True
-            self.extend(egress.HURRIED_WAIT + CONNECT_TIMEOUT if self._hurried else _OUTSIDE_TIMEOUT)
-        raise ConnectionResetError
+        raise ConnectionResetError(errno.ECONNRESET, os.strerror(errno.ECONNRESET))
 
     def _abort(self, error: OSError) -> None:
         self._close()
-        if not isinstance(error, _Declined):
-            self._worker.egress_gateways.failed(Place(self.row.real, self.row.epoch))
+        if not isinstance(error, Declined):
             self._worker.counters.add("passed_over")
 
-    def _within(self, seconds: float, late: Callable[[], None]) -> None:
-        self._events.cancel(self._timer)
-        if self._outcome is None and time.monotonic() + seconds > self._call_deadline:
-            self._timer = self._events.call_at(self._call_deadline, lambda: self._finish(errno.ETIMEDOUT))
-        else:
-            self._timer = self._events.call_later(seconds, late)
-
-    def _finish(self, code: int, rule: str = "") -> None:
-        self._outcome = code, rule
-        self._unwatch()
-        if not self._waiting.is_made():
-            self._within(_KEPT, self._give_up)
-            return
-        del self._worker.held[self._attempt.cookie]
-        with self._attempt as attempt, self._waiting:
-            self._worker.handle(lambda *_: self._answer(code, rule), attempt.program, attempt.call)
-            self._close()
-
-    def _answer(self, code: int, rule: str) -> None:
-        attempt = self._attempt
-        if rule:
-            self._denied(attempt, rule)
-        # The policy may have changed meanwhile, and `--cut` cannot see a socket that the program does not have yet.
-        access, note = self._worker.table.policy.access(), self._note
-        verdict = access.verdict(access.party(attempt.program.identity), outsider(note.server), note.server_port, TCP)
-        if not verdict.allowed:
-            self._denied(attempt, verdict.rule)
-        attempt.record(self._flow.ended(code))
-        if code or self._sock is None:
-            raise Failure(code)
-        with closing(self._sock) as sock:
-            there = attempt.program.borrow(attempt.call, attempt.number)
-            replaced = cookie_of(there) != attempt.cookie
-            release(there)
-            if replaced:
-                raise Failure(errno.EBADF)
-            confirm(sock)
-            os.set_blocking(sock.fileno(), not attempt.dress(sock))
-            end = attempt.remember(cookie_of(sock), REMOTE, self._note, {}, in_progress=False)
-            attempt.exchange(sock)
-        self._worker.counters.add("egress")
-        end.in_progress = not attempt.program.reply(attempt.call)
-
     def _give_up(self) -> None:
-        del self._worker.held[self._attempt.cookie]
-        with self._attempt:
-            self._close()
+        self._close()
+        self._record(self._flow.abandoned())
 
-    def _unwatch(self) -> None:
-        self._events.cancel(self._timer)
-        if self._sock is not None and self._handle:
-            self._events.unwatch(self._sock, self._handle)
-        self._handle = 0
+    def _check_policy(self) -> int:
+        """The policy may have changed meanwhile, and `--cut` cannot see a socket that the program does not have yet."""
+        access, (destination, port) = self._worker.table.policy.access(), self._connect.end.peer
+        verdict = access.verdict(access.party(self._connect.program.identity), outsider(destination), port, TCP)
+        if not verdict.allowed:
+            self._deny(verdict.rule)
+        return 0 if verdict.allowed else errno.EACCES
+
+    def _deny(self, rule: str) -> None:
+        who, to = self._connect.program.identity, self._connect.end.peer
+        self._worker.flows.denied(who, OUTSIDE, to, rule, self._flow, self._flow_began)
+
+    def _record(self, flow: Flow) -> None:
+        self._worker.flows.add(flow, self._flow_began)
+
+    def _detach(self) -> _socket.socket | None:
+        sock, self._sock = self._sock, None
+        self._timer.cancel()
+        if sock is not None:
+            self._worker.events.unwatch(sock, self._handle)
+        return sock
 
     def _close(self) -> None:
-        self._unwatch()
-        if self._sock is not None:
-            self._sock.close()
-            self._sock = None
+        if (sock := self._detach()) is not None:
+            tcp.reset(sock)  # so that the gateway stops connecting

@@ -7,44 +7,40 @@ from __future__ import annotations
 import _socket
 import errno
 import fcntl
-import math
 import os
 import socket
 import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from socket import IPPROTO_IPV6, IPPROTO_TCP, SOCK_STREAM
+from functools import partial
+from socket import IPPROTO_TCP, SOCK_STREAM
 
 from appswitch.linux.seccomp import Call
-from appswitch.linux.view import release
+from appswitch.linux.timers import Timer
+from appswitch.model.resolve import Reach
 from appswitch.model.service import Service
 from appswitch.peer.dialer import CONNECT_TIMEOUT, State
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import has_failed, is_under_way
-from appswitch.table.ends import REMOTE, End, Options
+from appswitch.table.ends import REMOTE, End
+from appswitch.trap.holder import Holder
 from appswitch.trap.program import Borrowed, Failure, Program, cookie_of
 from appswitch.trap.remote_connect import RemoteConnect
-from appswitch.trap.sockets import set_again
+from appswitch.trap.sockets import carry
 from appswitch.trap.transports.attempt import Attempt
+from appswitch.trap.transports.background import BackgroundConnect
 from appswitch.trap.transports.egress import CONNECTED, confirm
-from appswitch.trap.transports.full_queue import Holder
 from appswitch.trap.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.worker import Worker
 
 _FASTOPEN_NO_COOKIE = 34
-#: Options of the program's that must not be on while the switch connects: the first would hold the SYN back until
-#: the program sends, the second would bar an IPv6 socket from a host that is reached by IPv4.
-_NOT_SET = {(IPPROTO_TCP, 30), (IPPROTO_IPV6, socket.IPV6_V6ONLY)}
-#: Seconds that a non-blocking connect() may be kept waiting where it must be (see _Held).
-_HELD_MOST = 3.0
+#: Seconds that getsockopt(SO_ERROR) may wait for the next instance. That covers a LAN, and stalls no event loop.
+FAILOVER_GRACE = 0.005
 
 
 def join(attempt: Attempt, rows: Sequence[Service], note: Note) -> None:
     """Connect to the first of these instances that can be had; Failure with the error of the last if none can now."""
     worker, program, call = attempt.worker, attempt.program, attempt.call
-    held = worker.held.get(attempt.cookie)
-    if isinstance(held, _Held) and held.again(attempt, note):
-        return
     client, server = (note.client, note.client_port), (note.server, note.server_port)
     party = worker.table.policy.access().party(program.identity)
     trial = RemoteConnect(worker.hosts, worker.counters, attempt.family, rows, client, server, party.tags, party)
@@ -67,15 +63,26 @@ def join(attempt: Attempt, rows: Sequence[Service], note: Note) -> None:
             raise Failure(trial.code)
         if trial.unsent:
             attempt.keep_options(options)
-            _Held(attempt, trial, new, note, nonblocking)
+            _BackgroundDial(BackgroundConnect.begin(attempt, note), trial, _copy(trial, new))
             return
         end = _give(attempt, trial, new, note, nonblocking)
         follow(worker, program, call, trial, new, end, nonblocking=nonblocking)
 
 
-def carry(options: Options, new: _socket.socket) -> None:
-    """Set a program's options on the host's socket."""
-    set_again(new, {key: value for key, value in options.items() if key not in _NOT_SET})
+def dial(connect: BackgroundConnect, reach: Reach, rows: Sequence[Service], began: int) -> None:
+    """As `join`, for a connect() that runs in the background already."""
+    worker, end = connect.worker, connect.end
+    party = worker.table.policy.access().party(connect.program.identity)
+    trial = RemoteConnect(worker.hosts, worker.counters, end.family, rows, end.local, end.peer, party.tags, party)
+    trial.recorder = partial(worker.flows.ended, end.program, reach, "remote", began)
+    try:
+        sock = connect.new_socket(trial.family)
+    except OSError:
+        connect.fail(errno.ENOBUFS)
+        return
+    sock.setsockopt(IPPROTO_TCP, _FASTOPEN_NO_COOKIE, 1)
+    trial.start(sock)
+    _BackgroundDial(connect, trial, sock)
 
 
 def follow(
@@ -90,7 +97,7 @@ def follow(
 ) -> None:
     """The program has the socket: answer the call or park it, and keep an eye on the connection if need be."""
     if (trial.more or (nonblocking and trial.to_be_looked_at())) and is_under_way(sock):
-        worker.remote_connects.add(end.cookie, trial, Holder(program, call, sock).copy)
+        worker.remote_connects.add(end.cookie, trial, Holder.of_call(program, call, sock).copy)
     if nonblocking:
         trial.record(0)  # nobody looks at it again, as a rule
         program.fail(call, errno.EINPROGRESS)
@@ -125,7 +132,7 @@ def _wait_or_answer(
             else:
                 _answer(program, call, trial, ours, end)
 
-        waiting = _wait(worker, program, call, trial, sock, done, bounded=False)
+        waiting = _wait(worker, program, call, trial, sock, done)
         waiting.until(deadline_of(sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)  # the connection goes on without it
     else:
         worker.remote_connects.forget(end.cookie)
@@ -150,11 +157,9 @@ def _wait(
     trial: RemoteConnect,
     sock: _socket.socket,
     done: Callable[[int, _socket.socket], None],
-    *,
-    bounded: bool,
 ) -> WaitingCall:
     """Park a call until a connect on a socket that the program has comes to an end. `done` gets the errno and a copy
-    of the socket. When the call is interrupted, the outcome is for whoever asks next. `bounded`: RemoteConnect.look.
+    of the socket. When the call is interrupted, the outcome is for whoever asks next.
     """
     ours = _copy(trial, sock)
     waiting = trial.waiting = worker.park(program, call)
@@ -162,7 +167,7 @@ def _wait(
 
     def look() -> None:
         nonlocal outcome
-        outcome = trial.look(ours, bounded=bounded)
+        outcome = trial.look(ours)
         if outcome is not None:
             worker.remote_connects.forget(cookie_of(ours))
             with closing(ours), waiting:
@@ -170,7 +175,7 @@ def _wait(
 
     waiting.at_end(lambda: ours.close() if outcome is None else None)
     waiting.watch(ours.fileno(), look, CONNECTED)
-    _look_when_silent(worker, trial, look, lambda: (trial.more or bounded) and waiting.is_made())
+    _look_when_silent(worker, trial, look, lambda: trial.more and waiting.is_made())
     return waiting
 
 
@@ -188,86 +193,38 @@ def _look_when_silent(
         worker.events.call_at(trial.began + CONNECT_TIMEOUT, tick)
 
 
-class _Held:
-    """A connect() whose header must go out before the program can send: it gets the socket only then.
+class _BackgroundDial:
+    """For a header that must go out before the program can send. Owns `sock`, on which `trial` has begun."""
 
-    So even a non-blocking connect() waits: for a round trip as a rule, for 3 s at most. When the call is cancelled
-    and not made again, the connection is given up.
-    """
-
-    def __init__(
-        self, attempt: Attempt, trial: RemoteConnect, new: _socket.socket, note: Note, nonblocking: bool
-    ) -> None:
-        self._trial = trial
-        self._note = note
-        self._nonblocking = nonblocking
-        worker = self._worker = attempt.worker
-        self._sock = _copy(trial, new)
-        self._attempt = attempt.detach()
-        worker.held[attempt.cookie] = self
-        self._handle = worker.events.watch(self._sock.fileno(), lambda _: self._look(), CONNECTED)
-        # The connection's deadline: it holds for all calls that ask for it, and when none does any more.
-        deadline = time.monotonic() + _HELD_MOST if nonblocking else deadline_of(new, socket.SO_SNDTIMEO)
-        self._timer = worker.events.call_at(deadline, self._expire) if deadline < math.inf else -1
-        self._park()
-
-    def _park(self) -> None:
-        waiting = self._waiting = self._worker.park(self._attempt.program, self._attempt.call)
-        _look_when_silent(self._worker, self._trial, self._look, lambda: self._trial.more and waiting.is_made())
-
-    def again(self, attempt: Attempt, note: Note) -> bool:
-        """The call was cancelled and is made again: it goes on waiting. False when it goes elsewhere.
-
-        Failure EALREADY when it was not cancelled: another thread makes it.
-        """
-        if self._waiting.is_made():
-            raise Failure(errno.EALREADY)
-        if (note.server, note.server_port) != self._trial.target:
-            self._end()
-            return False
-        self._attempt.call, self._attempt.number = attempt.call, attempt.number
-        self._park()
-        return True
+    def __init__(self, connect: BackgroundConnect, trial: RemoteConnect, sock: _socket.socket) -> None:
+        self._connect, self._trial, self._sock, self._events = connect, trial, sock, connect.worker.events
+        self._handle = self._events.watch(sock.fileno(), lambda _: self._look(), CONNECTED)
+        self._timer = Timer(self._events, self._look)
+        connect.abort = self._give_up
+        self._look()
 
     def _look(self) -> None:
-        if not self._waiting.is_made():
-            if not is_under_way(self._sock):
-                self._end()  # nobody to give it to
-            return
         outcome = self._trial.look(self._sock)
+        if outcome is None:
+            if self._trial.more:
+                self._timer.start(self._trial.deadline - time.monotonic())
+            return
+        self._stop()
         if outcome:
-            self._end()
-            self._waiting.answer(outcome)
-        elif outcome == 0:
-            self._stop()
-            with self._attempt as attempt, closing(self._sock), self._waiting:
-                self._worker.handle(lambda *_: self._hand_over(), attempt.program, attempt.call)
+            self._sock.close()
+            self._connect.fail(outcome)
+        else:
+            self._connect.worker.counters.add("remote")
+            self._connect.succeed(self._sock)
 
-    def _hand_over(self) -> None:
-        attempt = self._attempt
-        there = attempt.program.borrow(attempt.call, attempt.number)
-        try:
-            if cookie_of(there) != attempt.cookie:
-                raise Failure(errno.EBADF)  # another thread has put something else there
-        finally:
-            release(there)
-        end = _give(attempt, self._trial, self._sock, self._note, self._nonblocking)
-        _answer(attempt.program, attempt.call, self._trial, self._sock, end)
-
-    def _expire(self) -> None:
+    def _give_up(self) -> None:
         self._trial.record(errno.ETIMEDOUT)
-        self._end()
-        self._waiting.answer(errno.ETIMEDOUT if self._nonblocking else errno.EINPROGRESS)
-
-    def _end(self) -> None:
-        """Give it up."""
-        with self._attempt, closing(self._sock):
-            self._stop()
+        self._stop()
+        self._sock.close()
 
     def _stop(self) -> None:
-        del self._worker.held[self._attempt.cookie]
-        self._worker.events.cancel(self._timer)
-        self._worker.events.unwatch(self._sock, self._handle)
+        self._timer.cancel()
+        self._events.unwatch(self._sock, self._handle)
 
 
 # what a program asks of a socket that it has --------------------------------------------------------------
@@ -276,15 +233,22 @@ class _Held:
 def answer_error(worker: Worker, program: Program, call: Call, sock: Borrowed, answer: Callable[[int], None]) -> bool:
     """Answer getsockopt(SO_ERROR): an instance that failed is passed over before the program hears of it.
 
-    Then the call waits for the next one, for a bounded time. False when the kernel's own answer is right.
+    If the next one needs more than FAILOVER_GRACE, the answer is 0, and the program's first read or write waits for
+    the outcome. Returns False when the kernel's own answer is right.
     """
     cookie = cookie_of(sock)
     trial = worker.remote_connects.get(cookie)
     if trial is None or not trial.is_free():
         return False
 
-    def done(code: int, _: _socket.socket) -> None:
+    def done(code: int, _: object = None) -> None:
         worker.handle(lambda *_: answer(code), program, call)
+
+    def too_slow(*_: object) -> None:
+        trial.promised = True
+        if trial.more:
+            _move_to_background(worker, program, call, cookie, trial)
+        answer(0)
 
     ours = _copy(trial, sock)
     code = trial.code
@@ -295,7 +259,8 @@ def answer_error(worker: Worker, program: Program, call: Call, sock: Borrowed, a
                 return False
             outcome = trial.look(ours)
             if outcome is None:
-                _wait(worker, program, call, trial, ours, done, bounded=True)
+                waiting = _wait(worker, program, call, trial, ours, done)
+                waiting.until(time.monotonic() + FAILOVER_GRACE, partial(worker.handle, too_slow, program, call))
                 return True
             code = outcome
     finally:
@@ -303,6 +268,17 @@ def answer_error(worker: Worker, program: Program, call: Call, sock: Borrowed, a
     worker.remote_connects.forget(cookie)
     answer(code)
     return True
+
+
+def _move_to_background(worker: Worker, program: Program, call: Call, cookie: int, trial: RemoteConnect) -> None:
+    """The program is about to use its socket, and would see the errors of further failovers on it."""
+    with Attempt(worker, program, call, program.borrow(call, call.a0)) as attempt:
+        if attempt.examine() and attempt.cookie == cookie and (end := attempt.used) is not None:
+            connect = BackgroundConnect.install(attempt, Note(REMOTE, *end.local, *end.peer))
+            connect.promised = True
+            worker.remote_connects.forget(cookie)
+            worker.ends.forget(cookie)
+            _BackgroundDial(connect, trial, _copy(trial, attempt.sock))
 
 
 def _copy(trial: RemoteConnect, sock: _socket.socket) -> _socket.socket:

@@ -1,0 +1,97 @@
+"""Failover between egress gateways, on top of `dialer`. No sockets and no timers here either.
+
+A gateway with a dead uplink and a silent destination look alike: the gateway acknowledges the request, and then
+nothing comes. So such gateways are tried again in rounds, each twice as long as the one before, and they count as
+failed only if another one reaches the destination at its first try.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import time
+from collections.abc import Callable, Iterable
+
+from appswitch.header import egress
+from appswitch.model.gateway import NO_WAY_OUT
+from appswitch.model.service import Service
+from appswitch.peer.dialer import CONNECT_TIMEOUT, LAST_TIMEOUT, Dialer
+from appswitch.peer.egress_gateways import THIS_HOST
+from appswitch.peer.hosts import Hosts
+
+#: Seconds for a destination. Linux gives up after 127 s by default (tcp_syn_retries).
+DESTINATION_TIMEOUT = 150.0
+#: Seconds after which a lost SYN is sent again (RFC 6298, 2.1).
+_SYN_RETRY = 1.0
+_NO_ROUTE = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EAFNOSUPPORT)
+_OVERLOADED = (errno.EADDRNOTAVAIL, errno.ENOBUFS, errno.EMFILE, errno.ENFILE)
+
+
+class Declined(OSError):
+    """This gateway works, but cannot take this connection."""
+
+
+class GatewayDialer(Dialer):
+    """CONNECTED means that a gateway has sent its final `reply`, which may be the destination's refusal."""
+
+    reply: egress.Reply
+
+    def __init__(self, hosts: Hosts, rows: Iterable[Service], clock: Callable[[], float] = time.monotonic) -> None:
+        super().__init__(hosts, rows, LAST_TIMEOUT, clock)
+        #: After FAILED: the errno for the program, and the cause in words.
+        self.program_error, self.failure = errno.ENETUNREACH, NO_WAY_OUT
+        #: After CONNECTED: whether the program is to use this gateway from now on.
+        self.is_new_home = False
+        self._give_up_at = clock() + DESTINATION_TIMEOUT
+        self._acknowledged_at: float | None = None
+        self._suspects: list[Service] = []
+        self._overloaded = False
+
+    def replied(self, reply: egress.Reply) -> bool:
+        """Whether this reply of the current gateway is final. Raises Declined to fail over."""
+        now = self._clock()
+        if reply.code == egress.HEARD:
+            self._acknowledged_at = now
+            timeout = CONNECT_TIMEOUT * 2 ** self._suspects.count(self.row) if self.more else DESTINATION_TIMEOUT
+            self.extend(min(timeout, self._give_up_at - now))
+            return False
+        if reply.code in _NO_ROUTE or reply.code in _OVERLOADED:
+            raise Declined(reply.code, os.strerror(reply.code))
+        self.reply = reply
+        answered = reply.code in (0, errno.ECONNREFUSED) and now - (self._acknowledged_at or now) < _SYN_RETRY
+        conclusive = answered and self.row not in self._suspects
+        for row in self._suspects if conclusive else ():
+            self._hosts.failed(row, errno.EHOSTUNREACH, now)
+        self.is_new_home = not self._overloaded and (conclusive or not self._suspects)
+        return True
+
+    def _begin(self, row: Service) -> None:
+        self._acknowledged_at = None
+        super()._begin(row)
+
+    def _timed_out(self) -> None:
+        if self._acknowledged_at is None:
+            super()._timed_out()
+            return
+        self._suspects.append(self.row)
+        if self._clock() < self._give_up_at:
+            self._rows.append(self.row)
+        else:
+            self._rows.clear()
+
+    def _failed(self, error: OSError) -> None:
+        code = error.errno or errno.ECONNREFUSED
+        if isinstance(error, Declined):
+            self._overloaded |= code in _OVERLOADED
+            self.program_error = errno.ENOBUFS if code in _OVERLOADED else code
+            self.failure = f"gateway {self._name()}: {os.strerror(code)}"
+            self._abort(error)
+            return
+        if self._acknowledged_at is not None and code == errno.ETIMEDOUT:
+            self.program_error, self.failure = code, os.strerror(code)
+        else:
+            self.failure = f"cannot reach gateway {self._name()}: {os.strerror(code)}"
+        super()._failed(error)
+
+    def _name(self) -> str:
+        return self._hosts.node.host if self.row.host == THIS_HOST else self.row.host

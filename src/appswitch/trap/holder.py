@@ -1,0 +1,58 @@
+"""Finds a socket that a program has, outside of any trapped call.
+
+The worker keeps no copy of such a socket: that would hide the program's close() from its peer and from its epolls.
+"""
+
+from __future__ import annotations
+
+import _socket
+import os
+from collections.abc import Callable
+
+from appswitch.linux import pidfd, procfs
+from appswitch.linux.seccomp import Call
+from appswitch.trap.program import Program, as_int
+
+
+class Holder:
+    """`namespace` and `inode` name the program's network namespace and the socket.
+
+    `places`: where to look first, each a process or thread and a descriptor number.
+    """
+
+    def __init__(self, namespace: int, inode: int, *places: tuple[int, int]) -> None:
+        self._namespace, self._inode, self._places = namespace, inode, places
+
+    @classmethod
+    def of_call(cls, program: Program, call: Call, sock: _socket.socket) -> Holder:
+        """For a socket that is put at the number of the call's first argument."""
+        number, inode = as_int(call.a0), os.fstat(sock.fileno()).st_ino
+        return cls(procfs.network_namespace(call.tid), inode, (program.group(call.tid), number), (call.tid, number))
+
+    def copy(self, may_exist: Callable[[], bool] = lambda: True) -> int:
+        """A new descriptor, or -1 if the program has closed it. `may_exist` can spare a search of all processes."""
+        for place in self._places:
+            if (fd := self._copy(*place)) >= 0:
+                return fd
+        for pid in procfs.processes() if may_exist() else ():
+            if procfs.network_namespace(pid) == self._namespace:
+                for number in procfs.descriptors_of_kind(pid, f"socket:[{self._inode}]"):
+                    if (fd := self._copy(pid, number)) >= 0:
+                        self._places = ((pid, number),)
+                        return fd
+        return -1
+
+    def _copy(self, pid: int, number: int) -> int:
+        # The number may be any file by now, and closing some kinds (FUSE, NFS) blocks: look before taking a copy.
+        try:
+            if os.readlink(f"/proc/{pid}/fd/{number}") != f"socket:[{self._inode}]":
+                return -1
+        except PermissionError:
+            pass  # a process that is not dumpable; pidfd_getfd(2) still works
+        except OSError:
+            return -1
+        fd = pidfd.copy_of(pid, number)
+        if fd >= 0 and os.fstat(fd).st_ino != self._inode:
+            os.close(fd)
+            return -1
+        return fd

@@ -1,0 +1,302 @@
+"""A connect() that the worker completes on a socket of its own, while the program holds a `linux.placeholder`.
+
+    PENDING ──succeed──> READY ──the program asks for the result──> it gets the real socket
+       │ fail              └────it writes, or does not ask────────> the gateway process splices the two
+       └──> FAILED: poll reports an error, and SO_ERROR or the next connect() gives the errno
+
+A descriptor can be replaced only during a trapped call. A blocking connect() is one, and so are the two ways to ask
+for the result of a non-blocking one: getsockopt(SO_ERROR), and another connect().
+"""
+
+from __future__ import annotations
+
+import _socket
+import errno
+import fcntl
+import os
+import select
+import socket
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
+from enum import Enum, auto
+from functools import partial
+
+from appswitch.channel import messages
+from appswitch.linux import placeholder
+from appswitch.linux.seccomp import Call
+from appswitch.linux.timers import Timer
+from appswitch.peer import handoff, tcp
+from appswitch.peer.handoff import Note
+from appswitch.table.ends import REMOTE, End
+from appswitch.trap.holder import Holder
+from appswitch.trap.program import Failure, Program, cookie_of
+from appswitch.trap.sockets import carry
+from appswitch.trap.transports.attempt import Attempt
+from appswitch.trap.transports.egress import CONNECTED, confirm
+from appswitch.trap.waiting_calls import WaitingCall, deadline_of
+from appswitch.trap.worker import Worker
+
+#: Seconds between checks whether the program still waits: close() is not trapped.
+CHECK_INTERVAL = 0.25
+#: Seconds that the program has to ask for the result: if the peer has sent something, and otherwise.
+ASK_TIMEOUT_WITH_DATA, ASK_TIMEOUT = 0.1, 2.0
+#: Seconds for which the errno of a failure is kept. After that the kernel reports ECONNRESET.
+ERROR_LIFETIME = 60.0
+
+
+class State(Enum):
+    PENDING = auto()
+    READY = auto()
+    FAILED = auto()
+    CLOSED = auto()
+
+
+class BackgroundConnect:
+    """Owns `peer`. Whoever does the connecting sets `abort`, and ends with one call of `succeed` or `fail`."""
+
+    def __init__(
+        self, worker: Worker, program: Program, end: End, holder: Holder, port: int, peer: _socket.socket
+    ) -> None:
+        self.worker, self.program, self.end = worker, program, end
+        self.state = State.PENDING
+        #: Called if the program gives up first.
+        self.abort: Callable[[], object] = lambda: None
+        #: Called before the program gets the real socket. An errno makes the connect fail after all.
+        self.veto: Callable[[], int] = lambda: 0
+        #: SO_ERROR has reported success already.
+        self.promised = False
+        self._holder, self._port, self._peer = holder, port, peer
+        self._real: _socket.socket | None = None
+        self._waiting: list[WaitingCall] = []
+        self._code = self._handle = 0
+        self._ready_since = 0.0
+        self._timer = Timer(worker.events, self._on_timer)
+        self._timer.start(CHECK_INTERVAL)
+        worker.background[end.cookie] = self
+
+    @classmethod
+    def begin(cls, attempt: Attempt, note: Note) -> BackgroundConnect:
+        """Put a placeholder into the caller of connect(), and answer EINPROGRESS or park the call."""
+        deadline = deadline_of(attempt.sock, socket.SO_SNDTIMEO)
+        self = cls.install(attempt, note)
+        if attempt.describe() & os.O_NONBLOCK:
+            attempt.program.fail(attempt.call, errno.EINPROGRESS)
+        else:
+            self._park(attempt.program, attempt.call, deadline)
+        return self
+
+    @classmethod
+    def install(cls, attempt: Attempt, note: Note) -> BackgroundConnect:
+        """Put a placeholder into the caller, and leave the call unanswered."""
+        worker, program, call = attempt.worker, attempt.program, attempt.call
+        with ExitStack() as on_failure, closing(_socket.socket(attempt.family, socket.SOCK_STREAM)) as sock:
+            peer = on_failure.enter_context(closing(placeholder.new_peer()))
+            nonblocking, options = attempt.dress(sock), attempt.options()
+            on_failure.callback(attempt.keep_options, options)
+            carry(options, sock)
+            fcntl.fcntl(sock, fcntl.F_SETFL, os.O_NONBLOCK)
+            placeholder.begin(sock, peer)
+            if not nonblocking:
+                fcntl.fcntl(sock, fcntl.F_SETFL, 0)
+            end = attempt.remember(cookie_of(sock), REMOTE, note._replace(kind=REMOTE), options, in_progress=False)
+            on_failure.callback(worker.ends.forget, end.cookie)
+            holder = Holder.of_call(program, call, sock)
+            try:
+                attempt.exchange(sock)
+            except OSError:
+                # A signal can cancel the call after the descriptor was replaced. Then the connect goes on.
+                if (fd := holder.copy(lambda: False)) < 0:
+                    raise
+                os.close(fd)
+            on_failure.pop_all()
+            return cls(worker, program, end, holder, sock.getsockname()[1], peer)
+
+    def new_socket(self, family: int) -> _socket.socket:
+        """A non-blocking socket of the host's, with the program's user and options. Raises OSError."""
+        with ExitStack() as on_failure:
+            sock = on_failure.enter_context(closing(_socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)))
+            if self.program.identity.uid != os.geteuid():
+                os.fchown(sock.fileno(), self.program.identity.uid, -1)  # for rules that go by a socket's user
+            carry(self.end.options, sock)
+            on_failure.pop_all()
+        return sock
+
+    # The outcome
+
+    def succeed(self, real: _socket.socket) -> None:
+        """Takes ownership of `real`, which is connected and carries nothing but the program's data from here on."""
+        self._real, self.abort = real, lambda: None
+        if code := self.veto():
+            self.fail(code)
+            return
+        if (sock := self._copy()) is None:
+            self.close()
+            return
+        with closing(sock):
+            try:
+                if not tcp.is_under_way(sock):
+                    raise ConnectionAbortedError  # timed out, shut down, or cut by a policy
+                tcp.reset_when_lost(self._peer)  # if this worker dies, the program must not see a clean end
+                placeholder.connect(sock, self._peer)
+            except OSError:
+                placeholder.fail(sock)
+                self.close()
+                return
+        self.state, self._ready_since = State.READY, time.monotonic()
+        self._timer.start(ASK_TIMEOUT_WITH_DATA)
+        if self._waiting:
+            self._watch_peer(self._resume_calls, CONNECTED)
+        else:
+            self._watch_peer(self.splice, select.EPOLLIN | select.EPOLLRDHUP)
+
+    def fail(self, code: int) -> None:
+        self._release()
+        self.state, self._code = State.FAILED, code
+        self._timer.start(ERROR_LIFETIME)
+        if (sock := self._copy()) is None:
+            self.close()
+            return
+        with closing(sock):
+            placeholder.fail(sock)
+        self._resume_calls()
+
+    def splice(self) -> None:
+        """Leave the placeholder with the program for good, if the connection is ready."""
+        if self.state is not State.READY or self._real is None:
+            return
+        if handoff.poll_now(self._peer.fileno()) & select.POLLRDHUP and not _has_data(self._peer):
+            if (sock := self._copy()) is None:  # only a check whether the port is open
+                self.close(reset=False)
+                return
+            sock.close()
+        if self.veto():
+            self.close()
+            return
+        assert self.worker.splices is not None
+        self.worker.splices.tell(messages.Splice(self._peer.fileno(), self._real.fileno()))
+        self.worker.counters.add("spliced")
+        self.close(reset=False)
+
+    def close(self, *, reset: bool = True) -> None:
+        """Forget it. Calls that still wait get what the kernel has to say."""
+        if self.state is State.CLOSED:
+            return
+        if self.state is State.PENDING:
+            self.abort()
+        self._release(reset=reset)
+        self.state = State.CLOSED
+        self._timer.cancel()
+        del self.worker.background[self.end.cookie]
+        self._resume_calls()
+
+    # The program's calls on the placeholder
+
+    def pending_error(self, attempt: Attempt) -> int:
+        """The value of SO_ERROR."""
+        if self.state is State.READY and self._hand_over(attempt):
+            return 0
+        code = attempt.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        if code and self.state is State.FAILED:
+            code = self._code
+        if code:
+            self.close()
+        return int(code)
+
+    def connect_again(self, attempt: Attempt) -> bool:
+        """Answer or park another connect(). Returns False if the socket's own state gives the answer."""
+        program, call, sock = attempt.program, attempt.call, attempt.sock
+        if self.state is State.PENDING and tcp.is_under_way(sock):
+            if fcntl.fcntl(sock.fileno(), fcntl.F_GETFL) & os.O_NONBLOCK:
+                raise Failure(errno.EALREADY)
+            self._park(program, call, deadline_of(sock, socket.SO_SNDTIMEO))
+            return True
+        if self.state is State.READY and (end := self._hand_over(attempt, connects=True)):
+            end.in_progress = not program.reply(call)
+            return True
+        code = self._code if self.state is State.FAILED else sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        self.close()
+        if code:
+            tcp.disconnect(sock)
+            raise Failure(code)
+        return False
+
+    def _hand_over(self, attempt: Attempt, *, connects: bool = False) -> End | None:
+        """Replace the placeholder by the real socket, and return its end; None if it is too late for that."""
+        real, old = self._real, self.end
+        assert real is not None
+        if handoff.poll_now(self._peer.fileno()):
+            self.splice()  # the program has used the placeholder
+            return None
+        if code := self.veto():
+            self.fail(code)
+            return None
+        attempt.family, attempt.used = old.family, None
+        carry(attempt.program.touched_options(old.cookie, attempt.sock), real)
+        fcntl.fcntl(real, fcntl.F_SETFL, 0)
+        attempt.dress(real)
+        if connects:
+            confirm(real)
+        end = attempt.remember(cookie_of(real), REMOTE, Note(REMOTE, *old.local, *old.peer), {}, in_progress=False)
+        attempt.exchange(real)
+        self.close(reset=False)
+        return end
+
+    def _park(self, program: Program, call: Call, deadline: float) -> None:
+        waiting = self.worker.park(program, call)
+        waiting.until(deadline, errno.EINPROGRESS)
+        waiting.at_end(lambda: self._waiting.remove(waiting))
+        self._waiting.append(waiting)
+
+    def _resume_calls(self) -> None:
+        for waiting in self._waiting.copy():
+            waiting.resume(partial(self.worker.handle, self._resume, waiting.program, waiting.call))
+        if self.state is State.READY:  # a signal has interrupted them
+            self._watch_peer(self.splice, select.EPOLLIN | select.EPOLLRDHUP)
+
+    def _resume(self, worker: Worker, program: Program, call: Call) -> None:
+        with Attempt(worker, program, call, program.borrow(call, call.a0)) as attempt:
+            if cookie_of(attempt.sock) != self.end.cookie:
+                raise Failure(errno.EBADF)  # another thread has put something else there
+            if not self.connect_again(attempt):
+                if tcp.has_failed(attempt.sock) or tcp.is_under_way(attempt.sock):
+                    raise Failure(errno.ECONNABORTED)
+                program.reply(call)
+
+    # Resources
+
+    def _on_timer(self) -> None:
+        if self.state is State.READY:
+            assert self._real is not None
+            if handoff.poll_now(self._real.fileno()) or time.monotonic() > self._ready_since + ASK_TIMEOUT:
+                self.splice()
+            else:
+                self._timer.start(ASK_TIMEOUT_WITH_DATA)
+            return
+        if self.state is State.PENDING and (sock := self._copy()) is not None:
+            with closing(sock):
+                if tcp.is_under_way(sock):
+                    self._timer.start(CHECK_INTERVAL)
+                    return
+        self.close()
+
+    def _copy(self) -> _socket.socket | None:
+        fd = self._holder.copy(partial(placeholder.is_port_in_use, self._port))
+        return None if fd < 0 else _socket.socket(self.end.family, socket.SOCK_STREAM, 0, fd)
+
+    def _watch_peer(self, callback: Callable[[], object], events: int) -> None:
+        self.worker.events.unwatch(self._peer, self._handle)
+        self._handle = self.worker.events.watch(self._peer.fileno(), lambda _: callback(), events)
+
+    def _release(self, *, reset: bool = True) -> None:
+        self.worker.events.unwatch(self._peer, self._handle)
+        self._peer.close()
+        if self._real is not None:
+            (tcp.reset if reset else _socket.socket.close)(self._real)
+            self._real = None
+
+
+def _has_data(sock: _socket.socket) -> bool:
+    with suppress(OSError):
+        return bool(sock.recv(1, socket.MSG_PEEK))
+    return False
