@@ -177,7 +177,7 @@ bench-containers: dev ## Measure Docker's bridge beside AppSwitch (as root); wri
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.containers $(BENCH_ARGS)
 
 bench-gateway: core ## Measure a gateway beside HAProxy (as root); writes docs/gateway-benchmarks.md
-	@tools/debian-packages.sh haproxy iperf iproute2 nginx-light wrk >/dev/null
+	@tools/debian-packages.sh haproxy iperf iproute2 iptables nginx-light wrk >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.gateway $(BENCH_ARGS)
 
 bench-policy: core ## Measure what the number of rules costs a connect

@@ -16,7 +16,8 @@ from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 
-from gateway.edge import Edge
+from gateway.edge import OUTSIDE4, Edge
+from support.delay import slow_link
 from support.modes import MYSELF
 from support.program import wait_until
 
@@ -41,6 +42,23 @@ defaults
   timeout connect 10s
   timeout client 10m
   timeout server 10m
+"""
+_CONNECTS = """
+import asyncio, socket, sys, time
+async def main():
+    await asyncio.open_connection(sys.argv[1], int(sys.argv[2]))
+    began = time.monotonic()
+    await asyncio.gather(*(asyncio.open_connection(sys.argv[1], int(sys.argv[2])) for _ in range(int(sys.argv[3]))))
+    print((time.monotonic() - began) * 1000, max(calls) * 1000)
+class Timed(socket.socket):
+    def connect(self, address):
+        began = time.monotonic()
+        try:
+            super().connect(address)
+        finally:
+            calls.append(time.monotonic() - began)
+calls, socket.socket = [], Timed
+asyncio.run(main())
 """
 _DESCRIPTORS = min(1 << 16, resource.getrlimit(resource.RLIMIT_NOFILE)[1])
 #: Each connection takes two descriptors.
@@ -116,6 +134,24 @@ class Way:
         return found
 
 
+def _measure_egress(lab: Lab, edge: Edge) -> None:
+    def connects(variant: str, cell: str) -> float:
+        native = variant == report.NATIVE
+        place, address = (edge.g1.namespace, edge.g1.address) if native else (edge.outside, OUTSIDE4)
+        with place.call(lambda: socket.create_server((address, 0), backlog=1024)) as server:
+            words = [sys.executable, "-c", _CONNECTS, address, str(server.getsockname()[1]), str(report.CONNECTS)]
+            if native:
+                said = edge.a.namespace.do(*words)
+            else:
+                said = edge.a.check(words, options=["--egress", "gateway"], status=0).stdout
+        return float(said.split()[cell == report.STALL])
+
+    variants = {name: partial(connects, name) for name in (report.NATIVE, report.BY_GATEWAY)}
+    with slow_link(edge.a.namespace, report.ROUND_TRIP):
+        cells = report.ALL_CONNECTED, report.STALL
+        lab.alternate(report.EGRESS, cells, variants, partial(lab.results.put, report.EGRESS))
+
+
 def measure(lab: Lab, cases: Sequence[str]) -> None:
     if os.geteuid() != 0:
         raise Unavailable("network namespaces need root: run this with sudo")
@@ -124,12 +160,14 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
         with closing(Edge(lambda _: Path(sys.executable).with_name("appswitch"))) as edge, ExitStack() as stack:
             for host in edge:
                 host.namespace.sysctl("net/ipv4/tcp_max_tw_buckets", 0)  # or one run would use the next one's ports up
-            edge.begin(g1=("--gateway", _GATEWAY), a=())
+            edge.begin(g1=("--gateway", _GATEWAY, "--egress-gateway"), a=())
             edge.b.up("--join", edge.token, env={"APPSWITCH_WITHOUT": "core"})
             ways = {name: Way(lab, edge, stack, name, 8000 + 2 * index) for index, name in enumerate(report.VARIANTS)}
             if report.SPEED in cases:
                 variants = {name: way.speed for name, way in ways.items()}
                 lab.alternate(report.SPEED, report.CELLS, variants, partial(lab.results.put, report.SPEED))
+            if report.EGRESS in cases:
+                _measure_egress(lab, edge)
             for name in (report.HAPROXY, report.GATEWAY) if report.MEMORY in cases else ():
                 for count, size in zip(_COUNTS, ways[name].memory(), strict=True):
                     lab.results.put(report.MEMORY, str(count), name, [size])
@@ -138,4 +176,4 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
 
 
 if __name__ == "__main__":
-    sys.exit(page.main(page.Page(report.NAME, [report.SPEED, report.MEMORY], measure, report.files)))
+    sys.exit(page.main(page.Page(report.NAME, [report.SPEED, report.EGRESS, report.MEMORY], measure, report.files)))

@@ -151,6 +151,7 @@ class Member(TypedDict):
     services: int | None
     programs: int | None
     own: bool
+    drained: Annotated[bool, "By `drain --host`. Hosts of version 0.2.0 do not report it."]
     standby: Annotated[bool, "Its switch went down while programs ran; the next one adopts them."]
     version: str | None
     kind: Annotated[str, "switch or serf."]

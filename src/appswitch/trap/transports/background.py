@@ -237,6 +237,7 @@ class BackgroundConnect:
         attempt.dress(real)
         if connects:
             confirm(real)
+        self.worker.ends.forget(cookie_of(real))  # the program may have had it before the placeholder
         end = attempt.remember(cookie_of(real), REMOTE, Note(REMOTE, *old.local, *old.peer), {}, in_progress=False)
         attempt.exchange(real)
         self.close(reset=False)

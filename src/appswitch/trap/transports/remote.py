@@ -277,7 +277,6 @@ def _move_to_background(worker: Worker, program: Program, call: Call, cookie: in
             connect = BackgroundConnect.install(attempt, Note(REMOTE, *end.local, *end.peer))
             connect.promised = True
             worker.remote_connects.forget(cookie)
-            worker.ends.forget(cookie)
             _BackgroundDial(connect, trial, _copy(trial, attempt.sock))
 
 
