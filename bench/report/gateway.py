@@ -49,7 +49,8 @@ are namespaces of one machine, and share its processors. The compiled core works
 
 ## Egress over a slow link
 An asyncio program opens {CONNECTS} connections at once. The link between its host and the gateway has a round trip of
-{ROUND_TRIP * 1000:.0f} ms, and the destination is next to the gateway. A connect through a gateway takes two round trips.
+{ROUND_TRIP * 1000:.0f} ms, and the destination is next to the gateway.
+A connect through a gateway takes two round trips.
 
 {table(["", ALL_CONNECTED, STALL], egress)}
 
