@@ -58,8 +58,10 @@ class Arrivals:
             worker.is_short(error)
             worker.listeners.real_ports.pause(listener)
 
-    def admit(self, worker: Worker, listener: Listener, sock: _socket.socket, address: tuple[str, int]) -> None:
-        """Begin with a connection; it is ours from now on."""
+    def admit(
+        self, worker: Worker, listener: Listener, sock: _socket.socket, address: tuple[str, int], received: bytes = b""
+    ) -> None:
+        """Begin with a connection; it is ours from now on. `received`: what a previous worker read of its header."""
         if worker.hosts.ring is None:
             real_port.turn_away(worker.counters, listener, sock, address)
             return
@@ -68,7 +70,7 @@ class Arrivals:
             return
         parse, rejected = partial(_verify, worker, listener), partial(_log_rejection, listener, address)
         authorize = partial(self._authorize, worker, listener, sock, address)
-        self.headers.read(Inbound(worker, sock, parse, authorize, rejected, listener.cookie))
+        self.headers.read(Inbound(worker, sock, parse, authorize, rejected, listener.cookie, received))
 
     def _authorize(
         self, worker: Worker, listener: Listener, sock: _socket.socket, address: tuple[str, int], header: Header | None

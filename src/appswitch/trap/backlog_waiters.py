@@ -21,12 +21,12 @@ class BacklogWaiters:
         self._events = events
         self._waiting: Final[dict[int, dict[int, Callable[[], None]]]] = {}
         self._order = itertools.count()
-        #: The server's program and the note of each connection that waits, by our descriptor of the server's end.
-        self.held: Final[dict[int, tuple[int, Note]]] = {}
+        #: The instance and the note of each connection that waits, by our descriptor of the server's end.
+        self.held: Final[dict[int, tuple[Service, Note]]] = {}
 
     def hold(self, row: Service, end: int, note: Note, callback: Callable[[], None]) -> None:
         """Like `when`, for a connection that exists already. `end` must stay open until the callback."""
-        self.held[end] = row.program, note
+        self.held[end] = row, note
 
         def release() -> None:
             del self.held[end]

@@ -28,7 +28,7 @@ from appswitch.model.container import NOBODY
 from appswitch.model.node import Node
 from appswitch.table.counters import Counters
 from appswitch.table.ends import RESERVED, TCP
-from appswitch.trap import accepted_sockets, core, core_support, inheritance, waiting_calls
+from appswitch.trap import accepted_sockets, core, core_support, handover, inheritance, waiting_calls
 from appswitch.trap.calls import HANDLERS, reconnect
 from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.generators.seccomp import SeccompGenerator
@@ -62,7 +62,7 @@ class Loop:
     def __init__(self, supervisor: SupervisorLink, settings: WorkerSettings) -> None:
         self._supervisor = supervisor
         reactions = ListenerReactions()
-        self._ingress = reactions.published
+        self._ingress, self._arrivals = reactions.published, reactions.arrivals
         if core.why_not() is None:
             from appswitch.trap import _core
 
@@ -91,6 +91,7 @@ class Loop:
     def _exit(self) -> NoReturn:
         for connect in list(self._worker.background.values()):
             self._events.guard(connect.splice)  # the next worker recovers only those that are still pending
+        self._events.guard(handover.save, self._worker, self._supervisor, self._arrivals, self._ingress)
         os._exit(0)
 
     def run(self) -> NoReturn:
@@ -196,9 +197,12 @@ class Loop:
         """After a predecessor's death: its listeners from the table, and its unanswered calls made again."""
         kept = self._kept.pop(program.number, {})
         self._recover_ends(program, kept)
+        undelivered = handover.take(self._supervisor, kept)
         self._worker.listeners.recover(program, kept)
         retag(self._worker, program, program.identity.tags)  # it may have died before it heard of new ones
         self._events.guard(reconnect.recover, self._worker, program, self._placeholders)
+        for fd, data in undelivered:
+            self._events.guard(handover.resume, self._worker, self._arrivals, fd, data)
         self._make_again(self._worker.pending.left_over())
         if program.generator.has_unanswered():
             # one that could not even be listed any more

@@ -18,6 +18,7 @@ import errno
 import logging
 import os
 import socket
+from collections.abc import Iterator
 from socket import SO_REUSEADDR, SOL_SOCKET
 
 from appswitch.linux.sockopt import SO_ACCEPTCONN
@@ -52,11 +53,11 @@ Taken = tuple[_socket.socket, str, int]
 class PublishedPort:
     """A published port, shared by this worker's programs that publish it; `handle` is not 0 while it is watched.
 
-    `held`: a connection that was taken when every queue was full. `only`: the program in whose engine's namespace the
-    port is; 0 for one of the host's.
+    `held`: a connection that was taken when every queue was full; `held_for`: an instance of this worker that may get
+    it. `only`: the program in whose engine's namespace the port is; 0 for one of the host's.
     """
 
-    __slots__ = ("handle", "held", "only", "place", "programs", "seen", "sock", "takers", "vip")
+    __slots__ = ("handle", "held", "held_for", "only", "place", "programs", "seen", "sock", "takers", "vip")
 
     def __init__(self, place: Place, vip: bytes, fd: int, only: int = 0) -> None:
         self.place, self.vip, self.only = place, vip, only
@@ -64,6 +65,7 @@ class PublishedPort:
         self.programs: set[int] = set()
         self.handle = 0
         self.held: Taken | None = None
+        self.held_for: tuple[Service, Note] | None = None
         self.seen = -1
         self.takers: list[Service] = []
 
@@ -102,6 +104,12 @@ class PublishedPorts:
             gate.programs.discard(program.number)
             if not gate.programs:
                 self._close(worker, gate)
+
+    def held(self) -> Iterator[tuple[int, Service, Note]]:
+        """The descriptors of the connections that wait for room."""
+        for gate in self._gates.values():
+            if gate.held and gate.held_for:
+                yield gate.held[0].fileno(), *gate.held_for
 
     def _close(self, worker: Worker, gate: PublishedPort) -> None:
         del self._gates[gate.vip, gate.place, gate.only]
@@ -220,6 +228,7 @@ class PublishedPorts:
         sock, host, port = taken
         client = pack(host)
         full: Service | None = None
+        gate.held_for = None
         takers = self._takers(worker, gate)
         if takers and not (takers := worker.flows.admit_outsider(client, takers)):
             reset(sock)
@@ -234,6 +243,8 @@ class PublishedPorts:
                 _bring(worker, row, sock, note)
             except BlockingIOError:
                 full = full or row
+                if worker.listeners.get(row.cookie):
+                    gate.held_for = row, note
             except OSError:
                 worker.listeners.refused(row)
                 worker.counters.add("passed_over")

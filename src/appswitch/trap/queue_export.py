@@ -104,7 +104,7 @@ class QueueExport:
         try:
             if flags & socket.MSG_CTRUNC:
                 return
-            held = ((fd, *rest) for fd, rest in self._worker.backlog_waiters.held.items())
+            held = ((fd, row.program, note) for fd, (row, note) in self._worker.backlog_waiters.held.items())
             with closing(self._rotate(fds[0], int.from_bytes(data)) if fds else held) as items:
                 while _send_batch(client, items):
                     pass

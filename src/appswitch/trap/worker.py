@@ -137,6 +137,8 @@ class Worker:
         )
         self.listeners.at_rest = GivingBack(self.events, self.ends, supervisor).look
         self.backlog_waiters: Final = BacklogWaiters(self.events)
+        #: Carriers whose note has not come yet, with the path of their listener.
+        self.late_carriers: Final[dict[int, str]] = {}
         self.table_waiters: Final = TableWaiters(self.events, self.table)
         #: Connections that wait for room in a listener's queue, by the cookie of the client's end.
         self.connecting: Final[dict[int, Connecting]] = {}

@@ -104,7 +104,7 @@ class Shutdown:
         self.begun = self.making_way = True
         self._keeper.put("way", {})
         self._children.orphan_all()
-        self._kill_timer.start(orphans.FAREWELL)
+        self._kill_timer.start(FAREWELL)  # a worker that is killed loses the connections that it holds
 
     # the end --------------------------------------------------------------------------------------
 

@@ -1,0 +1,95 @@
+"""Passes the connections that a worker has taken, but not yet delivered, to the worker that replaces it.
+
+They travel in the buffer of a socket pair, one pair for each program, which the supervisor keeps. Reading takes them
+out, so each is delivered once, and no copy stays behind to delay its close.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any
+
+from appswitch.linux.fd_passing import receive_with_fds, send_with_fds
+from appswitch.linux.view import view
+from appswitch.peer.handoff import Note
+from appswitch.peer.tcp import reset, socket_of
+from appswitch.table.ends import UNIX
+from appswitch.trap.arrivals import Arrivals
+from appswitch.trap.calls import accept
+from appswitch.trap.published_arrivals import PublishedPorts
+from appswitch.trap.sockets import Listener
+from appswitch.trap.supervisor_link import SupervisorLink
+from appswitch.trap.worker import Worker
+
+#: A message is one descriptor and the JSON of [listener's cookie, what it waits for, details...]. It crosses upgrades.
+_HEADER, _ROOM, _NOTE = "header", "room", "note"
+_PREFIX = "undelivered-"
+
+
+def save(worker: Worker, supervisor: SupervisorLink, arrivals: Arrivals, published: PublishedPorts) -> None:
+    """Call just before the process exits."""
+    by_program = defaultdict(list)
+    for listener, fd, details in _undelivered(worker, arrivals, published):
+        if listener is not None:
+            by_program[listener.program].append((fd, json.dumps([listener.cookie, *details]).encode()))
+    for number, items in by_program.items():
+        writer, reader = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+        with writer, reader:
+            writer.setsockopt(socket.SOL_SOCKET, worker.buffers.option, 4 << 20)
+            with suppress(OSError):  # those that fit are still worth keeping
+                for fd, data in items:
+                    send_with_fds(writer, data, [fd])
+            # The pid keeps a late `forget` of the previous key from dropping this one.
+            supervisor.keep(f"{_PREFIX}{number}-{os.getpid()}", number, [reader.fileno()])
+
+
+def _undelivered(
+    worker: Worker, arrivals: Arrivals, published: PublishedPorts
+) -> Iterator[tuple[Listener | None, int, list[Any]]]:
+    """The listener is None if it is closed, or another worker's."""
+    listeners = worker.listeners
+    for inbound in arrivals.headers.waiting:
+        yield listeners.get(inbound.group), inbound.sock.fileno(), [_HEADER, inbound.received.hex()]
+    held = [(fd, row, note) for fd, (row, note) in worker.backlog_waiters.held.items()]
+    for fd, row, note in [*held, *published.held()]:
+        if note.kind != UNIX:  # the end of a pair that is still connecting needs its client's state, too
+            fields = [each.hex() if isinstance(each, bytes) else each for each in note]
+            yield listeners.get(row.cookie), fd, [_ROOM, *fields]
+    for fd, path in worker.late_carriers.items():
+        yield listeners.at_path(path), fd, [_NOTE]
+
+
+def take(supervisor: SupervisorLink, kept: dict[str, list[int]]) -> list[tuple[int, bytes]]:
+    """Remove what predecessors saved from a program's `kept` descriptors. Pass the result to `resume`."""
+    items = []
+    for key in [key for key in kept if key.startswith(_PREFIX)]:
+        with socket.socket(fileno=kept.pop(key)[0]) as reader:
+            while (message := receive_with_fds(reader, socket.MSG_DONTWAIT, 1))[0]:
+                items += [(fd, message[0]) for fd in message[1]]
+        supervisor.forget(key)
+    return items
+
+
+def resume(worker: Worker, arrivals: Arrivals, fd: int, data: bytes) -> None:
+    """Continue with one connection, once its program's listeners are recovered."""
+    cookie, *details = json.loads(data)
+    listener = worker.listeners.get(cookie)
+    if listener is None:
+        reset(socket_of(fd))
+    elif details[0] == _NOTE:
+        accept.announced_late(worker, fd)
+    elif details[0] == _ROOM:
+        note = Note._make(bytes.fromhex(each) if isinstance(each, str) else each for each in details[1:])
+        arrivals.bring(worker, listener, socket_of(fd), note)
+    else:
+        try:
+            address = view(fd).getpeername()[:2]
+        except OSError:  # reset meanwhile
+            os.close(fd)
+            return
+        arrivals.admit(worker, listener, socket_of(fd), address, bytes.fromhex(details[1]))
