@@ -16,6 +16,7 @@ _TRIES = 5
 _ALL = 0xFFFFFFFF
 LISTEN = 1 << 10
 _SYN_SENT, _TIME_WAIT = 1 << 2, 1 << 6
+_UNFINISHED = 1 << 1 | 1 << 3 | 1 << 8  # ESTABLISHED, SYN_RECV, CLOSE_WAIT
 _RECEIVE_SHUT = 1
 _DIAG_SHUTDOWN = 6  # UNIX_DIAG_SHUTDOWN
 _SHOW_QUEUE = 0x10  # UDIAG_SHOW_RQLEN
@@ -77,12 +78,22 @@ def _peer(body: bytes) -> tuple[bytes, int]:
     return _MAPPED + body[24:28] if body[0] == socket.AF_INET else body[24:40], int.from_bytes(body[6:8])
 
 
-def _tcp_sockets(netlink: socket.socket, states: int) -> list[bytes]:
+def tcp_ports_listening(netlink: socket.socket) -> set[int]:
+    """The ports of the listeners that are not bound to a device."""
+    return {int.from_bytes(body[4:6]) for body in _tcp_sockets(netlink, LISTEN) if not any(body[40:44])}
+
+
+def tcp_ports_connected(netlink: socket.socket) -> set[int]:
+    """The local ports of connections that this side has not closed, even those in a handshake or an accept queue."""
+    return {int.from_bytes(body[4:6]) for body in _tcp_sockets(netlink, _UNFINISHED, unowned=True)}
+
+
+def _tcp_sockets(netlink: socket.socket, states: int, *, unowned: bool = False) -> list[bytes]:
     found = []
     for family in (socket.AF_INET, socket.AF_INET6):
         request = _INET_REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, states & ~_TIME_WAIT, bytes(40) + b"\xff" * 8)
         # struct inet_diag_msg: 4 bytes, then the socket id, whose cookie is at 4 + 40; last the inode
-        found += [body for body in _dump(netlink, request) if any(body[68:72])]
+        found += [body for body in _dump(netlink, request) if unowned or any(body[68:72])]
     return found
 
 

@@ -37,7 +37,8 @@ class Mark(NamedTuple):
 
     `until`: so long a stopped program's connections are waited for (monotonic clock). `signal`: it gets SIGTERM then.
     `grace`: the seconds that it then has to end its own children, until `overdue_at`. `original` and `signalled` are
-    the progress of that, for the next supervisor (supervisor.stop_order).
+    the progress of that, for the next supervisor (supervisor.stop_order). `refusing`: its real ports take no more
+    connections.
     """
 
     state: str
@@ -48,6 +49,7 @@ class Mark(NamedTuple):
     overdue_at: float | None = None
     original: Sequence[str] = ()
     signalled: Sequence[str] = ()
+    refusing: bool = False
 
 
 Marks = Mapping[str, Mark]

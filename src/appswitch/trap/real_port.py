@@ -16,6 +16,7 @@ from dataclasses import replace
 
 from appswitch.header.connection import EPOCH_SIZE
 from appswitch.header.window import Windows
+from appswitch.linux.sockopt import SO_BINDTOIFINDEX
 from appswitch.linux.view import view
 from appswitch.model.address import pack, show
 from appswitch.model.service import Service
@@ -34,6 +35,8 @@ log = logging.getLogger("appswitch.worker")
 _AT_ONCE = 64
 #: Seconds until a worker without descriptors looks again at what has come from other hosts.
 _PAUSE = 0.1
+#: An interface index that no device has.
+_NO_DEVICE = 2**31 - 1
 
 
 class RealPorts:
@@ -120,6 +123,24 @@ class RealPorts:
                 self._watch(listener)
 
         self._events.call_later(_PAUSE, go_on)
+
+    def set_refusing(self, listener: Listener, refusing: bool) -> None:
+        """Refuse new connections, so that their clients fail over, or take them again.
+
+        Closing the port would reset the connections in its queue and in their handshake. Bound to a device that does
+        not exist, it keeps those, while the kernel answers each new SYN with a reset.
+        """
+        if listener.real < 0:
+            return
+        sock = view(listener.real)
+        device = sock.getsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX)
+        if refusing and not device:  # a link-local address needs the device that it has
+            sock.setsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX, _NO_DEVICE)
+        elif not refusing and device == _NO_DEVICE:
+            try:
+                sock.setsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX, 0)
+            except PermissionError:  # unbinding needs CAP_NET_RAW
+                self.reopen(listener)
 
     def close(self, listener: Listener) -> None:
         if listener.real >= 0:

@@ -1,4 +1,8 @@
-"""The process that waits for the connections of programs that are stopped, and then ends their process trees."""
+"""The process that waits for the connections of programs that are stopped, and then ends their process trees.
+
+A host that has not heard of the stop yet still sends connections. So a program's real ports refuse before it gets the
+signal, and the connections that had reached them by then are waited for, too.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +13,13 @@ from functools import cache
 
 from appswitch.linux import namespace, program_processes, sock_diag
 from appswitch.linux.program_processes import Process
+from appswitch.model.service import TCP, Service
 from appswitch.model.states import DRAIN, STOPPING, Mark
 from appswitch.switch.queries.connections import connections
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Entry
 from appswitch.switch.supervisor.stop_order import next_targets
+from appswitch.table import changes
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
@@ -40,7 +46,7 @@ def attend(view: View, entries: list[Entry]) -> None:
     with closing(Table(view.run_dir.table)) as table:
         while marks := [mark for entry in entries if (mark := pending(table, entry))]:
             began = time.process_time()
-            now = time.monotonic()
+            now, reachable = time.monotonic(), _reachable(table)
             if all(mark.until is None for mark in marks):
                 busy = {entry.number for entry in entries}  # unknown
             else:
@@ -48,20 +54,42 @@ def attend(view: View, entries: list[Entry]) -> None:
             scan = cache(program_processes.scan)
             for entry in entries:
                 idle = entry.number not in busy and entry.number not in busy_before
-                if (mark := pending(table, entry)) and (idle or now >= (mark.until or 0)):
+                if not (mark := pending(table, entry)):
+                    continue
+                expired = now >= (mark.until or 0)
+                if expired or (idle and entry.number not in reachable):
                     new = _signal(entry, mark, scan(), now) if mark.signal else Mark(STOPPING)
-                    if new is not mark and pending(table, entry) == mark:
-                        table.marks.put([entry.number], DRAIN, new)
+                elif idle:
+                    new = mark
+                    busy.add(entry.number)  # until two looks after its worker has acted
+                else:
+                    continue
+                if (new := new._replace(refusing=True)) != mark and pending(table, entry) == mark:
+                    table.marks.put([entry.number], DRAIN, new)
+                if entry.number in reachable and (idle or not mark.refusing):
+                    changes.wake(table.directory, DRAIN)
             busy_before = busy
             overdue = all(mark.overdue_at is not None and now > mark.overdue_at for mark in marks)
             time.sleep(max(_OVERDUE_PAUSE if overdue else _PAUSE, (time.process_time() - began) / _SHARE))
 
 
-def _busy(view: View, table: Table) -> set[int]:
-    """The programs that have a client's connection, open or in a queue."""
+def _with_real_port(table: Table) -> list[Service]:
+    return [row for row in table.services(proto=TCP) if row.epoch]
+
+
+def _reachable(table: Table) -> set[int]:
+    """The programs that have a real port which is still to refuse (RealPorts.set_refusing)."""
     with sock_diag.open_socket() as netlink:
-        queued = sock_diag.unix_queues(netlink)
-    waited_for = {row.program for row in table.services() if row.cookie in queued}
+        listening = sock_diag.tcp_ports_listening(netlink)
+    return {row.program for row in _with_real_port(table) if not row.own_only and row.real[1] in listening}
+
+
+def _busy(view: View, table: Table) -> set[int]:
+    """The programs that have a client's connection: at a real port, in a queue, or open."""
+    with sock_diag.open_socket() as netlink:
+        connected, queued = sock_diag.tcp_ports_connected(netlink), sock_diag.unix_queues(netlink)
+    waited_for = {row.program for row in _with_real_port(table) if row.real[1] in connected}
+    waited_for |= {row.program for row in table.services() if row.cookie in queued}
     return waited_for | {end["program"] for end in connections(view) if end["side"] == "server"}
 
 

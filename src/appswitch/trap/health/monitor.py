@@ -24,6 +24,7 @@ class Monitor:
     def attach(self, program: Program, runner: int) -> None:
         """`runner`: the socket to its launch.check_runner, ours from now on; or -1."""
         self._queues.recover(program)
+        self._follow_stop(program.number)
         if program.options.health is not None:
             self._checks[program.number] = Checks(self._worker, program, program.options.health, runner)
 
@@ -36,6 +37,15 @@ class Monitor:
         self._drains.clear()
         worker = self._worker
         for program in worker.programs.values():
+            self._follow_stop(program.number)
             if program.options.expose or program.engine is not None:
                 for row in worker.table.services(program.number, TCP):
                     worker.listeners.changed(row)
+
+    def _follow_stop(self, number: int) -> None:
+        """A program's real ports refuse from the last step of its stop until `undrain`."""
+        table, listeners = self._worker.table, self._worker.listeners
+        mark = table.marks.of(number).get(DRAIN)
+        for row in table.services(number, TCP):
+            if (listener := listeners.get(row.cookie)) and not row.own_only:
+                listeners.real_ports.set_refusing(listener, bool(mark and mark.refusing))
