@@ -127,8 +127,10 @@ differential: dev ## Random programs, natively and under the switch (DIFF_EXAMPL
 	@DIFF_EXAMPLES="$(DIFF_EXAMPLES)" DIFF_SEED="$(DIFF_SEED)" DIFF_PROGRAM='$(DIFF_PROGRAM)' \
 	  $(VENV_PYTHON) -m pytest tests/differential/campaign.py -q -s -o timeout=0 $(PYTEST_ARGS)
 
-soak: dev ## Kill the switch's processes a thousand times under load; SOAK_ARGS="--kills 100 --seed 1"
-	$(VENV_PYTHON) -m pytest -s tests/service/test_service_kills.py --kills 1000 --within 1 $(SOAK_ARGS)
+soak: dev ## A thousand kills under load; as root, planned operations during 100,000 requests; SOAK_ARGS="-k planned --seed 1"
+	@tools/debian-packages.sh iproute2 iptables >/dev/null
+	$(VENV_PYTHON) -m pytest -s tests/service/test_service_kills.py tests/gateway/test_gateway_soak.py \
+	  --kills 1000 --within 1 --requests 100000 $(SOAK_ARGS)
 
 pictures: dev ## Make the pictures of docs/map.md by the browser's tests
 	@tools/debian-packages.sh chromium chromium-driver >/dev/null
