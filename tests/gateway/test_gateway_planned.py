@@ -96,6 +96,17 @@ def test_stop_waits_for_a_connection_whose_header_has_not_arrived(edge, start, a
     assert server.program.wait() == -signal.SIGTERM
 
 
+def test_stop_sends_no_signal_while_the_real_port_accepts(edge, start, actor_on):
+    server, idle = start(edge.a, 444, "a"), actor_on(edge.a, "shop-444")
+    idle("l = listen(81, '127.0.0.1')")  # stopped at the same look, but need not refuse first
+    with ThreadPoolExecutor() as pool:
+        with paused(edge.a.role("worker-0")):
+            stop = pool.submit(edge.a.cli, "stop", "shop-444", "--drain", "1m")
+            assert idle.program.wait() == -signal.SIGTERM
+            assert server("1 + 1") == 2
+        stop.result()
+
+
 def test_a_gateway_that_has_not_heard_of_a_stop_fails_over(edge, start):
     old = start(edge.a, 443, "old")
     start(edge.a, 443, "new")
