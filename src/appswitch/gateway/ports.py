@@ -41,7 +41,8 @@ class Ports:
 
     def follow(self, held: Mapping[str, Sequence[Publication]], addresses: Sequence[str]) -> dict[str, str]:
         """Have exactly these ports (`publication.holders`). Returns why some cannot be had."""
-        wanted = {f"{name} {address}": (address, same) for name, same in held.items() for address in addresses}
+        wanted = {f"{name} {at}": (at, same) for name, same in held.items() for at in addresses}
+        wanted = {key: (at, same) for key, (at, same) in wanted.items() if same[0].port.opens_at(at)}
         for key in self._open.keys() - wanted.keys():
             self._kept.close(key, self._take_out(key))
         problems = {}

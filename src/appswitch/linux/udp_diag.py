@@ -20,10 +20,11 @@ _SOL_NETLINK, _ADD_MEMBERSHIP = 270, 1
 _DESTROYED = (2, 4)  # SKNLGRP_INET_UDP_DESTROY, SKNLGRP_INET6_UDP_DESTROY
 
 _QUESTION = struct.Struct("=BBBBI")
-_ID = struct.Struct("!HH16s16s4x")
+_ID = struct.Struct("!HH16s16s")
+_INTERFACE, _LOOPBACK = struct.Struct("=I"), 1
 _ANY_COOKIE = b"\xff" * 8
 # struct inet_diag_msg: 4 bytes (the second is the state), then the socket's id (ports, addresses, interface, cookie)
-_PORT_AT, _ADDRESS_AT, _COOKIE_AT, _ATTRIBUTES_AT = 4, 8, 44, 72
+_PORT_AT, _ADDRESS_AT, _INTERFACE_AT, _COOKIE_AT, _ATTRIBUTES_AT = 4, 8, 40, 44, 72
 
 
 class UdpSocket(NamedTuple):
@@ -46,24 +47,30 @@ class UdpDiag:
         self.socket = netlink
         self.ended: Callable[[], None] = lambda: None
         self._number = 0
+        #: By port, the interface that a socket was bound to at the last `bound`: only a lookup that names it finds it.
+        self._interfaces: dict[int, int] = {}
 
     def takes(self, source: bytes, source_port: int, destination: bytes, port: int) -> bool:
         """Has the kernel a socket for a datagram with these (packed) addresses? None is delivered for it."""
         family = socket.AF_INET if len(source) == 4 else socket.AF_INET6
         question = _QUESTION.pack(family, socket.IPPROTO_UDP, 0, 0, _ALL)
-        question += _ID.pack(source_port, port, source, destination) + _ANY_COOKIE
+        question += _ID.pack(source_port, port, source, destination)
+        question += _INTERFACE.pack(self._interfaces.get(port, 0)) + _ANY_COOKIE
         # Without an answer the datagram itself must find out.
         return all(kind != frames.ERROR for kind, _ in self._ask(frames.REQUEST, question))
 
     def bound(self) -> list[UdpSocket]:
         """Those that have a port, of both families."""
         found = []
+        self._interfaces = {}
         for family in (socket.AF_INET, socket.AF_INET6):
             question = _QUESTION.pack(family, socket.IPPROTO_UDP, 0, 0, _ALL) + bytes(40) + _ANY_COOKIE
             for kind, body in self._ask(frames.DUMP, question):
                 if kind != _BY_FAMILY:
                     continue
                 (port,) = struct.unpack_from("!H", body, _PORT_AT)
+                if (interface := _INTERFACE.unpack_from(body, _INTERFACE_AT)[0]) > _LOOPBACK:
+                    self._interfaces[port] = interface
                 low, high = struct.unpack_from("=II", body, _COOKIE_AT)
                 address = body[_ADDRESS_AT : _ADDRESS_AT + (4 if family == socket.AF_INET else 16)]
                 dual = family == socket.AF_INET6 and frames.attributes(body, _ATTRIBUTES_AT).get(_V6ONLY) == b"\0"

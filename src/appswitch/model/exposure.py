@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from appswitch.model.address import is_any, is_v4, pack, show, unpack
+from appswitch.model.address import OWN_LINK, is_any, is_v4, pack, show, unpack
 from appswitch.model.identity import Identity, Refusal
 from appswitch.model.number import whole
 from appswitch.model.service import TCP, Service
@@ -61,7 +61,7 @@ class Place(NamedTuple):
 
 def seen_as(row: Service, client: bytes) -> bytes:
     """The address that the program has, as its client's family shows it: as if it had come to the virtual IP."""
-    if not is_any(row.bound):
+    if not is_any(row.bound) and row.bound != OWN_LINK:
         return row.bound
     return Identity(row.name, row.vip, row.tags, row.uid).source_for(client)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
-from appswitch.model.address import is_any, is_v4, unpack
+from appswitch.model.address import is_any, is_loopback, is_v4, pack, unpack
 from appswitch.model.exposure import parse as parse_exposure
 from appswitch.model.gateway import Gateway
 from appswitch.model.identity import Refusal
@@ -29,6 +29,10 @@ class Port(NamedTuple):
     @property
     def name(self) -> str:
         return f"{self.outer}/{PROTOCOLS[self.proto]}"
+
+    def opens_at(self, address: str) -> bool:
+        """UDP does not open on a gateway's loopback: the server's answers to such a client would go to its own."""
+        return self.proto == TCP or not is_loopback(pack(address))
 
 
 class Publication(NamedTuple):

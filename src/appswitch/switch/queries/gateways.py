@@ -50,7 +50,10 @@ class Gateways:
     def _at(self, gateway: Gateway, wanted: Publication, row: Service) -> Row:
         problem = publication.obstacle(wanted, gateway, self._held[gateway.host])
         problem = problem or gateway.problems.get(wanted.port.name)
-        served = [at for at in gateway.addresses if publication.instances([wanted], [row], self._own, v4=":" not in at)]
+        opened = list(filter(wanted.port.opens_at, gateway.addresses))
+        if not problem and gateway.addresses and not opened:
+            problem = "UDP is not published on loopback: give --gateway another address"
+        served = [at for at in opened if publication.instances([wanted], [row], self._own, v4=":" not in at)]
         if not problem and not served:
             problem = f"no client of the gateway's can reach {show(row.bound, row.port)}"
         return _row(gateway.host, wanted, [] if problem else served, problem)

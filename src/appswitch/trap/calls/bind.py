@@ -11,7 +11,7 @@ import os
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from socket import AF_INET, AF_INET6, AF_UNIX, IPPROTO_UDP, SO_DOMAIN, SO_TYPE, SOCK_STREAM, SOL_SOCKET
+from socket import AF_INET, AF_INET6, AF_UNIX, IPPROTO_UDP, SO_DOMAIN, SO_REUSEADDR, SO_TYPE, SOCK_STREAM, SOL_SOCKET
 
 from appswitch.linux import capabilities, libc, sockaddr
 from appswitch.linux.seccomp import Call
@@ -30,6 +30,7 @@ _PATIENCE = 2.0
 _KEPT = 4096
 #: Ports that are not given again until so many others were: a peer on another host might still know the one before.
 _LATELY = 1024
+_DNS_PORT = 53
 
 
 def bind(worker: Worker, program: Program, call: Call) -> None:
@@ -114,11 +115,27 @@ def _bind_udp(worker: Worker, program: Program, call: Call, sock: Borrowed) -> N
         program.announcing.pop(cookie, None)
         with _noted(worker, sock, cookie):
             code = raw_bind(sock.fileno(), raw)
+            if code == errno.EADDRINUSE and port == _DNS_PORT:
+                code = _bind_beside_resolver(sock, raw)
             if port and (announced or not code):
                 worker.relay.udp_bound(program.number, cookie, port if announced else 0)
             if code:
                 raise Failure(code)
     _reply(worker, program, call, cookie)
+
+
+def _bind_beside_resolver(sock: Borrowed, raw: bytes) -> int:
+    """Bind port 53 of all addresses, although the switch's resolver has it on loopback. Returns the errno or 0.
+
+    The resolver's sockets have SO_REUSEADDR. This one has it only for the call, so it still excludes a second server.
+    """
+    address = raw[4:8] if sock.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_INET else raw[8:24]
+    if any(address) or sock.getsockopt(SOL_SOCKET, SO_REUSEADDR):
+        return errno.EADDRINUSE
+    sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1)
+    code = raw_bind(sock.fileno(), raw)
+    sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 0)
+    return code
 
 
 def _is_shared(vip: bytes) -> bool:
