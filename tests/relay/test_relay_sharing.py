@@ -240,7 +240,8 @@ def test_what_one_has_bound_alone_is_looked_at_when_another_comes(
     monkeypatch.setattr(BoundPorts, "_read", lambda self, program, *_: read.append(program))
     poller = cast(Any, SimpleNamespace(watch=lambda *_: None, forget=lambda *_: None))
     shared, nothing = Loopback(str(tmp_path)), cast(Any, None)
-    bound = BoundPorts(poller, nothing, str(tmp_path), nothing, shared, nothing)
+    table = cast(Any, SimpleNamespace(services=lambda *_: []))
+    bound = BoundPorts(poller, table, str(tmp_path), nothing, shared, nothing)
     programs = [program(sockets, str(number)) for number in range(3)]
     for each in programs:
         shared.attach(each)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import select
 import socket
+import struct
 import time
 from collections import OrderedDict
 from contextlib import suppress
@@ -16,20 +17,26 @@ from appswitch.gateway.context import Context
 from appswitch.gateway.target import Target
 from appswitch.header.datagram import ANSWER, DATA, NOBODY, Datagram
 from appswitch.model.address import pack, unpack
+from appswitch.model.affinity import must_leave
 from appswitch.model.egress import is_local
 from appswitch.model.exposure import seen_as
 from appswitch.model.flow import to_instance
 from appswitch.model.identity import behind
 from appswitch.model.party import outsider
 from appswitch.model.service import Service
+from appswitch.model.states import OPEN
 from appswitch.relay.flows import free_port
 from appswitch.relay.host_socket import OtherHost, PeerRelays
+from appswitch.relay.pins import Pins, digest
+from appswitch.table.codec import host_id
 
 _AT_ONCE = 64
 #: Seconds for which a refusal is remembered; bytes of a first datagram that is kept for the next instance.
 _REFUSED, _KEPT = 1.0, 1500
 #: A program's answer to this port would be taken for a DNS question.
 _DNS_PORT = 53
+#: The value of a conversation's pin: its instance (`_name`), and the client's port as the server sees it.
+_PIN = struct.Struct("!16sH")
 
 _Client = tuple[socket.socket, Any]
 """The gateway's socket, and the client's address there."""
@@ -41,7 +48,7 @@ _Ends = tuple[bytes, bytes, int, bytes, int]
 class _Conversation:
     """`rows`: its instance, then the others to try; none when it is refused. `first`: kept until an answer comes.
 
-    `known`: the instances as of which it holds.
+    `known`: the instances as of which it holds. `pin`: its key in `Pins`. `shown`: the port that the server sees.
     """
 
     client: _Client
@@ -49,6 +56,8 @@ class _Conversation:
     known: list[Service]
     began: float
     first: bytes | None
+    pin: bytes
+    shown: int
     away: OtherHost | None = None
 
 
@@ -60,6 +69,8 @@ class IngressDatagrams:
         self._by_client: OrderedDict[_Client, _Conversation] = OrderedDict()
         self._by_ends: dict[_Ends, _Conversation] = {}
         self._random = Random()
+        # Room for the conversations of the previous gateway process beside this one's.
+        self._pins = Pins("state/gateway-pins", 2 * context.settings.connections)
 
     def serve(self, sock: socket.socket, target: Target) -> None:
         self._context.loop.watch(sock.fileno(), select.EPOLLIN, partial(self._ready, sock, target))
@@ -79,24 +90,53 @@ class IngressDatagrams:
             self._send(talk, payload)
 
     def _holds(self, talk: _Conversation, target: Target) -> bool:
+        """Whether the conversation stays with its instance, which it follows to a restarted relay."""
         if talk.away is None:
             return time.monotonic() - talk.began < _REFUSED
-        known, row = target.instances(talk.away.source), talk.rows[0]
-        before, talk.known = talk.known, known
-        return known is before or any((each.instance, each.epoch) == (row.instance, row.epoch) for each in known)
+        known = target.instances(talk.away.source)
+        if known is talk.known:
+            return True
+        current = {_name(row): row for row in known}
+        row = current.get(_name(talk.rows[0]))
+        if row is None or not self._may_stay(talk.away.source, row, known):
+            return False
+        others = (current.get(_name(other)) for other in talk.rows[1:])
+        talk.known, talk.rows = known, [row, *(other for other in others if other and other.state in OPEN)]
+        if (row.real, row.epoch) != (talk.away.address, talk.away.life):
+            self._lead(talk)
+        return True
+
+    def _may_stay(self, client: bytes, row: Service, known: list[Service]) -> bool:
+        access, reaches = self._context.table.policy.access(), self._context.hosts.reaches
+        allowed = (
+            other
+            for other in known
+            if reaches(other) and access.verdict(outsider(client), access.party(other), other.port, other.proto).allowed
+        )
+        return reaches(row) and not must_leave(row, allowed)
+
+    def _resume(self, client: bytes, target: Target, instance: bytes) -> list[Service]:
+        """The instance that the previous gateway process chose, if the client may still have it."""
+        known = target.instances(client)
+        rows = [row for row in known if _name(row) == instance and self._may_stay(client, row, known)]
+        return rows and list(self._context.flows.admit_outsider(client, rows, self._context.before_rules))
 
     def _begin(self, client: _Client, target: Target, payload: bytes) -> _Conversation:
         context, address = self._context, pack(client[1][0])
         if len(self._by_client) >= context.settings.connections:
             self._forget(next(iter(self._by_client.values())))
-        rows = []
+        rows: list[Service] = []
+        pin, shown = digest(repr((client[0].getsockname()[:2], client[1][:2])).encode()), client[1][1]
         # Anybody can write any source into a datagram, and the server would take it for a program's.
         if is_local(address) or context.table.names_of(behind(address)) is not None:
             context.counters.add("spoofed")
         else:
-            rows = [row for row in target.order(address) if context.hosts.reaches(row)]
+            if (pinned := self._pins.get(pin)) is not None:
+                instance, shown = _PIN.unpack(pinned)
+                rows = self._resume(address, target, instance)
+            rows = rows or [row for row in target.order(address) if context.hosts.reaches(row)]
         first = payload if len(rows) > 1 and len(payload) <= _KEPT else None
-        talk = _Conversation(client, rows, [], time.monotonic(), first)
+        talk = _Conversation(client, rows, [], time.monotonic(), first, pin, shown)
         self._by_client[client] = talk
         self._lead(talk)
         context.counters.add("gateway_in", bool(rows))
@@ -106,11 +146,11 @@ class IngressDatagrams:
         """To the first of its rows."""
         if talk.away is not None:
             del self._by_ends[_ends(talk.away)]
+            self._pins.remove(talk.pin)
         talk.away = None
         if not talk.rows:
             return
-        row, (host, port, *_) = talk.rows[0], talk.client[1]
-        client = pack(host)
+        row, client = talk.rows[0], pack(talk.client[1][0])
         server = seen_as(row, client)
         self._context.flows.add(to_instance(unpack(client), row, "ingress"))
 
@@ -121,11 +161,12 @@ class IngressDatagrams:
                 return False
             return shown == _DNS_PORT or other is not None
 
-        shown = free_port(port, is_taken, self._random)
+        shown = talk.shown = free_port(talk.shown, is_taken, self._random)
         if not is_taken(shown):
             talk.away = OtherHost(row.real, row.epoch, DATA, row.instance, client, shown, server, row.port, row.tags)
             talk.away.party = None if self._context.table.policy.access().groups_only(row.host) else outsider(client)
             self._by_ends[_ends(talk.away)] = talk
+            self._pins.hold(talk.pin, _PIN.pack(_name(row), shown))
 
     def _send(self, talk: _Conversation, payload: bytes) -> None:
         if talk.away is not None:
@@ -155,10 +196,15 @@ class IngressDatagrams:
                 talk.client[0].sendto(found.payload, talk.client[1])
         elif found.kind == NOBODY:
             self._context.counters.add("passed_over")
-            del talk.rows[0]
+            talk.rows, talk.known = talk.rows[1:], []
             self._lead(talk)
             if talk.first is not None:
                 self._send(talk, talk.first)
+
+
+def _name(row: Service) -> bytes:
+    """What identifies an instance across restarts of its host's switch."""
+    return host_id(row.host) + row.instance.to_bytes(8)
 
 
 def _ends(away: OtherHost) -> _Ends:

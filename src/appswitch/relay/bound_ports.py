@@ -36,7 +36,6 @@ MOST = 256
 _SHARE = 0.05
 #: Messages of workers that are read before others have their turn.
 _BATCH = 200
-_DNS_PORT = 53
 _EPHEMERAL = range(32768, 61000)  # ip_local_port_range: chosen by the kernel, unless bind(2) named one of them
 
 log = logging.getLogger("appswitch.relay")
@@ -80,7 +79,7 @@ class BoundPorts:
     def attach(self, program: Program) -> None:
         """A program has come; it may have been there before this process."""
         if program.diag is not None and program.identity is not None:
-            self._named[program] = set()
+            self._named[program] = {row.cookie for row in self._table.services(program.id, UDP)}
             self._by_id[program.id] = program
             self._look(program)
 
@@ -192,7 +191,7 @@ class BoundPorts:
                 chosen.append(Socket(address, item.port, item.dual))
                 if not item.connected and not is_loopback(address):
                     served.append(item.port)
-                if not item.connected and item.port != _DNS_PORT:
+                if not item.connected and item.cookie not in program.dns_cookies:
                     wanted.setdefault((address, item.port), item)
         self._served(program, served)
         watched = self._loopback.bound(program, chosen)

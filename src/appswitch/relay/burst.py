@@ -90,7 +90,7 @@ class Burst:
             return 0
         to, flow = hop.to, hop.flow
         if type(to) is Program:
-            if to.kind != self._kind:
+            if to.kind != self._kind or to.failing:
                 return 0
             if flow.due:  # before it is there: whoever hears it may answer
                 flow.due -= 1
@@ -117,7 +117,11 @@ class Burst:
         if usual is None or type(to) is not OtherHost:
             return 0
         at = before + (_V4 if first == _PLAIN_V4 else _V6)
-        if frame[at + 4 : at + 6] != (len(frame) - at).to_bytes(2, "big") or not self._remote.is_there(to):
+        if (
+            frame[at + 4 : at + 6] != (len(frame) - at).to_bytes(2, "big")
+            or not self._remote.is_there(to)
+            or to.failing
+        ):
             return 0
         flow.seen = now
         marked = frame[before + 1] if first == _PLAIN_V4 else (first & 15) << 4 | frame[before + 1] >> 4

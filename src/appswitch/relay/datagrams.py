@@ -17,6 +17,7 @@ from appswitch.header.datagram import ANSWER, DATA, Datagram
 from appswitch.linux.routes import is_routed
 from appswitch.model import balance
 from appswitch.model.address import is_any, is_link_local, is_loopback, is_multicast
+from appswitch.model.affinity import must_leave, undrained
 from appswitch.model.egress import OUTSIDE, Nobody, Outside, Virtual, leave
 from appswitch.model.gateway import ALL_DRAINED, NO_WAY_OUT, RESOLVER
 from appswitch.model.identity import Tags, behind
@@ -25,13 +26,15 @@ from appswitch.model.party import outsider
 from appswitch.model.resolve import Audited, Decision, Deny, Egress, Reach, Refuse, resolve, where
 from appswitch.model.service import UDP, Place, Service
 from appswitch.relay import packets
+from appswitch.relay.affinity import Affinity
 from appswitch.relay.bound_ports import BoundPorts
 from appswitch.relay.burst import Burst
 from appswitch.relay.cut import Cuts, retag
 from appswitch.relay.egress_conversations import EgressConversations
 from appswitch.relay.egress_gateways import DatagramGateways
 from appswitch.relay.engine_ports import EnginePorts, Outsider
-from appswitch.relay.flows import Change, Flows, Hop, Key, Owner
+from appswitch.relay.flows import Change, Flow, Flows, Hop, Key, Owner
+from appswitch.relay.health import HealthWatch
 from appswitch.relay.host_socket import OtherHost, PeerRelays
 from appswitch.relay.local import Local
 from appswitch.relay.loopback import Loopback
@@ -70,10 +73,11 @@ class Datagrams:
         self._outcomes = Outcomes(table, stats.add)
         self._recording = Recording(table, self._outcomes)
         self._offload = Offload(poller, stats)
+        self.affinity = Affinity(run_dir)
         self._flows = Flows(
             lambda to: self._egress.ended(to),
             last_seen=self._offload.last_seen,
-            forgotten=self._offload.forget,
+            forgotten=self._forgotten,
             is_open=self._is_open,
         )
         self._egress = EgressConversations(poller, self._flows, stats, write, self._refuse, self._is_open)
@@ -94,6 +98,7 @@ class Datagrams:
             self._engine_ports.follow,
         )
         self._programs: dict[Owner, Program] = {}
+        self._health = HealthWatch(poller, table, self._flows, self._offload, self._programs)
         self._under: dict[bytes, list[Program]] = {}
         self._bursts: dict[int, Burst] = {}
         self._virtual = Virtual(virtual_range, is_routed)
@@ -108,12 +113,18 @@ class Datagrams:
             stats,
             self._outcomes,
             lambda address: self._under.get(behind(address), ()),
+            self._programs.get,
             write,
             self._refuse,
             self._random,
+            self.affinity,
         )
         self._asking = TakerQuestions(self._hosts, table, stats, self._found, self._nobody)
         self._remote.told = self._told
+
+    def _forgotten(self, flow: Flow) -> None:
+        self._offload.forget(flow)
+        self.affinity.forget(flow)
 
     def _arrived(self, found: Datagram, address: tuple[str, int]) -> None:
         if found.kind == ANSWER and found.source == RESOLVER:
@@ -157,6 +168,7 @@ class Datagrams:
             self._loopback.attach(program)
             self._bound.attach(program)
             self._offload.attach(program)
+            self._health.update(program)
 
     def retag(self, program: Program, tags: Tags) -> None:
         if program.identity is not None:
@@ -186,6 +198,7 @@ class Datagrams:
         """Close the host's sockets."""
         self._egress.close()
         self._cuts.close()
+        self._health.close()
         self._bound.close()
         self._hosts.close()
         self.gateways.close()
@@ -224,7 +237,8 @@ class Datagrams:
                 self._pass(program, packet, *begun, now=now)
             return False
         hop = self._flows.find(program.id, key, now)
-        if hop is not None and isinstance(hop.to, OtherHost) and not self._remote.is_there(hop.to):
+        if hop is not None and not self._is_current(program, packet, key, hop):
+            self.affinity.release(hop.flow)
             self._flows.drop(hop.flow)
             hop = None
         fresh = hop is None
@@ -238,6 +252,23 @@ class Datagrams:
                 program.fragments[packets.fragment(packet)] = hop, whole
             self._pass(program, packet, hop, whole, now)
         return fresh
+
+    def _is_current(self, program: Program, packet: Packet, key: bytes, hop: Hop) -> bool:
+        """False if the conversation must be opened again: its instance has gone, has a new relay, or is to be left."""
+        to, who = hop.to, program.identity
+        if isinstance(to, OtherHost) and not self._remote.is_there(to):
+            return False
+        if not (isinstance(to, Program | OtherHost) and to.failing) or hop.flow.checked == self._table.version():
+            return True
+        assert who is not None
+        hop.flow.checked = self._table.version()
+        pinned, destination = self.affinity.pinned(program, key), packets.stored(packet.destination)
+        if pinned is None or where(who, destination)[0] == who.vip:
+            return True
+        rows, known = self._rows(program, destination, *struct.unpack_from("!HH", packet.raw, packet.at))
+        decision = resolve(who, destination, packet.port, rows, known=known, access=self._table.policy.access())
+        others = decision.instances if isinstance(decision, Reach) else ()
+        return not any(must_leave(row, others) for row in rows if pinned.owns(row))
 
     def _pass(self, program: Program, packet: Packet, hop: Hop, whole: packets.Whole, now: float) -> None:
         """`whole`: of a fragment, what has come of its datagram."""
@@ -278,6 +309,11 @@ class Datagrams:
         assert who is not None
         if self._asking.holds(program, key, packet):
             return None
+        pinned = self.affinity.pinned(program, key)
+        if pinned and pinned.is_local and pinned.program not in self._programs and self._table.program(pinned.program):
+            return None  # this relay has just started, and is about to be told of the instance: the datagram is lost
+        if not pinned and (hop := self._resume_for_client(program, packet, key, now)) is not None:
+            return hop
         self._recording.begin()
         source_port, port = struct.unpack_from("!HH", packet.raw, packet.at)
         destination = packets.stored(packet.destination)
@@ -287,7 +323,7 @@ class Datagrams:
             others, known = self._under.get(vip, ()), True
             rows, real = self._loopback.rows(program, shown, source_port, port, others)
         else:
-            beside = self._flows.beside(program.id, key)
+            beside = None if pinned else self._flows.beside(program.id, key)
             if beside is not None and isinstance(beside.to, Program):
                 return self._local.answer(program, packet, key, beside, now)
             if beside is not None and is_link_local(vip):
@@ -297,22 +333,26 @@ class Datagrams:
             if beside is not None and self._asking.begin(program, packet, key, vip, *ends, now, beside.to.life):
                 return None
             rows, known = self._rows(program, destination, source_port, port)
+        if pinned:
+            rows = undrained(rows, pinned.owns)
         decision = resolve(who, destination, port, rows, known=known, access=self._table.policy.access())
         if isinstance(decision, Audited):
             self._outcomes.audit_reach(decision, program.id, port)
         if isinstance(decision, Reach):
-            instances = decision.instances
+            instances = [row for row in decision.instances if pinned and pinned.owns(row)] or decision.instances
             if len(instances) > 1:
                 turn = self._turn(instances[0].vip, port)
                 instances = balance.order(instances, turn, self._random, client=who.vip) or instances
             for row in instances:
                 if row.remote:
-                    self._recording.reached(program, decision, row)
-                    return self._remote.begin(program, packet, key, row, decision, now)
-                server = self._program(row)
-                if server is not None:
-                    self._recording.reached(program, decision, row)
-                    return self._local.begin(program, packet, key, server, decision, now, real if own else None)
+                    hop = self._remote.begin(program, packet, key, row, decision, now)
+                elif (server := self._program(row)) is not None:
+                    hop = self._local.begin(program, packet, key, server, decision, now, real if own else None)
+                else:
+                    continue
+                self._recording.reached(program, decision, row)
+                self.affinity.pin(hop.flow, program, key, row.host, row.instance)
+                return hop
         outcome: Decision | Outside | Nobody = decision
         if isinstance(decision, Egress):
             access = self._table.policy.access()
@@ -337,6 +377,18 @@ class Datagrams:
         reason = Reason.NOBODY if isinstance(outcome, Nobody | Outside) else Reason.PORT
         self._recording.refused(program, packet, reason)
         self._refuse(program, packet, reason)
+        return None
+
+    def _resume_for_client(self, server: Program, packet: Packet, key: bytes, now: float) -> Hop | None:
+        """If this answers a client on this host from before a restart, open the conversation as that client would."""
+        (source_port,) = struct.unpack_from("!H", packet.raw, packet.at)
+        back = packet.destination + packet.source + struct.pack("!HH", packet.port, source_port)
+        for client in self._under.get(behind(packets.stored(packet.destination)), ())[:ASKED]:
+            if self.affinity.awaits(client, back, server) and back not in self._flows.hops(client.id):
+                raw = packets.udp(packet.destination, packet.port, packet.source, source_port, b"")
+                if raw is not None and (question := packets.parse(raw)) is not None:
+                    self._open(client, question, back, now)
+                    return self._flows.find(server.id, key, now)
         return None
 
     def _by_gateway(self, program: Program, packet: Packet, key: bytes, now: float) -> Hop:
@@ -391,8 +443,12 @@ class Datagrams:
         assert program.identity is not None
         ends = question.source, 0, question.destination, first.port
         away = OtherHost(*place, DATA, instance, *ends, program.identity.tags, host=host, version=self._table.version())
-        self._recording.found(program, first, host, instance)
-        hop = self._remote.lead(program, first, key, away, now)
+        hop = self._flows.find(program.id, key, now)
+        # The other end may have begun this very conversation meanwhile, as a client does after this relay's restart.
+        if hop is None or not isinstance(hop.to, OtherHost) or hop.to.life != place.life:
+            self._recording.found(program, first, host, instance)
+            hop = self._remote.lead(program, first, key, away, now)
+            self.affinity.pin(hop.flow, program, key, host, instance)
         for packet in question.packets:
             self._pass(program, packet, hop, packets.Whole(), now)
 

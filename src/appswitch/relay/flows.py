@@ -40,16 +40,18 @@ class Flow:
 
     `owner`: who began it; `keys`: under which it is found, by whose datagrams these are, the first one's first. `peer`:
     whatever the caller wants to know of its other end. `due`: datagrams until `offload` is told of it, 0 for never.
-    `allowed`: the client, server and port that policy was asked about (`cut`).
+    `allowed`: the client, server and port that policy was asked about (`cut`). `pin`: see `affinity`. `checked`: the
+    table's version as of which its failing instance had no healthy replacement.
     """
 
-    __slots__ = ("allowed", "due", "ends", "keys", "owner", "peer", "seen")
+    __slots__ = ("allowed", "checked", "due", "ends", "keys", "owner", "peer", "pin", "seen")
 
     def __init__(self, owner: Owner, seen: float, ends: float) -> None:
         self.owner, self.seen, self.ends = owner, seen, ends
         self.keys: list[tuple[Owner, Key]] = []
         self.peer: Any = None
-        self.due = 0
+        self.due = self.checked = 0
+        self.pin = b""
         self.allowed: tuple[Any, Any, int] | None = None
 
 

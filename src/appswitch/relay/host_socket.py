@@ -57,6 +57,10 @@ class OtherHost:
     party: Party | None = None
     #: The client's tags have changed since the other host admitted the conversation.
     retagged: bool = False
+    #: As of `version`, the instance's health check does not pass.
+    failing: bool = False
+    #: The server spoke first after a restart. The client's next datagram opens the conversation again, as its own.
+    provisional: bool = False
 
 
 class PeerRelays:

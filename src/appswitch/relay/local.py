@@ -11,7 +11,7 @@ from appswitch.relay import packets
 from appswitch.relay.flows import Change, Flow, Flows, Hop, free_port
 from appswitch.relay.loopback import Loopback
 from appswitch.relay.loopback_rules import meant
-from appswitch.relay.offload.offload import ESTABLISHED, Offload
+from appswitch.relay.offload.offload import Offload
 from appswitch.relay.packets import Packet
 from appswitch.relay.program import Program
 
@@ -84,8 +84,7 @@ class Local:
         if change == Change(packet.source, source_port, packet.destination, asked):
             hop = self._flows.lead(flow, program.id, key, other)
             self._flows.lead(flow, other.id, _back(change), program, answers=answers)
-            if self._offload.is_for(program) and self._offload.is_for(other):
-                flow.due = ESTABLISHED
+            self._offload.consider(flow, program, other)
         else:
             reverse = Change(packet.destination, asked, packet.source, source_port)
             hop = self._flows.lead(flow, program.id, key, other, change)

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import os
 import socket
+import sys
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Protocol
 
 from appswitch.channel import messages
 from appswitch.linux import device, other_namespace
+from appswitch.linux.sockopt import SO_COOKIE
 from appswitch.linux.udp_diag import UdpDiag
 from appswitch.linux.vnet import FINISHED, Unfinished
-from appswitch.model.address import is_v4
+from appswitch.model.address import LOOPBACK4, is_v4
 from appswitch.model.service import UDP, Service, instance_number
 from appswitch.relay.packets import Whole
 
@@ -37,6 +39,8 @@ class Program:
         #: Hops of datagrams whose first fragment has been seen, by addresses and identification; and what there is of
         #: them, for a hop to another host.
         self.fragments: dict[bytes, tuple[Any, Whole]] = {}
+        #: Its health check does not pass (`health`).
+        self.failing = False
         #: The turn of the loop in which packets of its came last.
         self.turn = -1
         #: Until when conversations wait for the relay to have nothing left of what it sent (`offload`); 0: none do.
@@ -57,6 +61,9 @@ class Program:
         if self.identity is not None:
             self.addresses.add(self.identity.source4[12:])  # of an IPv6 identity: it is on the device, too
         self.sockets = [sockets[fd] for fd in message.dns]
+        self.dns_cookies = {
+            int.from_bytes(sock.getsockopt(socket.SOL_SOCKET, SO_COOKIE, 8), sys.byteorder) for sock in self.sockets
+        }
         #: Of a container: a socket in its engine's namespace.
         self.engine = sockets.get(message.engine)
         self.route = sockets.get(message.route)
@@ -93,6 +100,14 @@ class Program:
         if is_v4(address):
             return address[12:]
         return LINK_LOCAL if is_v4(self.identity.vip) else address
+
+    def answers_from(self, address: bytes) -> tuple[bytes, ...]:
+        """The sources of answers to datagrams for this (packed) address of its own, the usual one first.
+
+        Without an IPv4 virtual IP, its sockets on 0.0.0.0 send from 127.0.0.1 (launch.namespace_setup).
+        """
+        assert self.identity is not None
+        return (LOOPBACK4[12:], address) if len(address) == 4 and not is_v4(self.identity.vip) else (address,)
 
     def takes(self, source: bytes, source_port: int, destination: bytes, port: int) -> bool:
         """Has it a socket for such a datagram (packed addresses)? Where that cannot be asked: yes, and it will tell."""

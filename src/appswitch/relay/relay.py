@@ -145,6 +145,8 @@ class Relay:
 
     def close(self) -> None:
         """Give everything back but the control socket."""
+        if self._datagrams is not None:
+            self._datagrams.affinity.close()  # first, so that the next relay finds the conversations
         for program in list(self._programs.values()):
             self._detach(program)
         if self._datagrams is not None:

@@ -15,11 +15,13 @@ from appswitch.linux import device
 from appswitch.model import balance
 from appswitch.model.access import caller
 from appswitch.model.address import is_loopback, is_v4
+from appswitch.model.affinity import FAILING
 from appswitch.model.identity import behind
 from appswitch.model.party import Party
 from appswitch.model.resolve import Reach, arrives
 from appswitch.model.service import UDP, Place, Service, program_of
 from appswitch.relay import packets
+from appswitch.relay.affinity import Affinity
 from appswitch.relay.flows import Change, Flows, Hop, free_port
 from appswitch.relay.host_socket import OtherHost, PeerRelays
 from appswitch.relay.packets import Packet, Reason, packed
@@ -55,10 +57,13 @@ class RemoteConversations:
         stats: Stats,
         outcomes: Outcomes,
         programs: Callable[[bytes], Iterable[Program]],
+        by_number: Callable[[int], Program | None],
         deliver: Write,
         refuse: Callable[[Program, Packet, Reason], None],
         random: Random,
+        affinity: Affinity,
     ) -> None:
+        self._by_number, self._affinity = by_number, affinity
         self._flows, self._hosts, self._table, self._stats, self._outcomes = flows, hosts, table, stats, outcomes
         self._programs, self._deliver, self._refuse, self._random = programs, deliver, refuse, random
         #: Called with what other hosts say to questions (`who_takes`).
@@ -72,7 +77,7 @@ class RemoteConversations:
         assert who is not None
         ends = reach.source, 0, reach.destination, packet.port
         away = OtherHost(row.real, row.epoch, datagram.DATA, row.instance, *ends, who.tags, service_key(row))
-        away.version = self._table.version()
+        away.version, away.failing = self._table.version(), row.state in FAILING
         access = self._table.policy.access()
         away.party = access.party_for(row.host, who)
         hop = self.lead(program, packet, key, away, now)
@@ -99,16 +104,19 @@ class RemoteConversations:
         return hop
 
     def is_there(self, away: OtherHost) -> bool:
-        """Is the instance at the other end still what the table tells of?"""
+        """Is the instance at the other end still what the table tells of? Updates `away.failing`."""
         if not away.row and not away.host:
-            return True
+            return not away.provisional
         version = self._table.version()
         if version != away.version:
             place: Place | None = None
             if away.host:
                 place = self._table.relay(away.host)
+                rows, _ = self._table.lookup(behind(away.destination), away.port, UDP)
+                instance = away.host, program_of(away.instance)
+                away.failing = any((row.host, row.program) == instance and row.state in FAILING for row in rows)
             elif (row := self._table.service(away.row)) is not None:
-                place = Place(row.real, row.epoch)
+                place, away.failing = Place(row.real, row.epoch), row.state in FAILING
             if place != (away.address, away.life):
                 return False
             away.version = version
@@ -139,6 +147,9 @@ class RemoteConversations:
             if hop is not None:
                 self._tell(hop, _REASONS[found.kind])
             return
+        if hop is not None and _is_for_another(found, hop):
+            self._flows.drop(hop.flow)
+            hop = None
         if hop is None:
             hop = self._answered(found, address, key, now)
             if hop is None and found.kind == datagram.DATA:
@@ -187,18 +198,27 @@ class RemoteConversations:
         source, here = packed(found.source), program.local(found.destination)
         taken = self._flows.hops(program.id)
 
-        def answer(shown: int) -> bytes:
-            return here + source + struct.pack("!HH", found.port, shown)
+        def answers(shown: int) -> list[bytes]:
+            return [own + source + struct.pack("!HH", found.port, shown) for own in program.answers_from(here)]
 
-        def is_taken(shown: int) -> bool:
-            hop = taken.get(answer(shown))
-            return hop is not None and not (isinstance(hop.to, OtherHost) and _is_former(hop.to, back))
+        def is_taken(answer: bytes) -> bool:
+            hop = taken.get(answer)
+            if hop is None or (isinstance(hop.to, OtherHost) and _is_former(hop.to, back)):
+                return False
+            # After a restart, an answer that came before the client's next datagram was taken for a new conversation.
+            return isinstance(hop.to, Program) or not self._affinity.answered_before(program, answer)
 
-        shown_port = free_port(found.source_port, is_taken, self._random)
+        shown_port = free_port(found.source_port, lambda shown: any(map(is_taken, answers(shown))), self._random)
+        usual = answers(shown_port)[0]
+        back.provisional = self._affinity.pinned(program, usual) is not None
+        if back.provisional and usual in taken:
+            self._affinity.release(taken[usual].flow)
         flow = self._flows.begin(owner, now, most=_MOST)
         flow.peer, flow.allowed = back, (_sender(found), program, found.port)
         hop = self._flows.lead(flow, OTHERS, key, program, Change(source, shown_port, here, found.port))
-        self._flows.lead(flow, program.id, answer(shown_port), back, answers=True)
+        for answer in answers(shown_port):
+            self._flows.lead(flow, program.id, answer, back, answers=not back.provisional)
+        self._affinity.pin_answers(flow, program, usual)
         return hop
 
     def _answered(self, found: Datagram, address: tuple[str, int], key: bytes, now: float) -> Hop | None:
@@ -239,9 +259,9 @@ class RemoteConversations:
 
     def _server(self, found: Datagram) -> tuple[Program | None, Reason]:
         """The program that a client's datagram is for, if it may have it; else why not."""
-        number = program_of(found.instance)
-        program = next((each for each in self._programs(found.destination) if each.id == number), None)
-        if program is None:
+        program = self._by_number(program_of(found.instance))
+        # A gateway may name the IPv4 address of a program with an IPv6 virtual IP; `arrives` checks that.
+        if program is None or not (_is_from_outside(found) or program in self._programs(found.destination)):
             return None, Reason.PORT
         refused = self._refuses(program, found)
         if refused is None:
@@ -323,14 +343,23 @@ def _sender(found: Datagram) -> Party:
     return caller(found.party, found.source, found.tags, found.destination)
 
 
+def _is_from_outside(found: Datagram) -> bool:
+    return found.party is not None and found.party.outside
+
+
 def _key_of(found: Datagram) -> bytes:
     """A client from outside has no part in the conversations of a program with the same address."""
-    mark = b"outside" if found.party is not None and found.party.outside else b""
+    mark = b"outside" if _is_from_outside(found) else b""
     return found.sender + mark + _key(found.source, found.source_port, found.destination, found.port)
 
 
 def _key(source: bytes, source_port: int, destination: bytes, port: int) -> bytes:
     return source + destination + struct.pack("!HH", source_port, port)
+
+
+def _is_for_another(found: Datagram, hop: Hop) -> bool:
+    """Whether the client has failed over from one instance on this host to another."""
+    return found.kind == datagram.DATA and hop.to is not None and program_of(found.instance) not in (0, hop.to.id)
 
 
 def _is_former(old: OtherHost, new: OtherHost) -> bool:

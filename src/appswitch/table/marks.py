@@ -11,7 +11,7 @@ from typing import Any
 
 from appswitch.model.event import Event, of_service
 from appswitch.model.service import Service
-from appswitch.model.states import DRAIN, HOST, Mark, gravest
+from appswitch.model.states import CHECK, DRAIN, HOST, Mark, gravest
 from appswitch.table import changes, events
 from appswitch.table.codec import encode_service, pack, read_service, unpack
 from appswitch.table.generations import Generations
@@ -62,6 +62,8 @@ class Marks:
             events.add(self._env.path(), [event for found in changed.values() for event in found])
             if cause == DRAIN:
                 changes.wake(self._env.path(), DRAIN)
+        if cause == CHECK:
+            changes.wake(self._env.path(), CHECK)
 
     def applied(self, row: Service, txn: Any) -> Service:
         """A row of this host with the state that it has now."""

@@ -77,6 +77,11 @@ class Offload:
 
     # ---- conversations ----
 
+    def consider(self, flow: Flow, one: Program, other: Program) -> None:
+        """Offload their conversation once it is established, if both programs qualify and pass their health checks."""
+        if self.is_for(one) and self.is_for(other) and not (one.failing or other.failing):
+            flow.due = ESTABLISHED
+
     def noted(self, flow: Flow, length: int) -> None:
         """A packet of this many bytes has come to the relay, after `Flow.due` of them.
 

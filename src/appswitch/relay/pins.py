@@ -1,0 +1,85 @@
+"""A small value for each UDP conversation, in a file that the next relay or gateway process reads.
+
+The file is an array of records: the digest of a key, then its value. A free record is all zeros. Every change is
+written at once, so the pins also survive SIGKILL. Without room on the disk they last as long as the process.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections import OrderedDict
+from contextlib import suppress
+from hashlib import blake2b
+
+DIGEST_SIZE, VALUE_SIZE = 14, 18
+_RECORD_SIZE = DIGEST_SIZE + VALUE_SIZE
+_FREE = bytes(_RECORD_SIZE)
+
+log = logging.getLogger("appswitch.relay")
+
+
+def digest(key: bytes) -> bytes:
+    """The form in which `Pins` takes keys."""
+    return blake2b(key, digest_size=DIGEST_SIZE).digest()
+
+
+class Pins:
+    """A pin is *idle* while no conversation of this process holds it. Beyond `capacity`, idle pins are evicted."""
+
+    def __init__(self, path: str, capacity: int) -> None:
+        self._capacity, self._fd = capacity, -1
+        data = b""
+        with suppress(OSError), open(path, "rb") as file:
+            data = file.read()
+        records = (data[at : at + _RECORD_SIZE] for at in range(0, len(data) - _RECORD_SIZE + 1, _RECORD_SIZE))
+        values = {record[:DIGEST_SIZE]: record[DIGEST_SIZE:] for record in records if record != _FREE}
+        #: The number of each pin's record, and its value.
+        self._pins = {key: (slot, value) for slot, (key, value) in enumerate(values.items())}
+        self._idle = OrderedDict.fromkeys(values)
+        self._free: list[int] = []
+        try:
+            # A new file, because a former gateway may still write to the old one.
+            self._fd = os.open(f"{path}.new", os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+            os.write(self._fd, b"".join(key + value for key, value in values.items()))
+            os.rename(f"{path}.new", path)
+        except OSError as error:
+            log.info("UDP conversations may change their instance at the next upgrade: %s", error)
+
+    def close(self) -> None:
+        """Leave the file as it is now. Later changes are not written."""
+        if self._fd >= 0:
+            os.close(self._fd)
+            self._fd = -1
+
+    def get(self, key: bytes) -> bytes | None:
+        """The value, padded with zeros to VALUE_SIZE."""
+        found = self._pins.get(key)
+        return None if found is None else found[1]
+
+    def is_idle(self, key: bytes) -> bool:
+        return key in self._idle
+
+    def hold(self, key: bytes, value: bytes = b"") -> None:
+        self.remove(key)
+        if len(self._pins) >= self._capacity and self._idle:
+            self.remove(next(iter(self._idle)))
+        slot = self._free.pop() if self._free else len(self._pins)
+        value = value.ljust(VALUE_SIZE, b"\0")
+        self._pins[key] = slot, value
+        self._write(slot, key + value)
+
+    def release(self, key: bytes) -> None:
+        """Make the pin idle: its conversation may resume."""
+        if key in self._pins:
+            self._idle[key] = None
+
+    def remove(self, key: bytes) -> None:
+        if (found := self._pins.pop(key, None)) is not None:
+            self._idle.pop(key, None)
+            self._free.append(found[0])
+            self._write(found[0], _FREE)
+
+    def _write(self, slot: int, record: bytes) -> None:
+        with suppress(OSError):  # the disk is full, or the file is closed
+            os.pwrite(self._fd, record, slot * _RECORD_SIZE)
