@@ -10,11 +10,13 @@ from appswitch.model.address import pack
 from appswitch.model.number import whole
 
 _TEXT, _TEXT_MOST = b"PROXY ", 107
-_LOCAL, _PROXY, _NO_FAMILY = 0x20, 0x21, 0
+_LOCAL, _PROXY = 0x20, 0x21
+#: Each valid family (UNSPEC, IPv4, IPv6, Unix) with each valid protocol (UNSPEC, stream, datagram), except TCP.
+_NOT_TCP = {family << 4 | protocol for family in range(4) for protocol in range(3)} - {0x11, 0x21}
 
 
 class Said(NamedTuple):
-    """`size`: the header's bytes. `client` is None when the balancer speaks for itself, as in a health check."""
+    """`size`: the header's bytes. `client` is None when it names no TCP client, as in a balancer's health check."""
 
     size: int
     client: tuple[bytes, int] | None
@@ -47,7 +49,7 @@ def _binary(data: bytes) -> Said:
     if len(data) >= proxy2.FIXED.size:
         signature, command, family, length = proxy2.FIXED.unpack_from(data)
         size = proxy2.FIXED.size + length
-        nobody = command == _LOCAL or (command, family) == (_PROXY, _NO_FAMILY)
+        nobody = command == _LOCAL or (command == _PROXY and family in _NOT_TCP)
         if signature == proxy2.SIGNATURE and nobody and size <= proxy2.LARGEST:
             if len(data) < size:
                 raise Truncated(size)
