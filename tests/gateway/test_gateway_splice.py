@@ -4,60 +4,17 @@ import os
 import random
 import select
 import socket
-from collections import Counter
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 
 import pytest
 
-from appswitch.gateway.splice import Splices
-from appswitch.linux.event_loop import EventLoop
+from appswitch.gateway import linger, splice
+from appswitch.linux import tcp_queues
+from appswitch.peer import tcp
 from appswitch.peer.tcp import reset
-from support.program import DEADLINE
+from gateway.bench import bench
 
-
-class Bench:
-    def __init__(self, stack, pipes):
-        self.stack, self.loop, self.counted = stack, EventLoop(), Counter()
-        self.splices = Splices(self.loop, self, pipes)
-        self.listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-
-    def add(self, name, count=1):
-        self.counted[name] += count
-
-    def pair(self, again=None):
-        ends = [self.stack.enter_context(socket.create_connection(self.listener.getsockname())) for _ in range(2)]
-        self.inner = [self.stack.enter_context(self.listener.accept()[0]) for _ in ends]
-        self.splices.join(*self.inner, again)
-        for end in ends:
-            end.setblocking(False)
-        return ends
-
-    def until(self, condition):
-        for _ in range(int(DEADLINE * 1000)):
-            with suppress(BlockingIOError):
-                if (found := condition()) is not False:
-                    return found
-            self.loop.turn(0.001)
-        raise AssertionError("it did not happen")
-
-    def recv(self, sock):
-        return self.until(lambda: sock.recv(1 << 20))
-
-    def fill(self, sock):
-        """Send until nothing moves any more; how much."""
-        sent = 0
-        while True:
-            try:
-                sent += sock.send(b"x" * (1 << 18))
-            except BlockingIOError:
-                if not self.loop.turn(0.05):
-                    return sent
-
-
-@pytest.fixture(params=[1, 0], ids=["pipe", "copy"])
-def bench(request):
-    with ExitStack() as stack:
-        yield Bench(stack, request.param)
+__all__ = ["bench"]
 
 
 def test_streams_of_many_pairs_arrive_whole_in_any_order_of_reads_and_writes(bench):
@@ -86,7 +43,8 @@ def test_streams_of_many_pairs_arrive_whole_in_any_order_of_reads_and_writes(ben
                     reading.remove(end)
         bench.loop.turn(0)
     assert all(heard[other[end]] == data[end] for end in other)
-    assert (bench.splices.count, bench.counted["gateway_bytes"]) == (0, sum(map(len, data.values())))
+    assert bench.counted["gateway_bytes"] == sum(map(len, data.values()))
+    bench.until(lambda: not bench.splices.count)
 
 
 def test_an_answer_passes_after_a_half_close_and_a_slow_reader_costs_no_work(bench):
@@ -99,6 +57,94 @@ def test_an_answer_passes_after_a_half_close_and_a_slow_reader_costs_no_work(ben
         sent -= len(piece)
         bench.until(lambda: not bench.loop.turn(0))
     assert sent == 0
+
+
+def send_more_than_the_reader_takes(bench, sender):
+    """The gateway acknowledges it all, and keeps most of it. Returns the data."""
+    bench.inner[0].setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
+    data = random.Random(1).randbytes(50_000)
+    assert sender.send(data) == len(data)
+    bench.until(lambda: not tcp_queues.unacknowledged(sender))
+    return data
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("size", [1, 50_000], ids=["delivered", "pending"])
+def test_a_stalled_download_outlasts_the_servers_socket(bench, monkeypatch, size):
+    monkeypatch.setattr(linger, "LINGER_TIMEOUT", 0)
+    monkeypatch.setattr(splice, "HALF_CLOSED_KEEPALIVE", 1)
+    client, server = bench.pair(receive_buffer=2048)
+    inner = bench.inner[1]
+    inner.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
+    if size > 1:
+        data = send_more_than_the_reader_takes(bench, server)
+        inner.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 1)  # the gateway has not read as far as the FIN
+    else:
+        server.send(data := b"x")
+    server.setsockopt(socket.IPPROTO_TCP, socket.TCP_LINGER2, 1)  # its tcp_fin_timeout
+    server.close()
+    bench.until(lambda: inner.fileno() < 0 or tcp.has_failed(inner))
+    for _ in range(20):
+        bench.loop.turn(0.001)
+    assert bench.read_all(client) == (data, "end")
+    bench.until(lambda: not bench.splices.count)
+    assert not tcp.has_failed(client), "no reset follows"
+
+
+def test_what_preceded_a_reset_reaches_a_slow_reader(bench, monkeypatch):
+    monkeypatch.setattr(linger, "LINGER_TIMEOUT", 1000)
+    client, server = bench.pair(receive_buffer=2048)
+    data = send_more_than_the_reader_takes(bench, server)
+    reset(server)
+    assert bench.read_all(client) == (data, "reset")
+
+
+@pytest.mark.parametrize("half_close", [False, True], ids=["cut", "whole, but the reader writes"])
+def test_a_reset_frees_a_pair_whose_reader_takes_nothing(bench, monkeypatch, half_close):
+    monkeypatch.setattr(linger, "LINGER_TIMEOUT", 0.01)
+    client, server = bench.pair(receive_buffer=2048)
+    send_more_than_the_reader_takes(bench, server)
+    if half_close:
+        server.shutdown(socket.SHUT_WR)
+        bench.fill(client)
+    reset(server)
+    bench.until(lambda: not bench.splices.count)
+    assert tcp.has_failed(client)
+
+
+def test_a_cut_stream_does_not_look_whole_when_its_error_was_swallowed(bench):
+    client, server = bench.pair()
+    reset(server)
+    select.select([bench.inner[1]], [], [])
+    assert bench.inner[1].getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)  # as a partial splice(2) does
+    assert bench.read_all(client) == (b"", "reset")
+
+
+@pytest.mark.parametrize("gives_up", [False, True])
+def test_a_pair_stays_open_until_its_last_data_is_sent(bench, gives_up):
+    client, server = bench.pair(receive_buffer=2048)
+    bench.inner[0].setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 17)
+    client.shutdown(socket.SHUT_WR)
+    server.send(data := bytes(20_000))
+    server.close()
+    bench.until(lambda: bench.counted["gateway_bytes"] == len(data) and not bench.loop.turn(0.01))
+    assert bench.splices.count == 1
+    if gives_up:
+        reset(client)
+    else:
+        assert bench.read_all(client) == (data, "end")
+    bench.until(lambda: not bench.splices.count)
+
+
+def test_a_whole_stream_in_the_send_buffer_survives_the_gateway(bench):
+    client, server = bench.pair(receive_buffer=2048)
+    bench.inner[0].setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 17)
+    server.send(data := bytes(20_000))
+    server.close()
+    bench.until(lambda: bench.counted["gateway_bytes"] == len(data) and not bench.loop.turn(0.01))
+    for sock in bench.inner:
+        sock.close()  # as when its process is killed
+    assert bench.read_all(client) == (data, "end")
 
 
 @pytest.mark.parametrize("order", [1, -1])

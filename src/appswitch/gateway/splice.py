@@ -2,6 +2,8 @@
 
 Data goes through a pipe, without a copy (splice(2)). A direction keeps a pipe only while its reader is slow. When all
 pipes are kept, data is copied, and stays in its socket until it is sent: so slow readers cost no more memory here.
+
+A pair is closed only when its data is delivered. If one socket fails, the other first gets all that had come from it.
 """
 
 from __future__ import annotations
@@ -12,28 +14,32 @@ import os
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from select import EPOLLERR, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLLPRI
 from socket import IPPROTO_TCP, SO_LINGER, SOL_SOCKET
 
+from appswitch.gateway.linger import Linger
+from appswitch.linux import tcp_queues
 from appswitch.linux.event_loop import EventLoop
-from appswitch.peer.tcp import END_AT_CLOSE, RESET_AT_CLOSE
+from appswitch.peer.tcp import END_AT_CLOSE, RESET_AT_CLOSE, has_failed, unanswered_probes
 from appswitch.table.counters import Counters
 
 #: Pipes at most, and the bytes of each.
 PIPES, PIPE_SIZE = 48, 1 << 20
 #: Seconds of silence until the kernel asks whether a peer still lives.
 KEEPALIVE = 300
+#: The same after its FIN. A peer that has closed, not just half-closed, answers with a reset after tcp_fin_timeout.
+HALF_CLOSED_KEEPALIVE = 65
 _READ = EPOLLIN | EPOLLPRI
 _MOVE = os.SPLICE_F_MOVE | os.SPLICE_F_NONBLOCK
 _PEEK, _DISCARD, _URGENT = int(socket.MSG_PEEK), int(socket.MSG_TRUNC), int(socket.MSG_OOB)
-_SIOCATMARK = 0x8905
 _UNWATCHED = -1
 
 Pipe = tuple[int, int]
 
 
 class Splices:
-    """All pairs of a process. `count`: how many there are."""
+    """Pairs that share pipes. `count`: how many there are."""
 
     def __init__(self, loop: EventLoop, counters: Counters, pipes: int = PIPES) -> None:
         self.loop, self.counters = loop, counters
@@ -90,9 +96,10 @@ class _Side:
     """One socket, and the direction that reads from it.
 
     `held`: bytes in `pipe`. `blocked`: the other socket has no room. `ended`: its end was passed on.
+    `linger`: the wait for the pair's last data, if this side has begun one.
     """
 
-    __slots__ = ("all", "blocked", "ended", "events", "fd", "fresh", "held", "other", "pipe", "sock")
+    __slots__ = ("all", "blocked", "ended", "events", "fd", "fresh", "held", "linger", "other", "pipe", "sock")
     other: _Side
 
     def __init__(self, splices: Splices, sock: _socket.socket) -> None:
@@ -106,28 +113,24 @@ class _Side:
         self.all, self.sock, self.fd = splices, sock, sock.fileno()
         self.pipe: Pipe | None = None
         self.held, self.blocked, self.ended, self.fresh = 0, False, False, True
+        self.linger: Linger | None = None
         self.events = _READ
         splices.loop.watch(self.fd, _READ, self._ready)
 
     def _ready(self, events: int) -> None:
-        other, source = self.other, self
+        other = self.other
         try:
-            if events & EPOLLOUT and other.blocked:
-                source = other
-                other._flush()
-                source = self
-            if not (self.blocked or self.ended):
-                if events & ~EPOLLOUT:
-                    self._move(events)
-            elif events & EPOLLERR and self.sock.getsockopt(SOL_SOCKET, socket.SO_ERROR):
+            if events & EPOLLERR and has_failed(self.sock):
                 raise ConnectionResetError
+            if events & EPOLLOUT and other.blocked:
+                other._flush()
+            if events & ~EPOLLOUT and not (self.blocked or self.ended):
+                self._move(events)
         except OSError:
-            source._fail()
+            self._fail()
             return
         if self.ended and other.ended:
-            self.sock.setsockopt(SOL_SOCKET, SO_LINGER, END_AT_CLOSE)
-            other.sock.setsockopt(SOL_SOCKET, SO_LINGER, END_AT_CLOSE)
-            self.close()
+            self._finish()
         elif events != EPOLLIN or self.blocked or self.ended:
             self._watch(hung_up=bool(events & EPOLLHUP))
             other._watch(hung_up=other.events == _UNWATCHED)
@@ -146,8 +149,10 @@ class _Side:
                 self.pipe = pipe
                 self._passed(self.held)
                 self._flush()
-            else:
-                self._copy()  # splice(2) gives 0 at the end, and may at an urgent byte
+            elif not self._copy():  # splice(2) gives 0 at the end, and may at an urgent byte
+                if has_failed(self.sock) and not tcp_queues.has_received_fin(self.sock):
+                    raise ConnectionResetError  # an earlier call has swallowed the error
+                self._pass_end()
         except BlockingIOError:
             pass
 
@@ -162,22 +167,29 @@ class _Side:
                 self.pipe = None
         self.blocked = self.pipe is not None
 
-    def _copy(self) -> None:
+    def _copy(self) -> bool:
+        """Returns False at the end of the stream."""
         buffer = self.all.buffer
         size = self.sock.recv_into(buffer, 0, _PEEK)
         if not size:
-            self.ended = True
-            if not self.other.ended:
-                self.other.sock.shutdown(socket.SHUT_WR)
-            return
-        urgent = any(fcntl.ioctl(self.fd, _SIOCATMARK, bytes(4)))
+            return False
+        urgent = tcp_queues.is_at_urgent_byte(self.sock)
         try:
             sent = self.other.sock.send(buffer[:1], _URGENT) if urgent else self.other.sock.send(buffer[:size])
         except BlockingIOError:
             self.blocked = True
-            return
+            return True
         self.sock.recv_into(buffer, sent, _DISCARD)
         self._passed(sent)
+        return True
+
+    def _pass_end(self) -> None:
+        self.ended = True
+        self.other.sock.shutdown(socket.SHUT_WR)
+        # The stream is whole, so the kernel may deliver the rest even if this process dies.
+        self.other.sock.setsockopt(SOL_SOCKET, SO_LINGER, END_AT_CLOSE)
+        if not self.other.ended:
+            self.sock.setsockopt(IPPROTO_TCP, socket.TCP_KEEPIDLE, HALF_CLOSED_KEEPALIVE)
 
     def _passed(self, size: int) -> None:
         self.all.counters.add("gateway_bytes", size)
@@ -198,28 +210,88 @@ class _Side:
             self.all.loop.change(self.fd, wanted)
         self.events = wanted
 
+    def _finish(self) -> None:
+        """Both streams have ended. Unsent data keeps the pair open: the kernel soon gives up on a closed socket."""
+        socks = self.sock, self.other.sock
+        if not any(map(tcp_queues.unsent, socks)):
+            self.close(reset=False)
+            return
+        self._stop_watching()
+        self.linger = Linger(
+            self.all.loop,
+            lambda: sum(tcp_queues.unacknowledged(sock) for sock in socks if not has_failed(sock)),
+            lambda: False,
+            lambda _: self.close(reset=False),
+        )
+        self.linger.check()
+
     def _fail(self) -> None:
-        """This direction met an error, of either socket."""
-        other = self.other
-        again = None if self.ended else self.all.silent.get(other)
-        if again is not None:
+        """A call has failed, on either socket."""
+        match [side for side in (self, self.other) if has_failed(side.sock)]:
+            case [failed]:
+                failed._wind_down()
+            case _:
+                self.close()
+
+    def _wind_down(self) -> None:
+        """This socket has failed. Deliver what it has received, then close the pair."""
+        other, whole = self.other, tcp_queues.has_received_fin(self.sock)
+        again = self.all.silent.get(other)
+        if again is not None and not whole and not tcp_queues.unread(self.sock):
             self.close(keep=other)
             again()
             return
-        with suppress(OSError):  # what the other said before its reset, such as why it takes no more
-            while not other.blocked and other.sock.recv(1, _PEEK):
-                other._copy()
-        self.close()
 
-    def close(self, keep: _Side | None = None) -> None:
-        """Close the pair, with resets unless the sockets were told otherwise."""
+        def is_sending() -> bool:
+            """As on a direct connection, whoever sends to a peer that is gone gets a reset."""
+            return bool(other.held or tcp_queues.unread(other.sock))
+
+        def done(delivered: bool) -> None:
+            # A reset that only answered our keep-alive is not passed on: some systems discard unread data at one.
+            self.close(reset=is_sending() or not (whole and delivered and unanswered_probes(self.sock)))
+
+        self._stop_watching()
+        self.linger = Linger(self.all.loop, partial(self._deliver, whole), lambda: not whole or is_sending(), done)
+        self.linger.check()
+
+    def _deliver(self, whole: bool) -> int:
+        """Pass on as much as fits. Returns how many bytes the other peer has yet to acknowledge."""
+        other, linger = self.other, self.linger
+        assert linger is not None
+        self.all.loop.forget(other.fd)
+        try:
+            self._flush()
+            while not (self.blocked or self.ended):
+                if not self._copy():
+                    if whole:
+                        self._pass_end()
+                    break
+        except OSError:
+            return 0
+        if has_failed(other.sock):
+            return 0
+        if self.blocked:
+            self.all.loop.watch(other.fd, EPOLLOUT, lambda _: linger.check())
+        return tcp_queues.unread(self.sock) + self.held + tcp_queues.unacknowledged(other.sock)
+
+    def _stop_watching(self) -> None:
+        self.all.loop.forget(self.fd)
+        self.all.loop.forget(self.other.fd)
+
+    def close(self, keep: _Side | None = None, *, reset: bool = True) -> None:
+        """Close the pair now."""
         splices = self.all
         splices.count -= 1
         for side in (self, self.other):
             splices.silent.pop(side, None)
             splices.guarded.pop(side, None)
             splices.loop.forget(side.fd)
+            if side.linger is not None:
+                side.linger.cancel()
+                side.linger = None
             if side is not keep:
+                if reset:
+                    side.sock.setsockopt(SOL_SOCKET, SO_LINGER, RESET_AT_CLOSE)
                 side.sock.close()
             if side.pipe is not None:  # what is left in it must not reach the next pair
                 os.close(side.pipe[0])

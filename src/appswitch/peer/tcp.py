@@ -13,8 +13,8 @@ from appswitch.linux import libc
 #: SO_LINGER values.
 RESET_AT_CLOSE, END_AT_CLOSE = struct.pack("ii", 1, 0), bytes(8)
 _INET, _STREAM = int(socket.AF_INET), int(socket.SOCK_STREAM)  # which family it is matters to nobody here
-_SYN_SENT, _CLOSE = 2, 7
-_TOTAL_RETRANS_AT = 100  # tcpi_total_retrans of struct tcp_info
+_ESTABLISHED, _SYN_SENT, _CLOSE = 1, 2, 7
+_PROBES_AT, _TOTAL_RETRANS_AT = 3, 100  # tcpi_probes and tcpi_total_retrans of struct tcp_info
 _U32 = struct.Struct("=I")
 _MSG_FASTOPEN = 0x20000000
 _WITH_SYN = int(_MSG_FASTOPEN | socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
@@ -30,6 +30,11 @@ def state_of(sock: _socket.socket) -> int:
 
 def is_under_way(sock: _socket.socket) -> bool:
     return state_of(sock) == _SYN_SENT
+
+
+def is_established(sock: _socket.socket) -> bool:
+    """False once either side has sent a FIN or a reset."""
+    return state_of(sock) == _ESTABLISHED
 
 
 def has_failed(sock: _socket.socket) -> bool:
@@ -77,6 +82,12 @@ def disconnect(sock: _socket.socket) -> None:
 def retransmissions(sock: _socket.socket) -> int:
     info: bytes = sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, _TOTAL_RETRANS_AT + 4)
     return int(_U32.unpack_from(info, _TOTAL_RETRANS_AT)[0]) if len(info) >= _TOTAL_RETRANS_AT + 4 else 0
+
+
+def unanswered_probes(sock: _socket.socket) -> int:
+    """Keep-alive and window probes. A reset does not count as an answer."""
+    found: int = sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, _PROBES_AT + 1)[_PROBES_AT]
+    return found
 
 
 def socket_of(fd: int) -> _socket.socket:
