@@ -42,6 +42,13 @@ def test_they_count_what_happened(text: str) -> None:
     } <= set(text.splitlines())
 
 
+@pytest.mark.parametrize(("id_", "number"), [(None, 0), ("12-9f86d081884c", 12)])
+def test_the_policy_version_is_its_number(shop: Shop, id_: str | None, number: int) -> None:
+    status = shop.client.status()
+    found = metrics.families({**status, "policy": status["policy"] | {"id": id_}}, [], [], [])
+    assert f"appswitch_policy_version {number}" in metrics.text(found, metrics.PROMETHEUS).splitlines()
+
+
 def test_promtool_finds_nothing(text: str) -> None:
     done = subprocess.run([need("promtool"), "check", "metrics"], input=text, capture_output=True, text=True)
     assert (done.returncode, done.stdout + done.stderr) == (0, "")
@@ -50,7 +57,7 @@ def test_promtool_finds_nothing(text: str) -> None:
 
 def test_no_label_tells_of_clients_tags_or_addresses(text: str) -> None:
     labels = re.findall(r'(\w+)="([^"]*)"', text)
-    few = {"service", "verdict", "le", "state", "reason", "result", "transport", "version", "core"}
+    few = {"service", "verdict", "le", "state", "reason", "result", "transport", "version", "core", "direction"}
     assert {name for name, _ in labels} == few
     assert not [value for _, value in labels if re.search(r"guest|shop|root|python3|(\d+\.){3}", value)]
 

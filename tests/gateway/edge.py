@@ -136,6 +136,15 @@ def exposed(port, at="gateways"):
     return ["--expose", f"{port}:80", "--expose", f"{port}:80/udp", "--at", at]
 
 
+def await_open(host, ingress, egress):
+    """Wait until its gateways carry so many connections."""
+
+    def counts():
+        return host.ask("status")["gateway_connections"]
+
+    wait_until(lambda: counts() == {"ingress": ingress, "egress": egress}, lambda: f"{ingress, egress}, not {counts()}")
+
+
 def echoes(sock):
     sock.sendall(b"still")
     return sock.recv(5) == b"still"

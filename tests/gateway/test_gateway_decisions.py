@@ -8,7 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from appswitch.cli import config, options, plan, up
+from appswitch.gateway import limits
 from appswitch.gateway.destinations import Destinations
+from appswitch.gateway.splice import PIPES
 from appswitch.header import balancer, proxy2
 from appswitch.header.refused import Malformed, Missing, Refused, Truncated
 from appswitch.model import publication
@@ -56,6 +58,10 @@ HEADERS = {
     b"PROXY UNKNOWN whatever\r\n": None,
     proxy2.encode(*CLIENT, pack("192.0.2.1"), 443, proxy2.field(4, bytes(40))): CLIENT,
     proxy2.SIGNATURE + b"\x20\0\0\2ab": None,
+    **{
+        proxy2.FIXED.pack(proxy2.SIGNATURE, 0x21, family, size) + bytes(size): None
+        for family, size in ((0, 0), (0x12, 12), (0x22, 36), (0x31, 216), (0x32, 216))
+    },
 }
 
 
@@ -73,6 +79,22 @@ def test_a_balancers_header_is_read_to_its_end_and_waited_for(header):
 def test_other_lines_are_refused(line):
     with pytest.raises((Malformed, Missing)):
         balancer.read(line.encode() + b"\r\n")
+
+
+@pytest.mark.parametrize("family", [0x13, 0x41, 0xFF])
+def test_an_undefined_family_is_refused(family):
+    with pytest.raises(Malformed):
+        balancer.read(proxy2.FIXED.pack(proxy2.SIGNATURE, 0x21, family, 12) + bytes(12))
+
+
+@given(st.integers(1024, 1 << 20), st.integers(1, 100_000), st.booleans(), st.booleans())
+def test_the_limits_of_both_directions_fit_into_the_descriptors(descriptors, connections, ingress, egress):
+    wanted = GatewaySettings(["eth0"] * ingress, egress, balancers=["192.0.2.0/24"], connections=connections)
+    inward, outward = limits.divide(wanted, descriptors)
+    needed = ingress * (2 * inward.connections + inward.headers)
+    needed += egress * (3 * outward.connections + outward.headers + outward.queries)
+    assert needed <= descriptors - limits.RESERVED
+    assert inward.pipes + outward.pipes == PIPES
 
 
 @given(st.sampled_from(list(HEADERS)), st.integers(0, 50), st.binary(max_size=3))

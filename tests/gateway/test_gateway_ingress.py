@@ -1,5 +1,6 @@
 """Clients from outside come in by gateways."""
 
+import errno
 import os
 import signal
 import socket
@@ -106,8 +107,67 @@ def test_open_connections_are_counted_and_a_drained_instance_is_passed_over(edge
 
 def test_a_listener_on_loopback_is_not_published(edge, publish):
     publish(edge.g1, "inner", 448, bound="127.0.0.1")
-    edge.await_word("ECONNRESET", 448)
-    assert "127.0.0.1:80" in problems(edge.g1, "inner")["g1"]
+    wait_until(lambda: "127.0.0.1:80" in problems(edge.g1, "inner").get("g1", ""), lambda: "the problem")
+    assert edge.word(448) == "ECONNREFUSED"
+
+
+def is_reserved(edge, address, port):
+    """Whether another server on the gateway's host fails to get the port."""
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    try:
+        edge.g1.namespace.call(lambda: socket.create_server((address, port), family=family)).close()
+    except OSError as error:
+        return error.errno == errno.EADDRINUSE
+    return False
+
+
+@pytest.mark.parametrize(("where", "port"), [("a", 461), ("g1", 462)])
+def test_a_port_refuses_while_no_instance_can_serve_it_and_stays_reserved(edge, actor_on, where, port):
+    host, name = getattr(edge, where), f"refusing{port}"
+    server = actor_on(host, name, options=exposed(port))
+    wait_until(lambda: f"{port}/tcp" in edge.g1.ask("status")["gateway"]["ports"], lambda: "the publication")
+    assert edge.word(port) == "ECONNREFUSED"
+    server(SERVE + "serve(80, 'v4', '0.0.0.0')")
+    edge.await_word("v4", port)
+    assert edge.word(port, "fd78::1") == "ECONNREFUSED"
+    assert is_reserved(edge, "fd78::1", port)
+    with edge.connect(port) as held:
+        assert held.recv(100)
+        host.cli("drain", name)
+        edge.await_word("ECONNREFUSED", port)
+        assert is_reserved(edge, "10.78.0.1", port)
+        host.cli("undrain", name)
+        edge.await_word("v4", port)
+        assert echoes(held)
+
+
+def test_a_balancer_brings_clients_of_the_other_family(edge, actor_on):
+    server = actor_on(edge.a, "six", options=exposed(463))
+    server("listener = socket(AF_INET6); listener.setsockopt(41, 26, 1); listener.bind(('::', 80)); listener.listen()")
+    wait_until(lambda: "10.78.0.1:463 " in edge.g1.namespace.do("ss", "-ltn"), lambda: "the port")
+    with edge.connect(463, source=BALANCER) as sock:
+        sock.sendall(b"PROXY TCP6 2001:db8::7 2001:db8::1 4711 443\r\n")
+        assert server("listener.accept()[1][0]") == "2001:db8::7"
+
+
+def test_an_instance_on_the_gateways_host_is_one_among_all(edge, publish):
+    for host in ("a", "g1"):
+        publish(getattr(edge, host), "even", 464, host)
+        edge.await_word(host, 464)
+    assert sorted(edge.word(464) for _ in range(6)) == ["a"] * 3 + ["g1"] * 3
+    edge.g1.cli("drain", "--host", "g1")
+    try:
+        assert [edge.word(464) for _ in range(4)] == ["a"] * 4
+    finally:
+        edge.g1.cli("undrain", "--host", "g1")
+    # An instance that resets after the handshake is passed over, also for one on the gateway's host.
+    real = next(row["address"] for row in edge.g1.services("even") if (row["host"], row["protocol"]) == ("a", "tcp"))
+    edge.a.namespace.drop(f"tcp dport {real.split(':')[1]} tcp flags & psh == psh", verdict="reject with tcp reset")
+    try:
+        assert [edge.word(464) for _ in range(4)] == ["g1"] * 4
+        assert edge.a.namespace.dropped()
+    finally:
+        edge.a.namespace.pass_all()
 
 
 @pytest.mark.parametrize(("where", "port"), [("a", 449), ("g1", 450)])

@@ -2,6 +2,7 @@
 
 import os
 import signal
+import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -9,7 +10,8 @@ from socket import SOCK_DGRAM
 
 import pytest
 
-from gateway.edge import GATEWAY, OUTSIDE4, SERVE, Edge, echoes
+from appswitch.client import Client
+from gateway.edge import GATEWAY, OUTSIDE4, SERVE, Edge, await_open, echoes
 from support import released
 from support.program import wait_until
 
@@ -63,6 +65,38 @@ def test_no_connection_is_cut_or_refused(edge, publish, event, port):
         assert edge.g1.role("former gateway") == gateway
         edge.await_word("shop", port, kind=SOCK_DGRAM)
     wait_until(lambda: not edge.g1.role("former gateway"), lambda: "it to end with its last connection")
+
+
+def test_ports_keep_their_queue_or_their_refusal_when_the_gateway_is_killed(edge, publish):
+    publish(edge.a, "queued", 448, bound="0.0.0.0")
+    edge.await_word("queued", 448)
+    os.kill(gateway := edge.g1.role("gateway"), signal.SIGSTOP)
+    with edge.connect(448) as queued:
+        os.kill(gateway, signal.SIGKILL)
+        assert queued.recv(100).startswith(b"queued")
+    assert edge.word(448, "fd78::1") == "ECONNREFUSED"
+    publish(edge.a, "queued", 448)
+    edge.await_word("queued", 448, "fd78::1")
+
+
+def test_open_connections_are_counted_over_former_and_killed_gateways(edge, publish):
+    server = publish(edge.a, "counted", 449, options=["--egress", "gateway"])
+    edge.await_word("counted", 449)
+    with edge.connect(449) as old, edge.outside.call(lambda: socket.create_server((OUTSIDE4, 8))):
+        server(f"held = [call({OUTSIDE4!r}, 8) for _ in range(2)]")
+        await_open(edge.g1, 1, 2)
+        gateway = edge.g1.role("gateway")
+        edge.g1.cli("up", "--upgrade")
+        await_another(edge.g1, gateway)
+        with edge.connect(449):
+            await_open(edge.g1, 2, 2)
+            lines = Client(str(edge.g1.run_dir)).metrics().splitlines()
+            assert 'appswitch_gateway_connections{direction="egress"} 2' in lines
+            os.kill(edge.g1.role("gateway"), signal.SIGKILL)
+            await_open(edge.g1, 1, 2)
+        assert old.recv(100)
+        os.kill(gateway, signal.SIGKILL)
+        await_open(edge.g1, 0, 0)
 
 
 @pytest.fixture

@@ -1,6 +1,7 @@
 """The table's codec and store."""
 
 import dataclasses
+import select
 import socket
 import subprocess
 import sys
@@ -9,9 +10,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from appswitch.model import states
 from appswitch.model.identity import Claim
 from appswitch.model.service import Place, Service
 from appswitch.table import codec, counters, poke
+from appswitch.table.changes import SERVICES as SERVICE_CHANGES
+from appswitch.table.changes import Watcher
 from appswitch.table.denials import KEPT as DENIALS_KEPT
 from appswitch.table.store import AT_ONCE, Table
 
@@ -44,6 +48,22 @@ def table(tmp_path):
     table = Table(str(tmp_path / "table"))
     yield table
     table.close()
+
+
+def test_a_change_of_a_service_wakes_its_watchers(table):
+    row = Service(bytes(16), 80, 1, 1, "web", (), bytes(16), True, "", ("", 0), "", "", 0, 0, 0)
+    watcher = Watcher(table.directory, SERVICE_CHANGES)
+    for write, wakes in (
+        (lambda: table.put_service(row), True),
+        (lambda: table.set_epoch(1), False),
+        (lambda: table.marks.put([1], states.DRAIN, states.Mark(states.DRAINING)), True),
+        (lambda: table.replace_host_rows("far", [dataclasses.replace(row, host="far")]), True),
+        (lambda: table.delete_program(1), True),
+    ):
+        write()
+        assert bool(select.select([watcher.fd], [], [], 0)[0]) == wakes
+        watcher.clear()
+    watcher.close()
 
 
 @given(SERVICES)

@@ -41,7 +41,7 @@ SWITCH_OPTIONS = (
     Option("--egress-gateway", "", "be a way out for the cluster's programs"),
     Option("--gateway", "IF|ADDR", "be a way in: open here what programs publish with `run --at`", many=True),
     Option("--gateway-allow", "USER[:PATTERN]", "this user may publish here, all names or such", many=True),
-    Option("--gateway-connections", "N", f"connections of the gateway at a time (default: {CONNECTIONS})"),
+    Option("--gateway-connections", "N", f"the gateway's connections in each direction (default: {CONNECTIONS})"),
     Option("--proxy-protocol", "CIDR", "load balancers before the gateway, which send a PROXY header", many=True),
     Option("--metrics", "[ADDR:]PORT", "serve metrics for Prometheus there (default ADDR: 127.0.0.1)"),
     Option(

@@ -101,6 +101,7 @@ cluster: {label, name, address, key: {name, worn (from 0 to 1)}, serf: {port, en
 missing: [{feature (of the kernel), since (when there is such), without (what follows)}],
 unserved (they have outlived their switch and must be started again): [{pid, uid, name, command}],
 capabilities: [text], problems (what else is wrong): [text], gateway: {roles, addresses, ports, problems} or null,
+gateway_connections (open now, also in former gateways): {ingress, egress},
 fenced: [{program (id), name, pid, uid, reason}]}; traps, denied and strangers are the counters of that name. Fenced
 is a program that made a worker wait: it is served by one of its own. range: where names get their addresses.""",
 )

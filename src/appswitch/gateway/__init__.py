@@ -2,4 +2,5 @@
 
 `gateway` is the process, `context` what its parts share. `ports` opens what programs publish. `ingress` and
 `ingress_datagrams` bring clients in, `egress` and `egress_datagrams` let programs out. `splice` moves the data.
+Each `direction` has its own `limits`.
 """

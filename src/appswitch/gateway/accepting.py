@@ -9,8 +9,9 @@ import select
 import socket
 from collections.abc import Callable
 
-from appswitch.gateway.context import Context
 from appswitch.header.refused import Refused
+from appswitch.linux.event_loop import EventLoop
+from appswitch.linux.timers import Timer
 from appswitch.peer.tcp import socket_of
 
 log = logging.getLogger("appswitch.gateway")
@@ -20,23 +21,43 @@ _AT_ONCE, _PAUSE = 32, 0.1
 _OUT_OF = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
 
-def watch(context: Context, listener: socket.socket, admit: Callable[[_socket.socket, str, int], None]) -> None:
-    """`admit` gets each connection, with the address and port of its other end."""
+class Acceptor:
+    """`admit` gets each connection, with the address and port of its other end. `resume` ends a pause."""
 
-    def ready(_events: int) -> None:
+    def __init__(
+        self,
+        loop: EventLoop,
+        listener: socket.socket,
+        admit: Callable[[_socket.socket, str, int], None],
+        resume: Callable[[], object] | None = None,
+    ) -> None:
+        self._loop, self._listener, self._admit = loop, listener, admit
+        self._pause = Timer(loop, resume or self.start)
+        self._watching = False
+
+    def start(self) -> None:
+        if not self._watching:
+            self._loop.watch(self._listener.fileno(), select.EPOLLIN, self._ready)
+            self._watching = True
+
+    def stop(self) -> None:
+        """Call before the listener is shut down or closed."""
+        self._pause.cancel()
+        self._loop.forget(self._listener.fileno())
+        self._watching = False
+
+    def _ready(self, _events: int) -> None:
         for _ in range(_AT_ONCE):
             try:
-                fd, address = listener._accept()  # type: ignore[attr-defined]
+                fd, address = self._listener._accept()  # type: ignore[attr-defined]
             except OSError as error:
                 if error.errno in _OUT_OF:
                     log.warning("clients wait, for the gateway cannot accept them: %s", error.strerror)
-                    context.loop.forget(listener.fileno())
-                    context.loop.call_later(_PAUSE, lambda: watch(context, listener, admit))
+                if error.errno in (*_OUT_OF, errno.EINVAL):  # EINVAL: the previous gateway shut it down as it left
+                    self.stop()
+                    self._pause.start(_PAUSE)
                 return
-            admit(socket_of(fd), address[0], address[1])
-
-    if listener.fileno() >= 0:
-        context.loop.watch(listener.fileno(), select.EPOLLIN, ready)
+            self._admit(socket_of(fd), address[0], address[1])
 
 
 def log_rejection(refused: Refused) -> None:

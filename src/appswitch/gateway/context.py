@@ -1,17 +1,17 @@
-"""What the parts of a gateway share: the table, the loop, this host's keys, and the limit of connections."""
+"""What the parts of a gateway share: the table, the loop, this host's keys, and each direction's connections."""
 
 from __future__ import annotations
 
 import _socket
-import logging
 import os
 import resource
 import socket
 from contextlib import suppress
 from glob import glob
 
+from appswitch.gateway import limits
+from appswitch.gateway.direction import Direction
 from appswitch.gateway.loop import Loop
-from appswitch.gateway.splice import PIPES, Splices
 from appswitch.linux import sock_diag
 from appswitch.model.gateway import GatewaySettings
 from appswitch.model.party import Party, outsider
@@ -23,33 +23,27 @@ from appswitch.table.counters import Counters
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
 
-log = logging.getLogger("appswitch.gateway")
-#: Descriptors for all that is no connection: pipes, ports, the table.
-_OTHER_DESCRIPTORS = 2 * PIPES + 256
-
 
 class Context:
-    """`beginning`: connections that are not spliced yet."""
-
     def __init__(self, settings: GatewaySettings, table: Table, counters: Counters) -> None:
         self.settings, self.table, self.counters = settings, table, counters
         self.flows = Outcomes(table, counters.add)
         self.loop = Loop(counters)
-        self.splices = Splices(self.loop, counters)
         self.hosts = Hosts()
-        self.beginning = 0
         self.connections = OpenConnections(sock_diag.open_socket(), set, lambda: glob("state/ends-*"))
         descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
         resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
-        # Two for each connection, and one for each program's UDP socket that goes out here.
-        self.most = max(1, min(settings.connections, (descriptors - _OTHER_DESCRIPTORS) // (2 + settings.egress)))
-        self._remedy = "raise --gateway-connections"
-        if self.most < settings.connections:
-            self._remedy = f"raise the switch's limit of {descriptors} open files"
 
-    @property
-    def open(self) -> int:
-        return self.beginning + self.splices.count
+        def direction(name: str, its: limits.Limits) -> Direction:
+            remedy = "raise --gateway-connections"
+            if its.connections < settings.connections:
+                remedy = f"raise the switch's limit of {descriptors} open files"
+            return Direction(name, its, remedy, self.loop, counters)
+
+        inward, outward = limits.divide(settings, descriptors)
+        self.ingress, self.egress = direction("ingress", inward), direction("egress", outward)
+        #: Those of programs' connections to the outside.
+        self.splices = self.egress.splices
 
     @property
     def before_rules(self) -> str:
@@ -66,14 +60,6 @@ class Context:
             self.loop.forget(sock.fileno())
 
         return stop
-
-    def has_room(self) -> bool:
-        """For one more connection. One through which nothing has passed makes room."""
-        if self.open < self.most:
-            return True
-        self.counters.add("gateway_full")
-        log.warning("the gateway has its limit of %d connections, and resets some: %s", self.most, self._remedy)
-        return self.splices.evict()
 
     def still_allows(self, client: bytes, row: Service) -> bool:
         """Whether an outside client may stay connected. Hosts that know policies judge that themselves."""

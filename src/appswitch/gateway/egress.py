@@ -16,17 +16,19 @@ from appswitch.gateway import accepting
 from appswitch.gateway.context import Context, outward_socket
 from appswitch.gateway.destinations import Destinations
 from appswitch.gateway.kept import Kept
+from appswitch.gateway.waiting_client import WaitingClient
 from appswitch.header import egress, proxy2
 from appswitch.header.connection import EPOCH_SIZE, Header, verify
 from appswitch.header.refused import Malformed, Stale, Truncated
 from appswitch.model.address import unpack
 from appswitch.model.service import TCP, Place
 from appswitch.peer import listening
-from appswitch.peer.header_reader import HeaderReader, Inbound
+from appswitch.peer.dialer import LAST_TIMEOUT
+from appswitch.peer.header_reader import Inbound
 from appswitch.peer.replay_memory import LastingWindows
-from appswitch.peer.tcp import is_under_way, reset
+from appswitch.peer.tcp import is_established, is_under_way, reset
 
-#: Seconds for which it is remembered that a destination answered, or was silent; and of how many.
+#: Seconds for which it is remembered that a destination answered; and of how many.
 LATELY, _REMEMBERED = 10.0, 10_000
 #: Seconds that a hurried client waits even for a destination that has answered lately: so a near one's refusal is told.
 _MOMENT = 0.002
@@ -39,19 +41,20 @@ class Egress:
 
     def __init__(self, context: Context, kept: Kept, destinations: Destinations, moved: Callable[[], None]) -> None:
         self._context, self._kept, self._destinations, self._moved = context, kept, destinations, moved
-        self.headers = HeaderReader()
         self.place: Place | None = None
         self._key = ""
         self._listener: socket.socket | None = None
         self._windows: LastingWindows | None = None
-        self._lately: dict[_Address, tuple[float, int]] = {}
+        self._acceptor: accepting.Acceptor | None = None
+        #: For hurried clients: until when a destination counts as one that answers.
+        self._answered: dict[_Address, float] = {}
 
     def follow(self) -> None:
         """Have a real port where this host is now."""
         node = self._context.hosts.node
         key = f"egress {node.local} {node.port_range}"
         if self._listener is not None and self._windows is not None and (key != self._key or self._windows.full):
-            self._context.loop.forget(self._listener.fileno())
+            self._stop_accepting()
             self._kept.close(self._key, self._listener)
             self._listener = None
         if self._listener is None and node.host:
@@ -71,16 +74,21 @@ class Egress:
         self._key = key
         self._windows.let_go()
         self._listener.listen(accepting.BACKLOG)
-        accepting.watch(self._context, self._listener, self._admit)
+        self._acceptor = accepting.Acceptor(self._context.loop, self._listener, self._admit)
+        self._acceptor.start()
+
+    def _stop_accepting(self) -> None:
+        if self._acceptor is not None:
+            self._acceptor.stop()
 
     def leave(self) -> None:
         """The port stays open for the next gateway."""
         if self._listener is not None:
-            self._context.loop.forget(self._listener.fileno())
+            self._stop_accepting()
             self._listener.close()
 
     def _admit(self, sock: _socket.socket, _host: str, _port: int) -> None:
-        self.headers.read(
+        self._context.egress.headers.read(
             Inbound(self._context, sock, self._parse, lambda said: self._begin(sock, *said), accepting.log_rejection)
         )
 
@@ -101,13 +109,12 @@ class Egress:
     def _begin(self, client: _socket.socket, header: Header, hurried: bool) -> None:
         assert header.party is not None
         address = unpack(header.server), header.server_port
-        until, lately = self._lately.get(address, (0.0, 0))
-        known = hurried and time.monotonic() < until
-        if rule := self._destinations.denial(header.party, header.server, header.server_port, TCP):
+        known = hurried and time.monotonic() < self._answered.get(address, 0.0)
+        if not is_established(client):  # it gave up while it was in the queue
+            client.close()
+        elif rule := self._destinations.denial(header.party, header.server, header.server_port, TCP):
             _refuse(client, errno.EACCES, rule)
-        elif known and lately:
-            _refuse(client, lately)
-        elif not self._context.has_room():
+        elif not self._context.egress.has_room():
             _refuse(client, errno.ENOBUFS)
         else:
             try:
@@ -118,25 +125,26 @@ class Egress:
             _Connect(self._context, client, server, partial(self._remember, address)).begin(address, hurried, known)
 
     def _remember(self, address: _Address, code: int) -> None:
-        self._lately.pop(address, None)
-        if len(self._lately) >= _REMEMBERED:
-            self._lately.clear()
-        if code in (0, errno.ETIMEDOUT):
-            self._lately[address] = time.monotonic() + LATELY, code
+        self._answered.pop(address, None)
+        if len(self._answered) >= _REMEMBERED:
+            self._answered.clear()
+        if not code:
+            self._answered[address] = time.monotonic() + LATELY
 
 
 class _Connect:
-    """One connect() to the outside. `fared` is told its errno."""
+    """One connect() to the outside. `fared` is told its errno, unless the client gives up first."""
 
     def __init__(
         self, context: Context, client: _socket.socket, server: socket.socket, fared: Callable[[int], None]
     ) -> None:
         self._context, self._client, self._server, self._fared = context, client, server, fared
         self._timer, self._promised = 0, False
+        self._waiting: WaitingClient | None = None
 
     def begin(self, address: _Address, hurried: bool, answered_lately: bool) -> None:
         loop = self._context.loop
-        self._context.beginning += 1
+        self._context.egress.dialing += 1
         self._client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         code = self._server.connect_ex(address)
         if code != errno.EINPROGRESS:
@@ -146,24 +154,42 @@ class _Connect:
         else:
             _tell(self._client, egress.HEARD)
             loop.watch(self._server.fileno(), select.EPOLLOUT, self._look)
+            self._waiting = WaitingClient(loop, self._client, self._abort, may_half_close=False)
             if answered_lately:
                 self._timer = loop.call_later(_MOMENT, self._promise)
             elif hurried:
                 self._timer = loop.call_later(egress.HURRIED_WAIT, lambda: self._done(errno.ETIMEDOUT))
 
     def _promise(self) -> None:
+        """Report success early. The program then has the socket, and its FIN may be a half-close."""
+        assert self._waiting is not None
+        loop = self._context.loop
         self._promised = True
         _tell(self._client, 0)
+        self._waiting.stop()
+        self._waiting = WaitingClient(loop, self._client, self._abort, may_half_close=True)
+        self._timer = loop.call_later(LAST_TIMEOUT, lambda: self._done(errno.ETIMEDOUT))
 
     def _look(self, _events: int) -> None:
         if not is_under_way(self._server):
             self._done(self._server.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
 
-    def _done(self, code: int) -> None:
+    def _stop_waiting(self) -> None:
         context = self._context
-        context.beginning -= 1
+        context.egress.dialing -= 1
         context.loop.cancel(self._timer)
         context.loop.forget(self._server.fileno())
+        if self._waiting is not None:
+            self._waiting.stop()
+
+    def _abort(self) -> None:
+        self._stop_waiting()
+        reset(self._server)
+        reset(self._client)
+
+    def _done(self, code: int) -> None:
+        context = self._context
+        self._stop_waiting()
         self._fared(code)
         if code:
             context.counters.add("gateway_refused")
@@ -174,7 +200,7 @@ class _Connect:
                 _refuse(self._client, code)
             return
         if not self._promised:
-            self._promise()
+            _tell(self._client, 0)
         context.counters.add("gateway_out")
         context.splices.join(self._client, self._server)
 

@@ -40,7 +40,7 @@ class EgressDatagrams:
         self, context: Context, relays: PeerRelays, destinations: Destinations, upstreams: list[str] | None
     ) -> None:
         self._context, self._relays, self._destinations = context, relays, destinations
-        self._forwarder = Forwarder(context.loop, context.counters, upstreams)
+        self._forwarder = Forwarder(context.loop, context.counters, upstreams, limit=context.egress.limits.queries)
         #: The longest silent first.
         self._open: OrderedDict[_Key, _Conversation] = OrderedDict()
         self._dns_timer = self._silence_timer = 0
@@ -66,7 +66,7 @@ class EgressDatagrams:
                 self._failed(talk, error)
 
     def _begin(self, key: _Key, back: OtherHost, uid: int | None) -> _Conversation | None:
-        if len(self._open) >= min(MOST, self._context.most):
+        if len(self._open) >= min(MOST, self._context.egress.limits.connections):
             self._close(next(iter(self._open)))
         host = unpack(back.source)
         try:

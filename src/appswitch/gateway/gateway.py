@@ -29,9 +29,9 @@ from appswitch.linux.timers import Timer
 from appswitch.model import publication
 from appswitch.model.address import pack
 from appswitch.model.gateway import Gateway
-from appswitch.model.service import TCP, UDP
 from appswitch.relay.host_socket import PeerRelays
-from appswitch.table import gateways
+from appswitch.table import changes, gateways
+from appswitch.table.gateway_gauges import Gauges
 from appswitch.table.policy import CUT
 
 #: Seconds until a port that could not be had is tried again; and of how many such the cluster is told.
@@ -48,8 +48,9 @@ class Process:
         self._ingress, self._datagrams_in = Ingress(context), IngressDatagrams(context, self._relays)
         self._egress = Egress(context, self._kept, self._destinations, self._follow)
         self._datagrams_out = EgressDatagrams(context, self._relays, self._destinations, upstreams or None)
-        self._ports = ports.Ports(context, self._kept, {TCP: self._ingress.serve, UDP: self._datagrams_in.serve})
+        self._ports = ports.Ports(context, self._kept, self._ingress.admit, self._datagrams_in.serve)
         self._publications = context.table.records.watch(gateways.PUBLICATION)
+        self._services = changes.Watcher(context.table.directory, changes.SERVICES)
         self._cuts = context.table.records.watch(CUT)
         self._addresses = addresses.watch()
         self._begun = self._leaving = False
@@ -63,11 +64,14 @@ class Process:
         self._loop.watch(self._control.fileno(), select.EPOLLIN, self._on_control)
         for fd in (self._publications.fd, self._addresses.fileno()):
             self._loop.watch(fd, select.EPOLLIN, self._on_change)
+        self._loop.watch(self._services.fd, select.EPOLLIN, self._on_services)
         self._loop.watch(self._cuts.fd, select.EPOLLIN, self._on_cut)
         priority.be_ordinary()  # strangers decide how much it works
         gc.freeze()
-        while not self._leaving or self._context.open or self._ingress.headers.waiting or self._egress.headers.waiting:
+        ingress, egress, gauges = self._context.ingress, self._context.egress, Gauges("state")
+        while not (self._leaving and ingress.is_idle and egress.is_idle):
             self._loop.turn()
+            gauges.set(ingress.open, egress.open)
         raise SystemExit(0)
 
     def _on_control(self, _events: int) -> None:
@@ -106,9 +110,13 @@ class Process:
                 pass
         self._follow()
 
+    def _on_services(self, _events: int) -> None:
+        self._services.clear()
+        self._ports.update()
+
     def _on_cut(self, _events: int) -> None:
         self._cuts.clear()
-        self._context.splices.cut()
+        self._context.ingress.splices.cut()
         self._datagrams_in.cut()
 
     def _follow(self) -> None:
@@ -145,6 +153,8 @@ class Process:
             self._loop.forget(fd)
         if self._queue is not None:
             self._loop.forget(self._queue.fileno())
+        self._loop.forget(self._services.fd)
+        self._services.close()
         self._ports.leave()
         self._egress.leave()
         self._relays.close()

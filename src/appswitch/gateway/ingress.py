@@ -13,6 +13,7 @@ from ipaddress import ip_address, ip_network
 from appswitch.gateway import accepting
 from appswitch.gateway.context import Context
 from appswitch.gateway.target import Target
+from appswitch.gateway.waiting_client import WaitingClient
 from appswitch.header import balancer
 from appswitch.linux import clock
 from appswitch.model.address import pack, unpack
@@ -22,7 +23,7 @@ from appswitch.model.party import outsider
 from appswitch.model.service import Service
 from appswitch.peer import handoff, tcp
 from appswitch.peer.dialer import LAST_TIMEOUT, Dialer, State
-from appswitch.peer.header_reader import HeaderReader, Inbound
+from appswitch.peer.header_reader import Inbound
 from appswitch.table.ends import INGRESS
 
 _INET, _INET6, _STREAM = int(socket.AF_INET), int(socket.AF_INET6), int(socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
@@ -31,27 +32,23 @@ _INET, _INET6, _STREAM = int(socket.AF_INET), int(socket.AF_INET6), int(socket.S
 class Ingress:
     def __init__(self, context: Context) -> None:
         self._context = context
-        #: Connections that wait for a header do not count against the limit, so strangers cannot fill that.
-        self.headers = HeaderReader()
         self._balancers = [ip_network(network) for network in context.settings.balancers]
 
-    def serve(self, listener: socket.socket, target: Target) -> None:
-        accepting.watch(self._context, listener, partial(self._admit, target))
-
-    def _admit(self, target: Target, sock: _socket.socket, host: str, port: int) -> None:
+    def admit(self, target: Target, sock: _socket.socket, host: str, port: int) -> None:
         peer = pack(host), port
         if self._balancers and any(ip_address(host) in network for network in self._balancers):
 
             def accept(client: tuple[bytes, int] | None) -> None:
                 self._begin(target, sock, client or peer)
 
-            self.headers.read(Inbound(self._context, sock, balancer.read, accept, accepting.log_rejection))
+            inbound = Inbound(self._context, sock, balancer.read, accept, accepting.log_rejection)
+            self._context.ingress.headers.read(inbound)
         else:
             self._begin(target, sock, peer)
 
     def _begin(self, target: Target, sock: _socket.socket, client: tuple[bytes, int]) -> None:
         rows = target.order(client[0])
-        if rows and self._context.has_room():
+        if rows and self._context.ingress.has_room():
             _Connection(self._context, sock, client, rows).dial()
         else:
             tcp.reset(sock)
@@ -71,6 +68,8 @@ class _Connection(Dialer):
         #: None if the instance got the client's own socket.
         self._server: _socket.socket | None = None
         self._header = b""
+        self._waiting: WaitingClient | None = None
+        self._was_spliced = False
 
     def dial(self) -> None:
         self._enter(self.next())
@@ -79,9 +78,10 @@ class _Connection(Dialer):
         context = self._context
         if state is State.CONNECTING:
             assert self._server is not None
-            context.beginning += 1
+            context.ingress.dialing += 1
+            self._waiting = WaitingClient(context.loop, self._sock, self._give_up, may_half_close=True)
             timeout = self.deadline - self._clock()
-            self._stop_waiting = context.wait(self._server, select.EPOLLOUT, self._resume, timeout, self._resume)
+            self._unwatch_server = context.wait(self._server, select.EPOLLOUT, self._resume, timeout, self._resume)
         elif state is State.FAILED:
             context.counters.add("gateway_refused")
             tcp.reset(self._sock)
@@ -89,22 +89,34 @@ class _Connection(Dialer):
             context.counters.add("gateway_in")
             server, self._server = self._server, None
             if server is not None:
-                # The socket now has the options of a splice, so no program may get it any more.
-                self._rows = [each for each in self._rows if each.remote]
+                self._was_spliced = True
                 allowed = partial(context.still_allows, self._client[0], self.row)
-                context.splices.join(self._sock, server, self.dial if self.more else None, allowed)
+                context.ingress.splices.join(self._sock, server, self.dial if self.more else None, allowed)
+
+    def _stop_waiting(self) -> None:
+        assert self._waiting is not None
+        self._context.ingress.dialing -= 1
+        self._unwatch_server()
+        self._waiting.stop()
+        self._waiting = None
 
     def _resume(self) -> None:
-        self._context.beginning -= 1
         self._stop_waiting()
         self._enter(self.poll())
+
+    def _give_up(self) -> None:
+        assert self._server is not None
+        self._stop_waiting()
+        tcp.reset(self._server)
+        self._sock.close()
 
     def _is_eligible(self, row: Service) -> bool:
         return self._context.still_allows(self._client[0], row)  # a cut must not end in a failover
 
     def _open(self) -> bool:
         row, address = self.row, self._client[0]
-        if not row.remote and self._hand_over(row):
+        # No program may get a socket that has the options of a splice.
+        if not (row.remote or self._was_spliced) and self._hand_over(row):
             return True
         if not self._hosts.reaches(row):
             raise ConnectionRefusedError

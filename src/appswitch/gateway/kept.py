@@ -27,6 +27,8 @@ class Kept:
     def close(self, key: str, sock: socket.socket) -> None:
         """For all who have copies."""
         with sock, suppress(OSError):
+            if sock.type == socket.SOCK_STREAM:  # copies that are not closed yet must not keep the port reserved
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.shutdown(socket.SHUT_RDWR)
         self.tell(messages.Forget(key))
 

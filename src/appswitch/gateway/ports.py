@@ -7,16 +7,20 @@ import os
 import socket
 from collections.abc import Callable, Mapping, Sequence
 
-from appswitch.gateway.accepting import BACKLOG
 from appswitch.gateway.context import Context
+from appswitch.gateway.ingress_port import Admit, IngressPort
 from appswitch.gateway.kept import Kept
 from appswitch.gateway.target import Target
 from appswitch.linux.addresses import Assigned
+from appswitch.linux.timers import Timer
 from appswitch.model.exposure import ANY4, ANY6
 from appswitch.model.publication import Port, Publication
 from appswitch.model.service import TCP
 
 log = logging.getLogger("appswitch.gateway")
+
+#: Seconds between checks while a port refuses, in case a writer of the table died before it could wake this process.
+_RECHECK = 30.0
 
 
 def chosen(wanted: Sequence[str], there: Sequence[Assigned]) -> list[str]:
@@ -30,12 +34,14 @@ def chosen(wanted: Sequence[str], there: Sequence[Assigned]) -> list[str]:
 
 
 class Ports:
-    """`serve`, by protocol, is given each new socket to watch."""
+    """`admit` is given each TCP client, `serve_datagrams` each new UDP socket to watch."""
 
     def __init__(
-        self, context: Context, kept: Kept, serve: Mapping[int, Callable[[socket.socket, Target], None]]
+        self, context: Context, kept: Kept, admit: Admit, serve_datagrams: Callable[[socket.socket, Target], None]
     ) -> None:
-        self._context, self._kept, self._serve = context, kept, serve
+        self._context, self._kept, self._admit, self._serve_datagrams = context, kept, admit, serve_datagrams
+        self._tcp: dict[str, IngressPort] = {}
+        self._recheck = Timer(context.loop, self.update)
         self._open: dict[str, tuple[socket.socket, Target]] = {}
         self._problems: dict[str, str] = {}
 
@@ -54,12 +60,24 @@ class Ports:
                 except OSError as error:
                     problems[port.name] = f"it cannot be opened at {address} ({os.strerror(error.errno or 0)})"
                     continue
-                self._serve[port.proto](*self._open[key])
+                if port.proto == TCP:
+                    self._tcp[key] = IngressPort(self._context, *self._open[key], self._admit)
+                else:
+                    self._serve_datagrams(*self._open[key])
             self._open[key][1].lead_to(same)
         for name, problem in problems.items() - self._problems.items():
             log.warning("port %s of the gateway: %s", name, problem)
         self._problems = problems
+        self.update()
         return problems
+
+    def update(self) -> None:
+        """Have each TCP port listen or refuse, by the instances that there are now."""
+        listening = [port.update() for port in self._tcp.values()]
+        if all(listening):
+            self._recheck.cancel()
+        else:
+            self._recheck.start(_RECHECK)
 
     def leave(self) -> None:
         """They stay open for the next gateway."""
@@ -68,22 +86,20 @@ class Ports:
 
     def _take_out(self, key: str) -> socket.socket:
         sock, _ = self._open.pop(key)
+        if port := self._tcp.pop(key, None):
+            port.stop()
         self._context.loop.forget(sock.fileno())
         return sock
 
     def _socket(self, key: str, address: str, port: Port) -> socket.socket:
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         if inherited := self._kept.inherited.pop(key, None):
-            sock = socket.socket(fileno=inherited[0])
+            return socket.socket(fileno=inherited[0])
+        with socket.socket(family, socket.SOCK_STREAM if port.proto == TCP else socket.SOCK_DGRAM) as unbound:
             if port.proto == TCP:
-                sock.listen(BACKLOG)  # the gateway before may have died while it closed the port
-            return sock
-        if port.proto == TCP:
-            sock = socket.create_server((address, port.outer), family=family, backlog=BACKLOG)
-        else:
-            with socket.socket(family, socket.SOCK_DGRAM) as unbound:
-                unbound.bind((address, port.outer))
-                sock = unbound.dup()
+                unbound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # connections may be left from before
+            unbound.bind((address, port.outer))
+            sock = unbound.dup()
         sock.setblocking(False)
         self._kept.keep(key, [sock.fileno()])
         return sock

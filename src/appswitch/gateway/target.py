@@ -19,14 +19,27 @@ class Target:
         self._context = context
         self._held: Sequence[Publication] = ()
         self._rows: dict[bool, list[Service]] = {}
-        self._as_of = -1
-        self._balancer = Balancer(context.hosts, context.connections)
+        self._as_of = self._generation = -1
+        self._served: set[bool] = set()
+        self._balancer = Balancer(context.hosts, context.connections, prefer_local=False)
 
     def lead_to(self, held: Sequence[Publication]) -> None:
-        self._held, self._as_of = held, -1
+        self._held, self._as_of, self._generation = held, -1, -1
+
+    def is_served(self, *, v4: bool) -> bool:
+        """Whether any instance takes new clients of this family. Cheap while only other services change."""
+        if self._generation != (generation := self._context.table.generation(self._held[0].vip)):
+            self._refresh()
+            self._served = {family for family, rows in self._rows.items() if any(r.state in states.OPEN for r in rows)}
+            self._generation = generation
+        return v4 in self._served
 
     def instances(self, client: bytes) -> list[Service]:
         """All for this client's family; the same list until the table changes."""
+        self._refresh()
+        return self._rows[is_v4(client)]
+
+    def _refresh(self) -> None:
         table = self._context.table
         if self._as_of != (version := table.version()):
             first, own = self._held[0], self._context.hosts.node.host
@@ -41,7 +54,6 @@ class Target:
             )
             self._rows = {v4: choose(v4=v4) for v4 in (False, True)}
             self._as_of = version
-        return self._rows[is_v4(client)]
 
     def _flow(self, client: bytes) -> Flow:
         first = self._held[0]

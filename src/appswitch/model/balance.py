@@ -46,17 +46,20 @@ def order(
     silent: Collection[str] = (),
     client: bytes = b"",
     connections: Connections | None = None,
+    *,
+    prefer_local: bool = True,
 ) -> Sequence[Service]:
     """Every usable instance once, the picked one first; the others follow for when it refuses.
 
     `turn` counts the connections to this service before. `silent`: real addresses of hosts, and endpoints, that failed
     lately. `client`: its address, for the hash. `connections` is asked only where the choice depends on it.
+    Without `prefer_local`, no method takes this host's instances first.
     """
     rows = usable(instances)
     if len(rows) < 2:
         return rows
     chosen = method(instances)
-    near_first, counted = chosen in _NEAR_FIRST, chosen == LEAST_CONNECTIONS
+    near_first, counted = prefer_local and chosen in _NEAR_FIRST, chosen == LEAST_CONNECTIONS
     ranks: dict[tuple[bool, bool, bool], list[Service]] = {}
     for row in rows:
         remote = row.host != ""

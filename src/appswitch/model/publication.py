@@ -111,6 +111,11 @@ def claim(wanted: Publication, gateways: Sequence[Gateway], others: Sequence[Pub
     return wanted.port._replace(stamp=min((other.port.stamp for other in same), default=latest + 1))
 
 
+def client_families(balancers: Iterable[str], *, v4: bool) -> set[bool]:
+    """The families (True: IPv4) of the clients at a gateway's address. A PROXY header may name one of either."""
+    return {True, False} if any((":" not in network) == v4 for network in balancers) else {v4}
+
+
 def instances(
     held: Sequence[Publication],
     rows: Iterable[Service],

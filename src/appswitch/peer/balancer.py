@@ -15,8 +15,8 @@ from appswitch.peer.open_connections import OpenConnections
 class Balancer:
     """Ask for the order in which a connection tries the instances; `count` that order when it does."""
 
-    def __init__(self, hosts: Hosts, connections: OpenConnections) -> None:
-        self._hosts, self._connections = hosts, connections
+    def __init__(self, hosts: Hosts, connections: OpenConnections, *, prefer_local: bool = True) -> None:
+        self._hosts, self._connections, self._prefer_local = hosts, connections, prefer_local
         self._turns: dict[tuple[bytes, int], int] = {}
         self._random = Random()
 
@@ -24,7 +24,8 @@ class Balancer:
         """For a client with this address."""
         turn = self._turns.get((rows[0].vip, rows[0].port), 0) if rows else 0
         connections = partial(self._connections.to, program)
-        return balance.order(rows, turn, self._random, self._hosts.silent(), client, connections)
+        silent = self._hosts.silent()
+        return balance.order(rows, turn, self._random, silent, client, connections, prefer_local=self._prefer_local)
 
     def count(self, ordered: Sequence[Service]) -> None:
         if len(ordered) > 1:

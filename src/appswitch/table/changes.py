@@ -9,6 +9,9 @@ import termios
 import time
 from contextlib import suppress
 
+#: Not a kind of record: a service or a claim of any host has changed, or the policy.
+SERVICES = "services"
+
 
 class Watcher:
     """`fd` is readable after a change. Call `clear`, then read the records. `directory`: the table's."""

@@ -16,6 +16,8 @@ class Generations:
     def __init__(self, env: Any, *, make: bool) -> None:
         self._places = env.open_db(b"generations", create=make)
         self.database = self._places
+        #: Set by each change, for the table to clear when it has woken the watchers.
+        self.is_dirty = False
 
     def of(self, vip: bytes, txn: Any) -> int:
         """The number of a write since which nothing under this virtual IP has changed; 0 when nothing ever did."""
@@ -27,10 +29,12 @@ class Generations:
 
     def all_changed(self, txn: Any) -> None:
         """This write changes the policy, or something that it asks about."""
+        self.is_dirty = True
         txn.put(_ALL, int(txn.id()).to_bytes(8, "big"), db=self._places)
 
     def changed(self, vip: bytes, txn: Any) -> None:
         """This write changes something under the virtual IP."""
+        self.is_dirty = True
         txn.put(_place(vip), int(txn.id()).to_bytes(8, "big"), db=self._places)
 
 

@@ -22,6 +22,7 @@ from appswitch.linux.storage import reserve
 from appswitch.model import event
 from appswitch.model.identity import Claim, Identity
 from appswitch.model.service import TCP, Place, Service
+from appswitch.table import changes as watchers
 from appswitch.table import events, gateways
 from appswitch.table.claims import Claims, allowed, one_of_each_host
 from appswitch.table.codec import (
@@ -97,7 +98,7 @@ class Table:
         self._own = self._env.open_db(b"own", create=make)
         self._programs = self._env.open_db(b"programs", create=make)
         self._generations = Generations(self._env, make=make)
-        self._writer = Writer(self._env, path, readonly=readonly)
+        self._writer = Writer(self._env, path, self._wake_watchers, readonly=readonly)
         self._claims = Claims(self._env, self._writer, self._generations, make=make)
         denials = Denials(self._env, self._writer, make=make)
         self._denials, self.add_denial, self.denials = denials.database, denials.add, denials.all
@@ -116,6 +117,12 @@ class Table:
         self._env.close()
         self._writer.close()
         self._poke.close()
+
+    def _wake_watchers(self) -> None:
+        if self._generations.is_dirty:
+            with suppress(OSError):  # out of descriptors: the next write tries again
+                watchers.wake(self.directory, watchers.SERVICES)
+                self._generations.is_dirty = False
 
     def version(self) -> int:
         """The number of the last write: what was read under the same number is still so."""

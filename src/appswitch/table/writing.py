@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
@@ -25,10 +25,10 @@ def no_room(error: lmdb.Error) -> Exception:
 
 
 class Writer:
-    """On the environment of a `Table` in the directory `path`."""
+    """On the environment of a `Table` in the directory `path`. `committed` is called after each transaction."""
 
-    def __init__(self, env: Any, path: str, *, readonly: bool) -> None:
-        self._env, self._turns = env, Turns(None if readonly else path)
+    def __init__(self, env: Any, path: str, committed: Callable[[], None], *, readonly: bool) -> None:
+        self._env, self._committed, self._turns = env, committed, Turns(None if readonly else path)
 
     def close(self) -> None:
         self._turns.close()
@@ -46,6 +46,7 @@ class Writer:
                 yield txn
         except lmdb.Error as error:
             raise no_room(error) from None
+        self._committed()
 
     def batches(self, items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
         """The items, `size` at a time, for a transaction each; others that wait to write have their turn before it."""

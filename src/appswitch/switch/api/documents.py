@@ -50,6 +50,7 @@ class Status(TypedDict):
     counters: dict[str, int]
     cluster: Annotated[dict[str, Any] | None, "Its label and key, and this host's name and address."]
     gateway: Annotated[dict[str, Any] | None, "Its roles, addresses, ports and problems, if this host is one."]
+    gateway_connections: Annotated[dict[str, int], "Open TCP connections of its gateway: ingress, egress."]
     unserved: Annotated[list[dict[str, Any]], "Programs that have outlived their switch."]
     missing: Annotated[list[dict[str, Any]], "Features that this kernel lacks."]
     fenced: Annotated[list[dict[str, Any]], "Programs that made a worker wait, and have their own."]

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
+from appswitch.model.policy_versions import number_of
 from appswitch.switch.api.routes import Ask
 from appswitch.table.counters import MEANING
 from appswitch.table.flows import OTHER
@@ -82,6 +83,7 @@ def families(status: Row, members: list[Row], services: list[Row], totals: list[
         *_of_policy(status["policy"]),
         *(_of_cluster(cluster, members) if cluster else ()),
         _instances(own),
+        _gateway_connections(status["gateway_connections"]),
         *_of_flows(totals),
         *_of_counters(status["counters"]),
     ]
@@ -105,6 +107,8 @@ def _of_switch(status: Row) -> Iterator[Family]:
 
 
 def _of_policy(policy: Row) -> Iterator[Family]:
+    version = number_of(policy["id"]) if policy["id"] else 0
+    yield _gauge("policy_version", "Number of the policy in force; 0 if none was applied.", version)
     yield _gauge("policy_conflicts", "Policies overruled by one applied elsewhere.", len(policy["overruled"]))
     yield _gauge("policy_error", "1 if this host cannot read or save the newest policy.", int(bool(policy["error"])))
     yield _gauge("policy_synced", "0 while this host waits for the cluster's policy.", int(policy["synced"]))
@@ -123,6 +127,11 @@ def _instances(instances: list[Row]) -> Family:
     counts = Counter((row["name"] if row["name"] in named else OTHER, row["state"]) for row in instances)
     samples = [Sample({"service": name, "state": state}, count) for (name, state), count in sorted(counts.items())]
     return Family("service_instances", "gauge", "Instances on this host.", samples)
+
+
+def _gateway_connections(counts: Mapping[str, int]) -> Family:
+    samples = [Sample({"direction": direction}, count) for direction, count in counts.items()]
+    return Family("gateway_connections", "gauge", "Open TCP connections that this host's gateway carries.", samples)
 
 
 def _of_flows(totals: list[Row]) -> Iterator[Family]:

@@ -27,7 +27,7 @@ from appswitch.switch.queries.gateways import Gateways
 from appswitch.switch.queries.problems import problems
 from appswitch.switch.queries.view import Row, View, iso
 from appswitch.switch.registry import Entry
-from appswitch.table import counters, drained_hosts
+from appswitch.table import counters, drained_hosts, gateway_gauges
 from appswitch.table.store import Table
 from appswitch.trap import core, sigpipe
 
@@ -67,6 +67,7 @@ def status(view: View, table: Table) -> Row:
         "cluster": view.cluster,
         "policy": policy_health.summary(table),
         "gateway": Gateways(table, view.host).status(),
+        "gateway_connections": gateway_gauges.read(view.run_dir.state),
         "unserved": [
             {"pid": row["pid"], "uid": row["uid"], "name": row["name"], "command": row["argv"]}
             for row in unserved_programs.living(view.run_dir)
