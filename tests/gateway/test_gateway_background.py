@@ -9,6 +9,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from gateway.edge import GATEWAY, OUTSIDE4, OUTSIDE6
+from policy.applying import apply, rule
 from support.program import wait_until
 
 ECHO, BANNER, CLOSED = 7, 13, 8
@@ -90,6 +91,7 @@ def test_every_step_is_as_with_a_direct_connection(edge, client, direct, host, p
         steps += program("[code, *while_pending(s, host, port)]")
     edge.outside.pass_all()
     for program, steps in seen.items():
+        program("events(s) and s.getsockname()")  # a trapped call: the worker has finished with the socket
         steps += program(f"[events(s), {asking}, pending_error(s), outcome_of(lambda: s.getpeername()[:2])]")
         if port == ECHO:
             steps += program("[os.get_blocking(s.fileno()), connect_again(s, host, port), echoed(s)]")
@@ -127,6 +129,19 @@ def test_a_program_that_does_not_ask_is_spliced(edge, client):
     client("writer.shutdown(SHUT_WR)")
     assert client("read_all(writer)") == ""
     assert client("[events(s, select.POLLOUT) and echoed(s) for s, _ in [begin_call(FAR, ECHO)]]") == [True]
+
+
+def test_a_cut_ends_a_spliced_connection_only_if_it_is_forbidden(edge, client):
+    client("s, _ = begin_call(FAR, ECHO)")
+    assert client("events(s, select.POLLOUT) and echoed(s)")
+    try:
+        apply(edge.a, rule("deny", "", f"outside = true, port = {BANNER}"), "--cut")
+        assert client("echoed(s)")
+        apply(edge.a, rule("deny", "", "outside = true"), "--cut")
+        assert client.errno("echoed(s)")
+        wait_until(lambda: not edge.g1.ask("status")["gateway_connections"]["egress"], edge.g1.describe)
+    finally:
+        apply(edge.a, 'default = "group"')
 
 
 def test_an_event_loop_runs_while_a_hundred_connects_wait(edge, client):
@@ -192,15 +207,12 @@ def test_a_connect_that_is_ready_outlives_an_upgrade(edge, client):
 
 @pytest.mark.parametrize("cut", [True, False])
 def test_a_new_policy_stops_a_pending_connect(edge, client, cut):
-    policy = edge.a.base / "policy.toml"
     edge.outside.drop(f"tcp dport {ECHO}")
     client("s, _ = begin_call(FAR, ECHO)")
     wait_until(lambda: dialing(edge), lambda: "the gateway's connect")
-    policy.write_text('[[rule]]\nfrom = {}\nto = { outside = true }\naction = "deny"\n')
-    edge.a.cli("policy", "apply", *["--cut"] * cut, str(policy))
+    apply(edge.a, rule("deny", "", "outside = true"), *["--cut"] * cut)
     try:
         edge.outside.pass_all()
         assert client("ended(s)") == ("ECONNRESET" if cut else "EACCES")
     finally:
-        policy.write_text('default = "group"')
-        edge.a.cli("policy", "apply", str(policy))
+        apply(edge.a, 'default = "group"')

@@ -42,8 +42,6 @@ class Context:
 
         inward, outward = limits.divide(settings, descriptors)
         self.ingress, self.egress = direction("ingress", inward), direction("egress", outward)
-        #: Those of programs' connections to the outside.
-        self.splices = self.egress.splices
 
     @property
     def before_rules(self) -> str:

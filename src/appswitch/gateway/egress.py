@@ -202,7 +202,7 @@ class _Connect:
         if not self._promised:
             _tell(self._client, 0)
         context.counters.add("gateway_out")
-        context.splices.join(self._client, self._server)
+        context.egress.splices.join(self._client, self._server)
 
 
 def _tell(client: _socket.socket, code: int, rule: str = "") -> None:

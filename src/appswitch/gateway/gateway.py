@@ -29,6 +29,7 @@ from appswitch.linux.timers import Timer
 from appswitch.model import publication
 from appswitch.model.address import pack
 from appswitch.model.gateway import Gateway
+from appswitch.peer.tcp import reset
 from appswitch.relay.host_socket import PeerRelays
 from appswitch.table import changes, gateways
 from appswitch.table.gateway_gauges import Gauges
@@ -97,11 +98,16 @@ class Process:
         self._follow()
 
     def _on_splice(self, _events: int) -> None:
-        """A connection of this host's program, from a worker."""
+        """A connection of this host's program, from a worker. It counts as egress."""
         assert self._queue is not None
         with suppress(BlockingIOError):
             if isinstance(message := codec.receive(self._queue), messages.Splice):
-                self._context.splices.join(socket.socket(fileno=message.near), socket.socket(fileno=message.far))
+                near, far = socket.socket(fileno=message.near), socket.socket(fileno=message.far)
+                if self._context.egress.has_room():
+                    self._context.egress.splices.join(near, far)
+                else:
+                    reset(near)
+                    reset(far)
 
     def _on_change(self, _events: int) -> None:
         self._publications.clear()
