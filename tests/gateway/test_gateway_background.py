@@ -216,3 +216,12 @@ def test_a_new_policy_stops_a_pending_connect(edge, client, cut):
         assert client("ended(s)") == ("ECONNRESET" if cut else "EACCES")
     finally:
         apply(edge.a, 'default = "group"')
+
+
+def test_down_ends_a_pending_connect(edge, client):
+    """Last, for it takes the client's host down."""
+    edge.outside.drop(f"tcp dport {ECHO}")
+    client("s, _ = begin_call(FAR, ECHO)")
+    edge.a.cli("down", "--force")
+    assert client("ended(s)") == "ECONNRESET"
+    edge.a.up()

@@ -140,7 +140,9 @@ class Loop:
     def _on_message(self, _: int) -> None:
         try:
             message = self._supervisor.receive()
-        except EOFError:
+        except EOFError:  # no worker follows
+            for connect in list(self._worker.background.values()):
+                self._events.guard(connect.fail, errno.ECONNREFUSED)
             os._exit(0)
         except codec.MissingDescriptors:
             self._worker.is_short(OSError(errno.EMFILE, os.strerror(errno.EMFILE)))
