@@ -49,6 +49,15 @@ def test_different_settings_are_refused_and_change_nothing(new_switch: New, tmp_
     assert switch.processes()[0] != supervisor
 
 
+def test_a_clusters_flags_are_not_ignored_silently_outside_one(new_switch: New, tmp_path: Path) -> None:
+    switch = with_file(new_switch, tmp_path / "settings.toml", "port-range = '40000-41000'\n")
+    flags = ["--node-name", "x"]
+    for _ in ("starts", "is up already"):
+        assert "ignoring --node-name, because" in switch.control("up", *flags).stderr
+    for words in ([], [*cluster_of_one(), *flags], flags):
+        assert switch.control("up", *words).stderr == ""
+
+
 @pytest.mark.parametrize("version", ["0.1.0", "0.2.0"])
 def test_a_released_switch(
     new_switch: New, appswitch_command: Command, public: Path, tmp_path: Path, version: str

@@ -15,7 +15,7 @@ from appswitch.cli.main import tell, warn
 from appswitch.cli.options import Values
 from appswitch.cli.running_settings import Comparison, Running
 from appswitch.cli.saved_settings import shown
-from appswitch.cli.settings import Settings
+from appswitch.cli.settings import NODE_OPTIONS, Settings
 from appswitch.cluster import token
 from appswitch.switch import client
 from appswitch.switch.kept import EARLIER, FORMAT
@@ -61,6 +61,8 @@ def _steps(values: Values, run_dir: RunDir, given: Settings) -> Iterator[str]:
         _save(run_dir, comparison.options)
     if plan.is_for_a_cluster(given.wish()):
         yield _join(running, given)
+    elif running.cluster is None:
+        warn_of_cluster_flags(values)
 
 
 def _check(values: Values, running: Running, given: Settings) -> Comparison:
@@ -112,6 +114,15 @@ def _join(running: Running, given: Settings) -> str:
         found = client.request(running.run_dir, {"op": "join", "cluster": asdict(wish), "rejoin": True})["result"]
         warn_if_isolated(running.run_dir)
     return f"This host is {found['name']} in the cluster {found['label']}. {found.get('remark', '')}".rstrip()
+
+
+def warn_of_cluster_flags(values: Values) -> None:
+    """For a switch outside a cluster. Unlike the file and the environment, flags are gone by the time of a `join`."""
+    if flags := [option.name for option in NODE_OPTIONS if values.flag(option.name)]:
+        warn(
+            f"ignoring {', '.join(flags)}, because this switch is in no cluster: "
+            "add --join TOKEN or --node-interface, or pass the same to `appswitch join`"
+        )
 
 
 def warn_if_isolated(run_dir: RunDir) -> None:

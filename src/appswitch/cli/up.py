@@ -53,6 +53,8 @@ def main(values: Values) -> int:
         raise
     if switch.cluster is not None:
         line += f" This host is {switch.cluster.name} in the cluster {switch.cluster.label}."
+    else:
+        already_up.warn_of_cluster_flags(values)
     line = " ".join([line, *saved_settings.summary(merged, saved)])
     if last is not None and last.drained:
         line += " This host is still drained: `appswitch undrain --host .` ends that."
