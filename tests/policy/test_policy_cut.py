@@ -157,7 +157,7 @@ def test_a_gateway_cuts_for_a_host_that_knows_no_policy(hosts, udp_on, appswitch
             tcp.recv(1)
         udp.send(b"?")
         wait_until(lambda: outside.address in [row["client"] for row in edge.ask("denials")], edge.describe)
-        assert publisher.end() == "EACCES"
+        assert publisher.end() == "ECONNRESET"
 
 
 def test_the_servers_host_cuts_what_a_client_on_the_last_release_keeps(hosts, actor_on, appswitch_command, public):
