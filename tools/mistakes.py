@@ -205,6 +205,8 @@ class Copy:
         shutil.copytree(
             ROOT, path, symlinks=True, ignore=shutil.ignore_patterns(".git", ".*_cache", ".hypothesis", "kernels")
         )
+        if (ROOT / ".git").exists():  # without the history, tests with a released version would be skipped
+            subprocess.run(["git", "clone", "--quiet", "--bare", ROOT, path / ".git"], check=True)
         self._write("__init__", self._read("__init__") + _MARK.encode())
 
     def try_all(self, mistakes: list[Mistake], file: str) -> Iterator[tuple[Mistake, str]]:
