@@ -80,6 +80,7 @@ def test_one_string_is_all_that_a_host_needs(hosts: Make, mode: Mode) -> None:
             "policy",
             "policy_error",
             "standby",
+            "drained",
             "policy_cut",
             "groups_only",
             "gateway",
