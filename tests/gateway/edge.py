@@ -45,8 +45,8 @@ def by_udp(host, port):
 class Edge(Hosts):
     """The outside is 10.78.0.0/24 and fd78::/64, on the gateways' `eth1`."""
 
-    def __init__(self, command):
-        super().__init__(5, command, networks=2)
+    def __init__(self, command, **keywords):
+        super().__init__(5, command, networks=2, **keywords)
         self.g1, self.g2, self.a, self.b, outside = self
         self.outside = outside.namespace
         self.outside.ip("link del eth0")

@@ -4,12 +4,14 @@ import os
 import signal
 import socket
 import threading
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 
-from gateway.edge import GATEWAY, OUTSIDE4, OUTSIDE6
+from appswitch.linux.sleepers import readers
+from gateway.edge import GATEWAY, OUTSIDE4, OUTSIDE6, Edge
 from policy.applying import apply, rule
+from support.modes import MODES
 from support.program import wait_until
 
 ECHO, BANNER, CLOSED = 7, 13, 8
@@ -131,6 +133,17 @@ def test_a_program_that_does_not_ask_is_spliced(edge, client):
     assert client("[events(s, select.POLLOUT) and echoed(s) for s, _ in [begin_call(FAR, ECHO)]]") == [True]
 
 
+@pytest.mark.parametrize("wait", ["s.recv(1, MSG_PEEK)", "events(s, select.POLLIN)", "select.select([s], [], [])"])
+def test_a_thread_that_already_waits_gets_the_data(edge, client, wait):
+    edge.outside.drop(f"tcp dport {ECHO}")
+    client("s, _ = begin_call(FAR, ECHO); s.setblocking(True); heard = []")
+    client(f"reader = threading.Thread(target=lambda: heard.append({wait} and s.recv(9).decode())); reader.start()")
+    number = client("s.fileno()")
+    wait_until(lambda: readers(client.pid, number), lambda: "the thread to wait")
+    edge.outside.pass_all()
+    assert client("[ended(s), s.send(b'ping'), reader.join(TIMEOUT), heard]") == [0, 4, None, ["ping"]]
+
+
 def test_a_cut_ends_a_spliced_connection_only_if_it_is_forbidden(edge, client):
     client("s, _ = begin_call(FAR, ECHO)")
     assert client("events(s, select.POLLOUT) and echoed(s)")
@@ -216,6 +229,25 @@ def test_a_new_policy_stops_a_pending_connect(edge, client, cut):
         assert client("ended(s)") == ("ECONNRESET" if cut else "EACCES")
     finally:
         apply(edge.a, 'default = "group"')
+
+
+@pytest.mark.parametrize("default_ttl", [64, 255])
+def test_a_users_own_switch_needs_no_privilege(lab, appswitch_command, actor_on, default_ttl):
+    with closing(Edge(appswitch_command, mode=MODES[1])) as own, own.server(OUTSIDE4, BANNER):
+        own.a.namespace.sysctl("net/ipv4/ip_default_ttl", default_ttl)
+        own.begin(g1=GATEWAY, a=("--egress", "gateway"))
+        with closing(actor_on(own.a)) as program:
+            program(HELPERS)
+            assert program("[os.getuid() > 0, hear(FAR, BANNER), outcome(FAR, CLOSED)]") == [
+                True,
+                "10.78.0.1",
+                "ECONNREFUSED",
+            ]
+            own.outside.drop(f"tcp dport {BANNER}")
+            program("s, code = begin_call(FAR, BANNER)")
+            assert program("[code, events(s, timeout=0), pending_error(s)]") == ["EINPROGRESS", 0, None]
+            own.outside.pass_all()
+            assert program("events(s, select.POLLIN) and s.recv(99).decode()") == "10.78.0.1"
 
 
 def test_down_ends_a_pending_connect(edge, client):

@@ -1,27 +1,26 @@
 """A TCP socket that stays in SYN_SENT until it is told to connect or to fail.
 
-It connects to a loopback port that its *peer* socket has bound, behind a socket filter that drops every reply. To
-poll(), send() and recv() it is any socket whose connect() is in progress. Without the filter, a SYN from the peer
-completes a simultaneous open (RFC 9293, 3.5). No listener is involved, and no privilege.
+It connects to a loopback port that its *peer* socket has bound, and ignores the reset that comes back, because that
+lacks the highest TTL (IP_MINTTL, ip(7)). To poll(), send() and recv() it is any socket whose connect() is in progress.
+Later a SYN from the peer completes a simultaneous open (RFC 9293, 3.5).
+
+A socket filter would do the same, but recent kernels let only root attach one to a TCP socket.
 """
 
 from __future__ import annotations
 
 import _socket
-import ctypes
 import errno
+import os
 import socket
-import struct
 from contextlib import ExitStack, closing, suppress
-from socket import AF_INET, AF_INET6, SOL_SOCKET
+from socket import AF_INET, AF_INET6, IP_TTL, IPPROTO_IP, SOL_SOCKET
 
 from appswitch.linux.sockopt import SO_PEERNAME
 
 LOOPBACK = "127.0.0.1"
 _STREAM = int(socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
-_SO_ATTACH_FILTER, _SO_DETACH_FILTER = 26, 27
-_RETURN_ZERO = ctypes.create_string_buffer(struct.pack("HBBI", 0x06, 0, 0, 0))
-_DROP_ALL = struct.pack("HP", 1, ctypes.addressof(_RETURN_ZERO))  # struct sock_fprog
+_IP_MINTTL, _MAX_TTL = 21, 255
 
 
 def new_peer(port: int = 0) -> _socket.socket:
@@ -29,13 +28,19 @@ def new_peer(port: int = 0) -> _socket.socket:
     with ExitStack() as on_failure:
         peer = on_failure.enter_context(closing(_socket.socket(AF_INET, _STREAM)))
         peer.bind((LOOPBACK, port))
+        if peer.getsockopt(IPPROTO_IP, IP_TTL) == _MAX_TTL:
+            # With this ip_default_ttl a reset would get through. So the peer listens, and ignores the SYN instead.
+            peer.setsockopt(IPPROTO_IP, _IP_MINTTL, _MAX_TTL)
+            peer.listen(1)
         on_failure.pop_all()
     return peer
 
 
 def begin(sock: _socket.socket, peer: _socket.socket) -> None:
     """Make a new, non-blocking socket a placeholder. Raises OSError."""
-    sock.setsockopt(SOL_SOCKET, _SO_ATTACH_FILTER, _DROP_ALL)
+    sock.setsockopt(IPPROTO_IP, _IP_MINTTL, _MAX_TTL)
+    if _listens(peer):
+        sock.setsockopt(IPPROTO_IP, IP_TTL, _MAX_TTL - 1)
     host = LOOPBACK
     if sock.family == AF_INET6:
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
@@ -51,7 +56,12 @@ def peer_port(sock: _socket.socket) -> int:
 
 def connect(sock: _socket.socket, peer: _socket.socket) -> None:
     """Connect the two. The peer becomes writable when that is complete, usually at once. Raises OSError."""
-    sock.setsockopt(SOL_SOCKET, _SO_DETACH_FILTER, 0)
+    if _listens(peer):
+        name = peer.getsockname()
+        with closing(_socket.socket(AF_INET, _STREAM)) as new:
+            os.dup2(new.fileno(), peer.fileno(), inheritable=False)  # a socket that has listened cannot connect
+        peer.bind(name)
+    sock.setsockopt(IPPROTO_IP, _IP_MINTTL, 0)
     if (code := peer.connect_ex((LOOPBACK, sock.getsockname()[1]))) not in (0, errno.EINPROGRESS):
         raise OSError(code, "connect")
 
@@ -61,6 +71,10 @@ def fail(sock: _socket.socket) -> None:
     for _ in range(2):  # the first aborts the connect, the second marks both directions as closed
         with suppress(OSError):
             sock.shutdown(socket.SHUT_RDWR)
+
+
+def _listens(peer: _socket.socket) -> bool:
+    return bool(peer.getsockopt(SOL_SOCKET, socket.SO_ACCEPTCONN))
 
 
 def is_port_in_use(port: int) -> bool:

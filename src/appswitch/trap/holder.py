@@ -9,7 +9,7 @@ import _socket
 import os
 from collections.abc import Callable
 
-from appswitch.linux import pidfd, procfs
+from appswitch.linux import pidfd, procfs, sleepers
 from appswitch.linux.seccomp import Call
 from appswitch.trap.program import Program, as_int
 
@@ -41,6 +41,10 @@ class Holder:
                         self._places = ((pid, number),)
                         return fd
         return -1
+
+    def readers(self) -> set[int]:
+        """The threads that are asleep on it, where it was seen last."""
+        return sleepers.readers(*self._places[0]) if self._places else set()
 
     def _copy(self, pid: int, number: int) -> int:
         # The number may be any file by now, and closing some kinds (FUSE, NFS) blocks: look before taking a copy.

@@ -69,6 +69,7 @@ class BackgroundConnect:
         self._holder, self._port, self._peer = holder, port, peer
         self._real: _socket.socket | None = None
         self._waiting: list[WaitingCall] = []
+        self._readers: set[int] = set()
         self._code = self._handle = 0
         self._ready_since = 0.0
         self._timer = Timer(worker.events, self._on_timer)
@@ -138,6 +139,7 @@ class BackgroundConnect:
                 if not tcp.is_under_way(sock):
                     raise ConnectionAbortedError  # timed out, shut down, or cut by a policy
                 tcp.reset_when_lost(self._peer)  # if this worker dies, the program must not see a clean end
+                self._readers = self._holder.readers()  # now: connecting wakes them for a moment
                 placeholder.connect(sock, self._peer)
             except OSError:
                 placeholder.fail(sock)
@@ -225,8 +227,8 @@ class BackgroundConnect:
         """Replace the placeholder by the real socket, and return its end; None if it is too late for that."""
         real, old = self._real, self.end
         assert real is not None
-        if handoff.poll_now(self._peer.fileno()):
-            self.splice()  # the program has used the placeholder
+        if handoff.poll_now(self._peer.fileno()) or (self._readers | self._holder.readers()) - {attempt.call.tid}:
+            self.splice()  # the program is using the placeholder
             return None
         if code := self.veto():
             self.fail(code)
