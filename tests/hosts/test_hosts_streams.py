@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.peer.hosts import MAX_LOST_SYNS
 from service.acting import Actor
 from support.hosts import Host, Hosts
 from support.needs import compile_c, need
@@ -194,11 +195,12 @@ def test_a_network_that_drops_syns_with_data(served: tuple[Host, Host, Actor, Ac
     assert talks(server, client)
     two.namespace.drop(SYN_WITH_DATA)
     # A host is watched from time to time: what is lost is noticed by the one who waits for it.
-    client("s = call('web', 80)")
-    server("c, _ = take(l)")
+    for _ in range(MAX_LOST_SYNS):
+        client("s = call('web', 80)")
+        server("c, _ = take(l)")
     lost = two.namespace.dropped()
-    assert lost > 0
-    # Only the first connect pays.
+    assert lost == MAX_LOST_SYNS
+    # Later connects do not pay.
     for _ in range(3):
         assert talks(server, client)
     assert two.namespace.dropped() == lost
