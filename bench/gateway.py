@@ -137,7 +137,7 @@ class Way:
 def _measure_egress(lab: Lab, edge: Edge) -> None:
     def connects(variant: str, cell: str) -> float:
         native = variant == report.NATIVE
-        place, address = (edge.g1.namespace, edge.g1.address) if native else (edge.outside, OUTSIDE4)
+        place, address = (edge.g2.namespace, edge.g2.address) if native else (edge.outside, OUTSIDE4)
         with place.call(lambda: socket.create_server((address, 0), backlog=1024)) as server:
             words = [sys.executable, "-c", _CONNECTS, address, str(server.getsockname()[1]), str(report.CONNECTS)]
             if native:
@@ -160,7 +160,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
         with closing(Edge(lambda _: Path(sys.executable).with_name("appswitch"))) as edge, ExitStack() as stack:
             for host in edge:
                 host.namespace.sysctl("net/ipv4/tcp_max_tw_buckets", 0)  # or one run would use the next one's ports up
-            edge.begin(g1=("--gateway", _GATEWAY, "--egress-gateway"), a=())
+            edge.begin(g1=("--gateway", _GATEWAY), g2=("--egress-gateway",), a=())
             edge.b.up("--join", edge.token, env={"APPSWITCH_WITHOUT": "core"})
             ways = {name: Way(lab, edge, stack, name, 8000 + 2 * index) for index, name in enumerate(report.VARIANTS)}
             if report.SPEED in cases:
