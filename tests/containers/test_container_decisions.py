@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.container import command_line, engines, init, spec, wishes
-from appswitch.container.wishes import Facts
+from appswitch.container.facts import Facts
 from appswitch.model.container import Container
 from appswitch.model.identity import Identity, Refusal
 

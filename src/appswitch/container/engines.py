@@ -10,8 +10,9 @@ import re
 from pathlib import Path
 
 from appswitch.container import spec, wishes
+from appswitch.container.facts import Facts
 from appswitch.container.spec import Document
-from appswitch.container.wishes import Facts
+from appswitch.model.container import POD
 from appswitch.model.identity import Refusal
 
 _CRI, _COMPOSE = "io.kubernetes.cri.", "com.docker.compose."
@@ -36,7 +37,7 @@ def facts(container: str, bundle: Path, config: Document) -> Facts | None:
         return None
     if name := annotations.get(_CRI + "container-name"):
         pod = f"{annotations[_CRI + 'sandbox-namespace']}/{annotations[_CRI + 'sandbox-name']}"
-        return Facts(name, annotations, owner=wishes.POD + pod)
+        return Facts(name, annotations, owner=POD + pod, engine="cri")
     return Facts(container[:63], annotations)
 
 
@@ -62,6 +63,8 @@ def _of_docker(folder: Path, annotations: Document) -> Facts:
         internal=_is_internal(data, list(container["NetworkSettings"].get("Networks") or ())),
         folder=str(folder),
         stop_signal=container["Config"].get("StopSignal") or "",
+        project=owner.removeprefix("project "),
+        engine="docker",
     )
 
 
@@ -139,4 +142,4 @@ def _of_podman(container: str, store: Path, annotations: Document) -> Facts:
                     f"the image has the annotation {key[:80]}, and an image may not choose its identity: "
                     f"give another value, or none with --annotation {key[:80]}="
                 )
-    return Facts(record["names"][0], annotations, folder=str(store / container / "userdata"))
+    return Facts(record["names"][0], annotations, folder=str(store / container / "userdata"), engine="podman")

@@ -24,7 +24,7 @@ def files(folder: Path, control: str, runc: str, wait: int) -> dict[Path, bytes]
     if not all((BUILT / name).exists() for name in PROGRAMS):
         raise Refusal("the container runtime was not built: install gcc and libc6-dev, then install AppSwitch again")
     _check_private(folder)
-    settings = f"{control}\n{runc}\n{wait}\n".encode()
+    settings = f"{control}\n{runc}\n{wait}\nscoped\n".encode()
     return {folder / "settings": settings} | {folder / name: (BUILT / name).read_bytes() for name in PROGRAMS}
 
 
@@ -50,3 +50,8 @@ def _file(path: Path, data: bytes) -> storage.File:
         return storage.File(str(path), data, 0o755 if path.name in PROGRAMS else 0o644)
     old = path.stat()
     return storage.File(str(path), data, stat.S_IMODE(old.st_mode), (old.st_uid, old.st_gid))
+
+
+def has_scoped_names(folder: Path) -> bool:
+    """Whether the installation in this folder gives scoped names. Those of released versions give flat ones."""
+    return (folder / "settings").read_text().splitlines()[3:4] == ["scoped"]

@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 import signal
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from appswitch.container.facts import Facts
 from appswitch.model import duration, health, policy
 from appswitch.model.address import unpack
-from appswitch.model.container import Container
+from appswitch.model.container import POD, Container
 from appswitch.model.identity import Identity, Refusal, check_name, check_tags
 from appswitch.model.number import whole
 from appswitch.model.program_spec import FIELDS, ProgramSpec, Repeated
@@ -20,30 +20,8 @@ _PREFIX, _TAG = "appswitch.", "tag."
 _LABELS = {field.option: field for field in FIELDS if field not in (ProgramSpec.tags, ProgramSpec.hostname)}
 _KEYS = (*_LABELS, "ports", "drain")
 _PORTS_MOST = 2048
-POD = "pod "
 #: Seconds that open connections are given before a container gets its stop signal; and the most.
 _DRAIN, _DRAIN_MOST = 2.0, 60.0
-
-
-@dataclass(frozen=True, slots=True)
-class Facts:
-    """What an engine knows of a container.
-
-    `labels` include the image's; `image_labels` is None when these cannot be read. `owner`: its pod or Compose project.
-    `published`: ports that the engine publishes, as 80/tcp; `expose`: those that it leaves to us. `internal`: its
-    networks do not lead outside. `folder`: where the engine keeps files that the container may write.
-    """
-
-    name: str
-    annotations: Mapping[str, str] = field(default_factory=dict)
-    labels: Mapping[str, str] = field(default_factory=dict)
-    image_labels: Mapping[str, str] | None = None
-    owner: str = ""
-    published: Sequence[str] = ()
-    expose: Sequence[str] = ()
-    internal: bool = False
-    folder: str = ""
-    stop_signal: str = ""
 
 
 class Wishes(NamedTuple):

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from appswitch.model.address import is_link_local, is_loopback
 from appswitch.model.capabilities import CURRENT
+from appswitch.model.engine_tags import separation
 from appswitch.model.identity import Identity, Tags, behind
 from appswitch.model.party import Party
 from appswitch.model.policy import GROUP, Verdict, check
@@ -28,8 +29,17 @@ class Policy(NamedTuple):
     default_line: int = 0
 
 
-def decide(policy: Policy | None, client: Party, server: Party, port: int, protocol: int) -> Verdict:
-    """The first rule that matches decides, else the default. Without a policy the group rule decides."""
+def decide(
+    policy: Policy | None, client: Party, server: Party, port: int, protocol: int, routed: bool = False
+) -> Verdict:
+    """The first rule that matches decides, else the default. Without a policy the group rule decides.
+
+    No rule joins containers that their engine's networks keep apart. `routed`: the connection goes to an engine's
+    address, so those networks have their say elsewhere.
+    """
+    applies = not (routed or client.outside or server.outside or client.address == server.address)
+    if applies and (reason := separation(client.tags, server.tags)) is not None:
+        return Verdict(False, reason)
     by_groups = _OUTSIDE if client.outside or server.outside else check(client.tags, server.tags)
     if policy is None:
         return by_groups
@@ -64,14 +74,14 @@ class Access:
         capabilities: Callable[[str], Collection[str]] = lambda host: CURRENT,
     ) -> None:
         self.policy, self.host, self.user_name, self.capabilities = policy, host, user_name, capabilities
-        self._verdicts: dict[tuple[Party, Party, int, int], Verdict] = {}
+        self._verdicts: dict[tuple[Party, Party, int, int, bool], Verdict] = {}
 
     def groups_only(self, host: str) -> bool:
         """Whether the host knows no policy. Its relay drops datagrams that carry a party."""
         return "policy" not in self.capabilities(host)
 
-    def verdict(self, client: Party, server: Party, port: int, protocol: int) -> Verdict:
-        question = client, server, port, protocol
+    def verdict(self, client: Party, server: Party, port: int, protocol: int, *, routed: bool = False) -> Verdict:
+        question = client, server, port, protocol, routed
         found = self._verdicts.get(question)
         if found is None:
             if len(self._verdicts) >= _KEPT:

@@ -2,24 +2,80 @@
 
 from __future__ import annotations
 
+import ipaddress
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
+
+from appswitch.model.address import unpack
 
 #: With whose rights a worker acts for a container: its root has fewer than the host's.
 NOBODY = 65534
+#: How `Container.owner` begins for a container of a pod, and of a Compose project.
+POD, PROJECT = "pod ", "project "
+
+
+class Attachment(NamedTuple):
+    """An address that the engine has given a container, with its prefix length.
+
+    `network`: the engine's name for that network; "" if it is not known. `internal`: it does not lead outside.
+    `isolated`: the engine may keep its members apart. `routed`: its addresses mean the same on other hosts, as those
+    of pods and of overlay networks do.
+    """
+
+    address: str
+    prefix: int
+    network: str = ""
+    internal: bool = False
+    isolated: bool = False
+    routed: bool = False
+
+    @property
+    def subnet(self) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
+        return ipaddress.ip_network((self.address, self.prefix), strict=False)
+
+    def is_on_link(self, address: bytes) -> bool:
+        return ipaddress.ip_address(unpack(address)) in self.subnet
 
 
 class Container(NamedTuple):
-    """`id`: the engine's. `owner`: its pod or Compose project, if any. `address`: on the engine's network, if any.
+    """What is fixed when a container starts. `model.sandbox` has what may change later."""
 
-    `ports`: those that are open there, as 80/tcp; None: all. `resolvers`: the DNS servers that the engine gave it.
-    """
-
+    #: The engine's.
     id: str
+    #: Its pod or Compose project, if any.
     owner: str
+    #: The first one on the engine's network, if any.
     address: str
+    #: Those that are open there to clients without an identity, as 80/tcp; None: all.
     ports: Sequence[str] | None
+    #: The DNS servers that the engine gave it.
     resolvers: Sequence[str] = ()
+    #: The cookie of the network namespace that the engine made. A pod's containers have the same.
+    sandbox: int = 0
+    #: As they were at its start.
+    attachments: Sequence[Attachment] = ()
+    #: Its loopback belongs to the sandbox. Otherwise it is shared by virtual IP, as that of any program is.
+    private: bool = False
+    #: Its hostname leads to its virtual IP, so that address means the sandbox alone, too.
+    exclusive: bool = False
+    #: See `engine_tags`; "" with flat names.
+    access: str = ""
+    #: It has the engine's resolv.conf, and shows the engine's address as its own.
+    engine_first: bool = False
+    #: It has no `appswitch.*` key.
+    plain: bool = False
+    #: The name that it would have with flat names, if that is another.
+    alias: str = ""
+
+    @classmethod
+    def of(cls, document: Sequence[Any]) -> Container:
+        """From JSON. Released versions wrote the first five fields. Raises TypeError."""
+        found = cls(*document)
+        return found._replace(attachments=[Attachment(*each) for each in found.attachments])
+
+    @property
+    def in_pod(self) -> bool:
+        return self.owner.startswith(POD)
 
     def opens(self, port: int, protocol: str) -> bool:
         return self.ports is None or f"{port}/{protocol}" in self.ports

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from appswitch.model.address import pack, unpack
+from appswitch.model.engine_tags import unscoped
 from appswitch.model.identity import Tags
 
 
@@ -27,6 +28,12 @@ class Party(NamedTuple):
     @property
     def label(self) -> str:
         return self.name or (unpack(self.address) if self.address else "unknown")
+
+    @property
+    def names(self) -> tuple[str | None, ...]:
+        """What a rule's `name` is compared with: `db.shop` of the Compose project `shop` is also `db`."""
+        short = self.name and unscoped(self.name, self.tags)
+        return (self.name,) if short == self.name else (self.name, short)
 
     def document(self) -> list[Any]:
         """Of a program, for JSON."""

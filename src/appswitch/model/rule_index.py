@@ -99,7 +99,7 @@ def _set_of(numbers: Iterable[int]) -> bytes:
 def _texts(party: Party) -> tuple[list[str] | None, ...]:
     """None for what is not known."""
     return (
-        None if party.name is None else _both_ways(party.name),
+        None if party.name is None else [text for name in party.names for text in _both_ways(name or "")],
         None if party.address is None else [f"{int.from_bytes(party.address):0128b}"],
         [key + text for key, value in party.tags for text in _both_ways(value)],
         None if party.user is None else _both_ways(party.user),

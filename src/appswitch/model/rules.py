@@ -43,7 +43,7 @@ class Selector(NamedTuple):
 
         address = party.address
         return (
-            _one(self.names, lambda pattern: text(pattern, party.name))
+            _one(self.names, lambda pattern: any(text(pattern, name) for name in party.names))
             and _one(self.networks, lambda span: unknown if address is None else span[0] <= address <= span[1])
             and all(any(key == its and like(value, pattern) for its, value in party.tags) for key, pattern in self.tags)
             and _one(self.users, user)

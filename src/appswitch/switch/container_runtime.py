@@ -15,13 +15,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from appswitch.container import command_line, engines, init, network, spec, wishes
+from appswitch.container import command_line, engines, init, network, spec, state, wishes
 from appswitch.container.spec import Document
 from appswitch.launch import host_files
 from appswitch.launch.namespace_setup import Plan, SetupError
 from appswitch.model import draining, duration
 from appswitch.model.address import pack, unpack
-from appswitch.model.container import Container
+from appswitch.model.container import POD, Container
 from appswitch.model.identity import Refusal, link_local
 from appswitch.model.program_spec import ProgramSpec
 from appswitch.switch import client, wire
@@ -83,9 +83,7 @@ class _Call:
         if self._line.command == "create":
             self._create(Path(self._line.bundle).absolute())
             return
-        # `runc state` tells the same, but costs another start of runc. An annotation may be called bundle, too.
-        state = _read(Path(self._line.root, self._line.container, "state.json"))
-        bundle = Path([text for text in state["config"]["labels"] if text.startswith("bundle=")][-1].partition("=")[2])
+        bundle, pid = state.read(self._line, self._init.parent)
         config = _read(bundle / "config.json")
         if self._line.command == "exec":
             self._exec(config)
@@ -94,7 +92,7 @@ class _Call:
         elif self._line.command == "kill":
             self._kill(wishes.Wishes(*notes[0]))
         else:
-            self._start(config, Notes(wishes.Wishes(*notes[0]), *notes[1:]), state["init_process_pid"])
+            self._start(config, Notes(wishes.Wishes(*notes[0]), *notes[1:]), pid)
 
     def _run_runc(self, fds: list[int]) -> None:
         wire.send(self._runtime, {"ok": True}, fds)
@@ -106,7 +104,7 @@ class _Call:
         original = path.read_bytes()
         config = json.loads(original)
         facts = engines.facts(self._line.container, bundle, config)
-        spec.check_network(config, in_pod=facts is None or facts.owner.startswith(wishes.POD))
+        spec.check_network(config, in_pod=facts is None or facts.owner.startswith(POD))
         if facts is None:
             _write(bundle / _NOTES, None)
             self._run_runc([])

@@ -45,6 +45,8 @@ class Records:
         self.database = env.open_db(b"records", create=make)
         #: By kind: called with the transaction that changes such a record.
         self.in_transaction: dict[str, Callable[[Any], None]] = {}
+        #: By kind: called for each such record with its host, its key, the values before and after, the transaction.
+        self.on_change: dict[str, Callable[[str, str, Any, Any, Any], None]] = {}
 
     def put(self, kind: str, key: str, value: Any) -> None:
         """Write one of this host's; None deletes it. ValueError when it is too large, OSError without room."""
@@ -57,8 +59,10 @@ class Records:
     def get(self, kind: str, key: str, host: str = "") -> Any:
         """Its value; None when there is none."""
         with self._env.begin() as txn:
-            stored = txn.get(_key(kind, key, host), db=self.database)
-        return None if stored is None else unpack(unpack(stored)[-1])
+            return _value(txn.get(_key(kind, key, host), db=self.database))
+
+    def has(self, kind: str, key: str, host: str, txn: Any) -> bool:
+        return txn.get(_key(kind, key, host), db=self.database) is not None
 
     def of_kind(self, kind: str) -> list[Record]:
         """Those of all hosts, this one's first."""
@@ -86,9 +90,11 @@ class Records:
         with self._writer.transaction() as txn:
             for (kind, key), value in values.items():
                 place, stored = _key(kind, key, host), None if value is None else pack([host, kind, key, value])
-                if txn.get(place, db=self.database) == stored:
+                if (before := txn.get(place, db=self.database)) == stored:
                     continue
                 changed.add(kind)
+                if kind in self.on_change:
+                    self.on_change[kind](host, key, _value(before), _value(stored), txn)
                 if stored is None:
                     txn.delete(place, db=self.database)
                 else:
@@ -107,6 +113,10 @@ class Records:
                     if not key.startswith(prefix):
                         return
                     yield unpack(stored)
+
+
+def _value(stored: bytes | None) -> Any:
+    return None if stored is None else unpack(unpack(stored)[-1])
 
 
 def _key(kind: str, key: str, host: str) -> bytes:

@@ -44,6 +44,7 @@ from appswitch.table.marks import Marks
 from appswitch.table.poke import NAME, RECORDS, Poke
 from appswitch.table.policy import PolicyTable
 from appswitch.table.records import Records
+from appswitch.table.sandboxes import Sandboxes
 from appswitch.table.writing import Writer, no_room
 
 MAP_SIZE = 1 << 30  # address space, not memory: LMDB touches only what is used
@@ -112,6 +113,7 @@ class Table:
         self.policy = PolicyTable(
             self._env, self._writer, self._generations, self.records, self._claims.own_name, make=make
         )
+        self.sandboxes = Sandboxes(self._env, self._writer, self._generations, self.records, self.program, make=make)
 
     def close(self) -> None:
         self._env.close()
@@ -170,7 +172,12 @@ class Table:
             return
         with self._env.begin() as txn:
             own = (self._services, self._own, self._programs, self._denials, self._members, self._relays)
-            parts = (*self._claims.databases, self._generations.database, self.records.database)
+            parts = (
+                *self._claims.databases,
+                self._generations.database,
+                self.records.database,
+                self.sandboxes.database,
+            )
             stats = [txn.stat(database) for database in (*own, *parts)]
         if sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats) >= last:
             raise OSError(errno.ENOSPC, "it is full")

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from appswitch.model.resolve import Decision, resolve, where
+from appswitch.model.resolve import Decision
+from appswitch.table import connects
 from appswitch.table.store import Table
 from appswitch.trap.program import Program
 
@@ -16,8 +17,9 @@ class Decisions:
 
     def __init__(self, table: Table) -> None:
         self._table = table
-        #: By program, destination and port; with the number of the table's write as of which each holds.
-        self._known: Final[dict[tuple[int, bytes, int], tuple[int, Decision]]] = {}
+        #: By program, destination and port; with the number of the table's write as of which each holds, and
+        #: the addresses whose changes may end it.
+        self._known: Final[dict[tuple[int, bytes, int], tuple[int, Decision, tuple[bytes, ...]]]] = {}
 
     def decide(self, program: Program, destination: bytes, port: int) -> Decision:
         """resolve → policy from the table; remembered until something of that virtual IP changes."""
@@ -26,16 +28,14 @@ class Decisions:
         known = self._known.get(key)
         if known is not None and known[0] == version:
             return known[1]
-        vip, _ = where(program.identity, destination)
-        if known is not None and self._table.generation(vip) <= known[0]:
-            decision = known[1]
+        if known is not None and max(map(self._table.generation, known[2])) <= known[0]:
+            _, decision, addresses = known
         else:
-            rows, claimed = self._table.lookup(vip, port, client=program.identity)
-            access = self._table.policy.access()
-            decision = resolve(program.identity, destination, port, rows, known=claimed, access=access)
+            container = None if program.engine is None else program.engine.container
+            decision, addresses = connects.decide(self._table, program.identity, container, destination, port)
             if len(self._known) >= _KEPT:
                 self._known.clear()
-        self._known[key] = version, decision
+        self._known[key] = version, decision, addresses
         return decision
 
     def forget(self) -> None:

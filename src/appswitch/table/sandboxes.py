@@ -1,0 +1,129 @@
+"""The sandboxes of all hosts (`model.sandbox`): one record each, and an index by address, virtual IP and alias."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
+
+from appswitch.model import address as addresses
+from appswitch.model import engine_tags, sandbox
+from appswitch.model.container import Container
+from appswitch.model.identity import Identity
+from appswitch.model.sandbox import Sandbox
+from appswitch.model.service import Service, program_of
+from appswitch.table.codec import host_id, pack, unpack
+from appswitch.table.generations import Generations
+from appswitch.table.records import Records
+from appswitch.table.writing import Writer
+
+#: The kind of the records. Their key is the sandbox's id.
+KIND = "sandbox"
+_ADDRESS, _VIP, _ALIAS = b"a", b"v", b"n"
+_MAX_ALIAS = 200
+
+
+class Sandboxes:
+    """On the environment of a `Table`. `program` gives the table's record of one of this host's programs."""
+
+    def __init__(
+        self,
+        env: Any,
+        writer: Writer,
+        generations: Generations,
+        records: Records,
+        program: Callable[[int], Mapping[str, Any] | None],
+        *,
+        make: bool,
+    ) -> None:
+        self._env, self._writer, self._generations = env, writer, generations
+        self._records, self._program = records, program
+        self.database = env.open_db(b"sandboxes", create=make)
+        records.on_change[KIND] = self._changed
+
+    def put(self, id_: int, found: Sandbox | None) -> None:
+        """Write one of this host's; None deletes it. Raises OSError if there is no room."""
+        self._records.put(KIND, str(id_), found and found.value())
+
+    def get(self, id_: int, host: str = "") -> Sandbox | None:
+        return Sandbox.of(host, self._records.get(KIND, str(id_), host)) if id_ else None
+
+    def own_ids(self) -> list[int]:
+        return [int(record.key) for record in self._records.of_kind(KIND) if not record.host]
+
+    def of(self, container: Container | None) -> Sandbox | None:
+        return None if container is None else self.get(container.sandbox)
+
+    def at(self, address: bytes, viewer: Sandbox | None) -> Sandbox | None:
+        """The one that an engine's address means to the viewer (None: a program of this host)."""
+        return sandbox.holder(self._below(_ADDRESS + address), address, viewer)
+
+    def under(self, vip: bytes) -> list[Sandbox]:
+        return self._below(_VIP + vip)
+
+    def called(self, alias: str) -> list[Sandbox]:
+        """Those with a container that would have this name if names were flat."""
+        return self._below(_alias_key(alias))
+
+    def owns(self, found: Sandbox, row: Service) -> bool:
+        """Whether the row is one of its programs'. Of another host's sandbox the execs are not known."""
+        if row.host != found.host:
+            return False
+        if program_of(row.instance) in found.programs:
+            return True
+        return not row.remote and (self._program(row.program) or {}).get("sandbox") == found.id
+
+    def visible(
+        self, client: Identity, container: Container | None, rows: Iterable[Service], destination: bytes
+    ) -> list[Service]:
+        """Of the rows under the client's own virtual IP, those that it reaches at that address or on loopback."""
+        own = self.of(container) if container is not None and container.private else None
+        by_vip = not addresses.is_loopback(destination) and destination != addresses.OWN_LINK
+        if container is not None and container.private:
+            others = by_vip and not container.exclusive
+            return [
+                row
+                for row in rows
+                if (own is not None and self.owns(own, row))
+                or (others and engine_tags.separation(client.tags, row.tags) is None)
+            ]
+        private = [] if by_vip else [found for found in self.under(client.vip) if found.private]
+        return [row for row in rows if not any(self.owns(found, row) for found in private)]
+
+    def reindex(self) -> None:
+        """Index the records that a released version has stored without knowing their kind."""
+        records = self._records.of_kind(KIND)
+        with self._writer.transaction() as txn:
+            for host, key, value in records:
+                if self._records.has(KIND, key, host, txn):
+                    self._changed(host, key, None, value, txn, replace=False)
+
+    def _below(self, prefix: bytes) -> list[Sandbox]:
+        found = []
+        with self._env.begin() as txn:
+            cursor = txn.cursor(self.database)
+            if cursor.set_range(prefix):
+                for key, value in cursor:
+                    if not key.startswith(prefix):
+                        break
+                    found.append(Sandbox.of(*unpack(value)))
+        return [each for each in found if each is not None]
+
+    def _changed(self, host: str, key: str, before: object, after: object, txn: Any, *, replace: bool = True) -> None:
+        old, new = Sandbox.of(host, before), Sandbox.of(host, after)
+        suffix = host_id(host) + key.encode()
+        for found in filter(None, (old, new)):
+            places = [addresses.pack(each.address) for each in found.attachments]
+            for place in (found.vip, *places):
+                self._generations.changed(place, txn)
+            prefixes = [_VIP + found.vip, *(_ADDRESS + place for place in places), *map(_alias_key, found.aliases)]
+            for prefix in prefixes:
+                if found is new:
+                    txn.put(prefix + suffix, pack([host, after]), db=self.database, overwrite=replace)
+                else:
+                    txn.delete(prefix + suffix, db=self.database)
+        if not host and old and new and old.attachments != new.attachments:
+            self._generations.all_changed(txn)  # whatever was decided for its programs as clients
+
+
+def _alias_key(alias: str) -> bytes:
+    return _ALIAS + alias.encode(errors="replace")[:_MAX_ALIAS] + b"\0"
