@@ -8,8 +8,7 @@ import pytest
 
 from appswitch.container import command_line, engines, init, spec, wishes
 from appswitch.container.facts import Facts
-from appswitch.model.container import Container
-from appswitch.model.identity import Identity, Refusal
+from appswitch.model.identity import Refusal
 
 GROUP = "appswitch.tag.group"
 CONFIG = {"process": {"args": ["true"]}, "linux": {}, "mounts": [{"destination": "/proc", "type": "proc"}]}
@@ -105,13 +104,6 @@ def test_the_program_that_a_container_gets_cannot_be_written(tmp_path: Path) -> 
 def test_a_command_line_that_no_engine_makes_is_refused(line: str) -> None:
     with pytest.raises(Refusal):
         command_line.parse(line.split())
-
-
-def test_two_projects_share_a_name_only_when_it_is_given() -> None:
-    running = [(Identity("db", bytes(16), (), 0), Container("id", "project a", "", None))]
-    assert wishes.address(wishes.decide(Facts("x", {"appswitch.name": "db"})), running) is None
-    with pytest.raises(Refusal, match="in use by project a"):
-        wishes.address(wishes.decide(Facts("db")), running)
 
 
 def test_the_limit_of_single_ports() -> None:

@@ -29,7 +29,6 @@ def facts(container: str, bundle: Path, config: Document) -> Facts | None:
         if folder.name == container and (folder / "config.v2.json").exists():
             return _of_docker(folder, annotations)
     if bundle.parent.name.startswith("moby"):
-        spec.check_network(config, in_pod=False)  # with another's network it has the other's files
         raise Refusal("Docker's name and labels of this container cannot be found: do not mount over /etc/hostname")
     if bundle.name == "userdata":
         return _of_podman(container, bundle.parents[1], annotations)
@@ -43,8 +42,6 @@ def facts(container: str, bundle: Path, config: Document) -> Facts | None:
 
 def _of_docker(folder: Path, annotations: Document) -> Facts:
     container, host = (json.loads((folder / name).read_bytes()) for name in ("config.v2.json", "hostconfig.json"))
-    if host["NetworkMode"] == "host":
-        raise Refusal(spec.HOST_NETWORK)
     if any(host.get(key) for key in ("DnsSearch", "DnsOptions")):
         raise Refusal("a container has the switch's resolv.conf: leave --dns-search and --dns-option out")
     data = folder.parents[1]
@@ -65,6 +62,7 @@ def _of_docker(folder: Path, annotations: Document) -> Facts:
         stop_signal=container["Config"].get("StopSignal") or "",
         project=owner.removeprefix("project "),
         engine="docker",
+        engine_dns=host["NetworkMode"] not in ("default", "bridge", "none"),
     )
 
 

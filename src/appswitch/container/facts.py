@@ -32,3 +32,6 @@ class Facts:
     host_network: bool = False
     #: "docker", "podman", "cri", or "" if the engine is not known.
     engine: str = ""
+    #: The engine resolves the names of other containers for it.
+    engine_dns: bool = False
+    pod_uid: str = ""

@@ -2,20 +2,38 @@
 
 from __future__ import annotations
 
+import os
 import socket
+import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from appswitch.dns import resolv_conf
-from appswitch.launch import confine, host_files, namespace_setup
-from appswitch.linux import other_namespace, ports, sock_diag
+from appswitch.launch import confine, namespace_setup
+from appswitch.linux import addresses, other_namespace, ports, sock_diag
+from appswitch.linux.sockopt import SO_NETNS_COOKIE
+from appswitch.model.container import Attachment
+
+_SYSCTL_FOLDERS = ("/proc/sys/net/core", "/proc/sys/net/ipv4", "/proc/sys/net/ipv6", "/proc/sys/net/unix")
 
 
 def socket_beside(pid: int) -> int:
     """A sock_diag socket in the process's namespace, which lives as long."""
     with other_namespace.of_process(pid):
         return sock_diag.open_socket().detach()
+
+
+def sandbox_of(engine: int) -> int:
+    """The cookie of a socket's namespace."""
+    with socket.socket(fileno=os.dup(engine)) as sock:
+        return int.from_bytes(sock.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8), sys.byteorder)
+
+
+def attachments(engine: int) -> list[Attachment]:
+    """The addresses in a socket's namespace, on networks that are not known yet. Raises OSError."""
+    with other_namespace.of_socket(engine):
+        found = addresses.assigned(tentative=True)
+    return [Attachment(each.address, each.prefix) for each in found if each.interface != "lo" and not each.link_local]
 
 
 def hostname_of(pid: int) -> str:
@@ -37,36 +55,33 @@ def furnish(
 ) -> confine.Handover:
     """Make the new namespace of a process like that of any program. OSError.
 
-    `engine`: a socket in the engine's namespace. `sysctls`: the container's.
+    `engine`: a socket in the engine's namespace, whose settings it gets: a pod's sysctls are only there.
+    `sysctls`: the container's own.
     """
     with other_namespace.of_socket(engine):
-        first_port = ports.first_unprivileged()
+        inherited = _read_sysctls()
     with other_namespace.of_process(pid):
+        for path, text in inherited.items() - _read_sysctls().items():
+            with suppress(OSError):  # the same for all namespaces, or only meaningful with another setting
+                Path(path).write_bytes(text)
         for name, value in sysctls.items():
             if name.startswith("net."):
                 with suppress(FileNotFoundError):  # of a device of the engine's
                     Path("/proc/sys", name.replace(".", "/")).write_text(value)
         around = namespace_setup.furnish(plan)
-        Path(ports.FIRST_UNPRIVILEGED).write_text(str(first_port))
+        Path(ports.FIRST_UNPRIVILEGED).write_bytes(inherited[ports.FIRST_UNPRIVILEGED])
         return confine.handover(listener, around, [sock_diag.open_socket().detach() for _ in range(3)])
 
 
-def resolvers(of_engine: bytes) -> list[str]:
-    """The servers in the engine's resolv.conf."""
-    return [address[0] for _, address in resolv_conf.parse(of_engine.decode(errors="replace")).servers]
-
-
-def engine_address(hosts: bytes, hostname: str) -> str:
-    """The address that the engine has given a container, by its hosts file; empty if none."""
-    lines = map(str.split, reversed(hosts.decode(errors="replace").splitlines()))
-    return next((words[0] for words in lines if hostname in words[1:] and not words[0].startswith(("127.", "::"))), "")
-
-
-def hosts_file(of_engine: bytes, hostname: str, vip: str, others: Mapping[str, str]) -> bytes:
-    """The engine's file with virtual IPs: the container's own, and those of `others` by their engine's addresses."""
-    lines = []
-    for line in of_engine.splitlines(keepends=True):
-        first = b"".join(line.split()[:1])
-        virtual = others.get(first.decode(errors="replace"))
-        lines.append(line.replace(first, virtual.encode(), 1) if first and virtual else line)
-    return host_files.hosts(b"".join(lines) or b"127.0.0.1\tlocalhost\n::1\tlocalhost\n", hostname, vip)
+def _read_sysctls() -> dict[str, bytes]:
+    """This namespace's, by path, without those of devices."""
+    found = {}
+    for folder in filter(os.path.isdir, _SYSCTL_FOLDERS):
+        for name in os.listdir(folder):
+            with suppress(OSError):  # a folder, or write-only
+                fd = os.open(path := f"{folder}/{name}", os.O_RDONLY)
+                try:
+                    found[path] = os.read(fd, 4096)
+                finally:
+                    os.close(fd)
+    return found

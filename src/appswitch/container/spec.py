@@ -24,22 +24,11 @@ _HIDDEN = "APPSWITCH_HIDDEN_"
 #: Variables that the C library reads before main(): an image must not steer a process that has lent capabilities.
 _TO_HIDE = ("LD_", "GLIBC_", "MALLOC_", _HIDDEN)
 
-HOST_NETWORK = (
-    "a container on the host's network cannot have an identity of its own: leave --network host (hostNetwork) out "
-    "and publish its ports with -p, or run it with runc"
-)
 
-
-def check_network(config: Document, *, in_pod: bool) -> None:
-    """Refusal unless the container, or its pod, has a network namespace of its own."""
+def network_path(config: Document) -> str | None:
+    """The network namespace that it joins; "" if runc makes one, None if it stays in the runtime's."""
     found = [item for item in config["linux"].get("namespaces") or [] if item["type"] == "network"]
-    if not found:
-        raise Refusal(HOST_NETWORK)
-    if found[0].get("path", "").startswith("/proc/") and not in_pod:
-        raise Refusal(
-            "a container cannot join another's network under AppSwitch: leave --network container: (or --pod) out, "
-            "and give both the same appswitch.ip to share an address and loopback"
-        )
+    return str(found[0].get("path") or "") if found else None
 
 
 def changed(config: Document, first_fd: int, files: list[Document]) -> Document:

@@ -8,10 +8,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from appswitch.container.facts import Facts
-from appswitch.model import duration, health, policy
-from appswitch.model.address import unpack
-from appswitch.model.container import POD, Container
-from appswitch.model.identity import Identity, Refusal, check_name, check_tags
+from appswitch.model import duration, engine_tags, health, policy
+from appswitch.model.container import POD
+from appswitch.model.engine_tags import as_label
+from appswitch.model.identity import Refusal, check_name
 from appswitch.model.number import whole
 from appswitch.model.program_spec import FIELDS, ProgramSpec, Repeated
 
@@ -20,6 +20,8 @@ _PREFIX, _TAG = "appswitch.", "tag."
 _LABELS = {field.option: field for field in FIELDS if field not in (ProgramSpec.tags, ProgramSpec.hostname)}
 _KEYS = (*_LABELS, "ports", "drain")
 _PORTS_MOST = 2048
+#: Characters of a name that leave room for a project's.
+_MAX_UNSCOPED = 136
 #: Seconds that open connections are given before a container gets its stop signal; and the most.
 _DRAIN, _DRAIN_MOST = 2.0, 60.0
 
@@ -33,6 +35,10 @@ class Wishes(NamedTuple):
     ports: Sequence[str] | None
     drain: float = _DRAIN
     stop_signal: str = ""
+    scoped: bool = False
+    engine_first: bool = False
+    plain: bool = False
+    alias: str = ""
 
     def stops(self, sent: str) -> bool:
         """Is this signal meant to end the container? The kubelet sends no others."""
@@ -52,13 +58,16 @@ def ours(pairs: Mapping[str, str]) -> dict[str, str]:
     return {key[len(_PREFIX) :]: value for key, value in pairs.items() if key.startswith(_PREFIX)}
 
 
-def decide(facts: Facts) -> Wishes:
-    """Refusal when something is unknown or ambiguous."""
+def decide(facts: Facts, *, scoped: bool = False) -> Wishes:
+    """Refusal when something is unknown or ambiguous. `scoped`: the installation has scoped names."""
     said = _said(facts)
     for key in said:
         if key not in _KEYS and not key.startswith(_TAG):
             raise Refusal(f"{_PREFIX}{key[:80]} is not known: after {_PREFIX} write tag.KEY, {', '.join(_KEYS)}")
-    spec = _spec(said, facts)
+        if key.startswith(_TAG) and engine_tags.is_reserved(key.removeprefix(_TAG)):
+            raise Refusal(f"{_PREFIX}{key[:80]} is set by AppSwitch from what the engine says: choose another key")
+    name, tags = _scope(facts) if scoped else (facts.name, [])
+    spec = _spec(said, facts, name, tags)
     if (check := health.check_of(spec)) is not None and check.kind == health.COMMAND:
         raise Refusal("--health cannot run a command within a container's limits: give tcp or http:/PATH")
     # Any program can connect to the engine's address: with all ports open there, a group would keep nobody out.
@@ -68,13 +77,40 @@ def decide(facts: Facts) -> Wishes:
     except ValueError as error:
         raise Refusal(f"{_PREFIX}drain {error}") from None
     stop_signal = facts.stop_signal or facts.annotations.get("org.opencontainers.image.stopSignal", "")
-    return Wishes(spec.request(), "name" in said, facts.owner, _ports(ports, facts.published), drain, stop_signal)
+    return Wishes(
+        spec.request(),
+        "name" in said,
+        facts.owner,
+        _ports(ports, facts.published),
+        drain,
+        stop_signal,
+        scoped,
+        engine_first=scoped and (facts.engine_dns or facts.owner.startswith(POD)),
+        plain=not said,
+        alias="" if "name" in said or name == facts.name else facts.name.lower(),
+    )
 
 
-def _spec(labels: Mapping[str, str], facts: Facts) -> ProgramSpec:
+def _scope(facts: Facts) -> tuple[str, list[str]]:
+    """Its scoped name, and the tags of its namespace or project."""
+    if facts.owner.startswith(POD):
+        namespace, _, pod = facts.owner.removeprefix(POD).partition("/")
+        return f"{as_label(pod)}.{as_label(namespace)}.pod", [f"{engine_tags.NAMESPACE}={namespace}"]
+    tags = [f"{engine_tags.PROJECT}={facts.project}"] if facts.project else []
+    name = facts.name if _is_name(facts.name) else as_label(facts.name)
+    return (f"{name}.{as_label(facts.project)}" if facts.owner and facts.project else name), tags
+
+
+def _is_name(text: str) -> bool:
+    try:
+        return len(check_name(text)) <= _MAX_UNSCOPED
+    except Refusal:
+        return False
+
+
+def _spec(labels: Mapping[str, str], facts: Facts, name: str, tags: list[str]) -> ProgramSpec:
     """Combine the labels with the engine's own settings. Raises Refusal if they conflict."""
-    spec = ProgramSpec({ProgramSpec.name: facts.name, ProgramSpec.egress: "deny" if facts.internal else None})
-    tags: list[str] = []
+    spec = ProgramSpec({ProgramSpec.name: name, ProgramSpec.egress: "deny" if facts.internal else None})
     for key, text in labels.items():
         if key.startswith(_TAG):
             tags += (f"{key.removeprefix(_TAG)}={value}" for value in _split(text))
@@ -121,22 +157,6 @@ def _ports(text: str, published: Sequence[str]) -> list[str] | None:
     if len(found) > _PORTS_MOST:
         raise Refusal(f"more than {_PORTS_MOST} single ports cannot be opened: give {_PREFIX}ports=all")
     return sorted(found)
-
-
-def address(wishes: Wishes, running: Sequence[tuple[Identity, Container]]) -> str | None:
-    """The address to ask for: its own, or its pod's. Refusal if it would join another's service by chance."""
-    name, tags = check_name(wishes.request["name"]), check_tags(wishes.request["tags"])
-    wanted: str | None = wishes.request["ip"]
-    for who, other in running:
-        if other.owner == wishes.owner:
-            if wishes.owner.startswith(POD):
-                wanted = wanted or unpack(who.vip)
-        elif who.name == name and not wishes.name_given and policy.check(tags, who.tags).allowed:
-            raise Refusal(
-                f"the name {name!r} is in use by {other.owner or 'another container'}: give {_PREFIX}name, "
-                f"the same to share its clients or another, or a {_PREFIX}tag.group of its own"
-            )
-    return wanted
 
 
 def reworded(sentence: str) -> str:

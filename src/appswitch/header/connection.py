@@ -18,9 +18,11 @@ from appswitch.header.keys import MAC_SIZE, KeyRing
 from appswitch.header.party import parse_party, party_bytes
 from appswitch.header.refused import Malformed, Misdirected, Replayed, Stale, Unauthenticated
 from appswitch.header.window import Windows
+from appswitch.model.address import is_loopback
 from appswitch.model.identity import TAGS_MOST, Tags
 from appswitch.model.party import Party
 from appswitch.model.resolve import arrives
+from appswitch.model.sandbox import Sandbox
 from appswitch.model.service import Service
 
 EPOCH_SIZE = SENDER_SIZE = 8
@@ -110,10 +112,11 @@ def pattern(
     return encode(Header(client, 0, server, port, tags, instance, epoch, sender, 0, party), ring)[:-MAC_SIZE]
 
 
-def verify(data: bytes, ring: KeyRing, row: Service, windows: Windows) -> Header:
+def verify(data: bytes, ring: KeyRing, row: Service, windows: Windows, sandbox: Sandbox | None = None) -> Header:
     """The header, if `data` begins with a whole one which lets its writer in to this instance, now.
 
     One of the exceptions of `refused` otherwise. `windows`: of the row's epoch; the header is entered there.
+    `sandbox`: of the row's container.
     """
     client, client_port, server, server_port, fields = proxy2.decode(data)
     proof = tags = told = None
@@ -142,7 +145,9 @@ def verify(data: bytes, ring: KeyRing, row: Service, windows: Windows) -> Header
     pairs = parse_tags(tags)
     party = None if told is None else parse_party(told, pairs)
     header = Header(client, client_port, server, server_port, pairs, instance, epoch, sender, counter, party)
-    if instance != row.instance or not arrives(row, client, server, server_port, party):
+    engine = sandbox is not None and sandbox.attachment(server) is not None
+    private = sandbox is not None and sandbox.private and is_loopback(server)
+    if instance != row.instance or private or not arrives(row, client, server, server_port, party, engine):
         raise Misdirected("a header for another service or instance")
     if epoch != row.epoch:
         raise Stale("a header for an earlier opening of this listener")

@@ -8,14 +8,20 @@ the program. The host stays as it is.
 import errno
 import os
 import socket
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from appswitch.launch import host_files
+from appswitch.launch import engine_addresses, host_files
 from appswitch.linux import device, namespace, netlink, rules
 
 DEVICE = "as0"
 """Name of the point-to-point device in the program's namespace."""
+ENGINE_DEVICE = "eth0"
+"""Its name where it stands for an engine's; DEVICE is its alternative name then."""
+
+DOCKER_DNS = "127.0.0.11"
+"""Where containers find their engine's resolver."""
 
 ACCEPTOR_PORT = 1
 """TCP port of the acceptors: one that no program serves (tcpmux), so that no bind() meets it."""
@@ -54,6 +60,12 @@ class Plan(NamedTuple):
     """What IPv4 peers take for its address, if it has an IPv6 one alone."""
     hostname: str = ""
     """Its own; empty: the host's."""
+    engine: Sequence[engine_addresses.Prefixed] | None = None
+    """Of a container: the addresses that its engine has given it."""
+    engine_dns: bool = False
+    """It keeps its engine's resolv.conf, so port 53 of its other loopback addresses is its own."""
+    as_engine: bool = False
+    """Show the network as the engine does: the device is ENGINE_DEVICE, and lists only the engine's addresses."""
 
 
 class ProgramNamespace(NamedTuple):
@@ -113,7 +125,8 @@ def furnish(plan: Plan) -> ProgramNamespace:
     with _Step("give the program ports below 1024", "mount /proc/sys writable, or run appswitch as root"):
         _write_sysctl("net/ipv4/ip_unprivileged_port_start", "0", needed=plan.user)  # root may anyway
     with _Step("make a network device", "see that this kernel has its tun or its veth module"):
-        end = device.open_device(DEVICE)
+        name = ENGINE_DEVICE if plan.as_engine else DEVICE
+        end = device.open_device(name)
     with netlink.Route() as route:
         with _Step("bring up loopback", _NO_REMEDY):
             loopback = socket.if_nametoindex("lo")
@@ -129,12 +142,20 @@ def furnish(plan: Plan) -> ProgramNamespace:
             if ":" in address and not ipv6:
                 remedy = "IPv6 is switched off on this host; choose an IPv4 address"
             with _Step(f"use {address} as the program's address", remedy):
-                route.ask(*_address_messages(loopback, address))
+                if plan.as_engine:
+                    route.ask(netlink.local_route_message(loopback, address))
+                else:
+                    route.ask(*_address_messages(loopback, address))
         with _Step(f"send through the device {DEVICE}", _NO_REMEDY):
-            _connect_device(route, end.ifindex, plan.addresses, plan.source4, ipv6=ipv6)
-            routes = _let_out(route, end.ifindex, plan.addresses)
+            if plan.as_engine:
+                route.ask(netlink.alternative_name_message(end.ifindex, DEVICE))
+            _connect_device(route, name, end.ifindex, plan, ipv6=ipv6)
+            engine = [address for address, _ in plan.engine or () if ":" not in address]
+            routes = _let_out(route, name, end.ifindex, list(dict.fromkeys([*plan.addresses, *engine])))
     with _Step("listen for DNS queries on the program's loopback", _NO_REMEDY):
         addresses = [address for address in _DNS_ADDRESSES if ipv6 or ":" not in address]
+        if plan.engine is not None:
+            addresses = [DOCKER_DNS] if plan.engine_dns else [*addresses, DOCKER_DNS]
         dns = [_bound_socket(address, _DNS_PORT, socket.SOCK_DGRAM) for address in addresses]
     return ProgramNamespace(end.kind, end.fd, end.ifindex, acceptor_v4, acceptor_v6, acceptor_mapped, dns, routes)
 
@@ -159,25 +180,30 @@ class _Step:
             raise SetupError(error.errno, f"cannot {self._what} ({reason}): {helps}") from None
 
 
-def _connect_device(route: netlink.Route, index: int, addresses: list[str], source4: str, *, ipv6: bool) -> None:
+def _connect_device(route: netlink.Route, name: str, index: int, plan: Plan, *, ipv6: bool) -> None:
     """Send through the device whatever is not local.
 
     It has the program's addresses, too: who looks for his own passes loopback over, and getaddrinfo(3) with
     AI_ADDRCONFIG finds no IPv4 addresses for who has none.
     """
+    engine = [(address, prefix) for address, prefix in plan.engine or () if ipv6 or ":" not in address]
+    addresses = [address for address, _ in engine] if plan.as_engine else plan.addresses
     source = next((address for address in addresses if ":" not in address), "")
     if not source:
         # With no other IPv4 address loopback's own must do; by this the kernel lets it cross the device.
         source = "127.0.0.1"
-        _write_sysctl(f"net/ipv4/conf/{DEVICE}/route_localnet", "1")
+        _write_sysctl(f"net/ipv4/conf/{name}/route_localnet", "1")
+    if plan.as_engine:
+        engine_addresses.update(route, index, (), engine)
     # A group is nobody's here: to send to one fails at once, ENETUNREACH, as on a host without a way for it.
     messages = [
-        *(netlink.address_message(index, address) for address in (*addresses, source4) if address),
-        netlink.default_route_message(index, socket.AF_INET, source),
         *(netlink.no_route_message(socket.AF_INET, *group) for group in _GROUPS4),
     ]
+    if not plan.as_engine:
+        messages += (netlink.address_message(index, address) for address in (*addresses, plan.source4) if address)
+        messages.append(netlink.default_route_message(index, socket.AF_INET, source))
     if ipv6:
-        _write_sysctl(f"net/ipv6/conf/{DEVICE}/accept_ra", "0")  # else it would ask for a router
+        _write_sysctl(f"net/ipv6/conf/{name}/accept_ra", "0")  # else it would ask for a router
         source = next((address for address in addresses if ":" in address), "")
         if not source:
             source = _LINK_LOCAL
@@ -185,17 +211,19 @@ def _connect_device(route: netlink.Route, index: int, addresses: list[str], sour
         messages.append(netlink.default_route_message(index, socket.AF_INET6, source))
         messages.append(netlink.no_route_message(socket.AF_INET6, _GROUPS6, 8))
     route.ask(*messages)
+    if not plan.as_engine:
+        engine_addresses.update(route, index, (), engine)
     if ipv6:
         with suppress(OSError):  # there is none on a kernel without multicast
             route.ask(netlink.no_multicast_message(index))
 
 
-def _let_out(route: netlink.Route, index: int, addresses: list[str]) -> list[int]:
+def _let_out(route: netlink.Route, device_name: str, index: int, addresses: list[str]) -> list[int]:
     """Prepare the way by which datagrams to the program's own addresses can leave, and come from outside."""
     try:
-        for name in (f"{DEVICE}/route_localnet", f"{DEVICE}/accept_local"):
+        for name in (f"{device_name}/route_localnet", f"{device_name}/accept_local"):
             _write_sysctl(f"net/ipv4/conf/{name}", "1")
-        for name in ("all", DEVICE):
+        for name in ("all", device_name):
             _write_sysctl(f"net/ipv4/conf/{name}/rp_filter", "0")
         route.ask(*rules.routes(index, ["127.0.0.1", *addresses]))
     except OSError:

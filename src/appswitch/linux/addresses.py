@@ -24,12 +24,13 @@ class Assigned(NamedTuple):
     address: str
     preferred: bool
     link_local: bool
+    prefix: int = 0
 
 
-def assigned() -> list[Assigned]:
-    """Every address that can be used now, in the kernel's order. OSError."""
+def assigned(*, tentative: bool = False) -> list[Assigned]:
+    """Every address that can be used now, in the kernel's order; with `tentative` also those soon usable. OSError."""
     bodies = netlink.query(_RTM_GETADDR, frames.DUMP, _MESSAGE.pack(socket.AF_UNSPEC, 0, 0, 0, 0))
-    return [address for body in bodies for address in _read(body)]
+    return [address for body in bodies for address in _read(body, tentative)]
 
 
 def watch() -> socket.socket:
@@ -40,18 +41,20 @@ def watch() -> socket.socket:
     return route
 
 
-def _read(body: bytes) -> list[Assigned]:
-    family, _, flags, scope, index = _MESSAGE.unpack_from(body)
+def _read(body: bytes, tentative: bool = False) -> list[Assigned]:
+    family, prefix, flags, scope, index = _MESSAGE.unpack_from(body)
     if family not in (socket.AF_INET, socket.AF_INET6):
         return []
     values = frames.attributes(body, _MESSAGE.size)
     raw = values.get(_IFA_LOCAL, values.get(_IFA_ADDRESS, b""))
     flags = int.from_bytes(values[_IFA_FLAGS], "little") if _IFA_FLAGS in values else flags
-    if flags & (_IFA_F_TENTATIVE | _IFA_F_DADFAILED) or len(raw) != (4 if family == socket.AF_INET else 16):
+    if flags & (_IFA_F_TENTATIVE * (not tentative) | _IFA_F_DADFAILED) or len(raw) != (
+        4 if family == socket.AF_INET else 16
+    ):
         return []
     try:
         name = socket.if_indextoname(index)
     except OSError:
         return []  # it has just gone
     preferred = not flags & (_IFA_F_TEMPORARY | _IFA_F_DEPRECATED)  # of IPv4 the first flag says "secondary"
-    return [Assigned(name, socket.inet_ntop(family, raw), preferred, scope == _SCOPE_LINK)]
+    return [Assigned(name, socket.inet_ntop(family, raw), preferred, scope == _SCOPE_LINK, prefix)]

@@ -14,7 +14,8 @@ from collections.abc import Iterator
 from appswitch.linux import netlink_frames as frames
 from appswitch.linux.netlink_frames import ACK, CREATE, attribute
 
-_RTM_NEWLINK, _RTM_DELLINK, _RTM_NEWADDR, _RTM_NEWROUTE, _RTM_DELROUTE = 16, 17, 20, 24, 25
+_RTM_NEWLINK, _RTM_DELLINK, _RTM_NEWADDR, _RTM_DELADDR, _RTM_NEWROUTE, _RTM_DELROUTE = 16, 17, 20, 21, 24, 25
+_RTM_NEWLINKPROP, _IFLA_PROP_LIST, _IFLA_ALT_IFNAME, _NESTED = 108, 52, 53, 0x8000
 
 _IFLA_ADDRESS, _IFLA_IFNAME, _IFLA_MTU, _IFLA_LINKINFO, _IFLA_AF_SPEC, _IFLA_NET_NS_FD = 1, 3, 4, 18, 26, 28
 # Bytes of one packet that the kernel puts together: of IPv6 (and IPv4 before Linux 6.3), of IPv4.
@@ -23,7 +24,7 @@ _IFLA_INFO_KIND, _IFLA_INFO_DATA, _VETH_INFO_PEER = 1, 2, 1
 _IFLA_INET6_ADDR_GEN_MODE, _ADDR_GEN_NONE = 8, 1
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_CACHEINFO, _IFA_F_NODAD, _FOREVER = 1, 2, 6, 0x02, 0xFFFFFFFF
 _RTA_DST, _RTA_OIF, _RTA_PREFSRC = 1, 4, 7
-_RT_TABLE_MAIN, _RT_TABLE_LOCAL, _RTPROT_BOOT, _RT_SCOPE_LINK = 254, 255, 3, 253
+_RT_TABLE_MAIN, _RT_TABLE_LOCAL, _RTPROT_BOOT, _RT_SCOPE_LINK, _RT_SCOPE_HOST = 254, 255, 3, 253, 254
 _RTN_UNICAST, _RTN_LOCAL, _RTN_MULTICAST, _RTN_THROW = 1, 2, 5, 9
 _IFF_UP, _IFF_NOARP, _IFF_MULTICAST = 0x1, 0x80, 0x1000
 _RUNNING = 0x40 | 0x10000  # IFF_RUNNING | IFF_LOWER_UP
@@ -56,6 +57,12 @@ def large_packets_message(index: int, size: int) -> Message:
     """Have the kernel put together as many bytes of a TCP connection for one packet on a device."""
     kinds = (_IFLA_GSO_MAX_SIZE, _IFLA_GRO_MAX_SIZE, _IFLA_GSO_IPV4_MAX_SIZE, _IFLA_GRO_IPV4_MAX_SIZE)
     return _link(ACK, index, 0, 0, b"".join(attribute(kind, struct.pack("=I", size)) for kind in kinds))
+
+
+def alternative_name_message(index: int, name: str) -> Message:
+    """Give a device a second name, by which it is found but not listed."""
+    names = attribute(_IFLA_PROP_LIST | _NESTED, attribute(_IFLA_ALT_IFNAME, name.encode() + b"\0"))
+    return _RTM_NEWLINKPROP, CREATE, struct.pack("=BxHiII", 0, 0, index, 0, 0) + names
 
 
 def delete_link_message(index: int) -> Message:
@@ -91,27 +98,32 @@ def veth_message(name: str, address: bytes, peer: str, peer_address: bytes, peer
     return _link(CREATE, 0, 0, 0, this)
 
 
-def address_message(index: int, address: str, *, deprecated: bool = False) -> Message:
-    """Put one address (its whole length as prefix, usable at once: IFA_F_NODAD) on a device.
+def address_message(index: int, address: str, *, deprecated: bool = False, prefix: int = 0) -> Message:
+    """Put one address (by default its whole length as prefix, usable at once: IFA_F_NODAD) on a device.
 
     `deprecated` is for IPv6: not preferred as a source by the kernel, nor what it reaches by getaddrinfo(3).
     """
     family = family_of(address)
     packed = socket.inet_pton(family, address)
-    body = struct.pack("=BBBBI", family, len(packed) * 8, _IFA_F_NODAD, 0, index)
+    body = struct.pack("=BBBBI", family, prefix or len(packed) * 8, _IFA_F_NODAD, 0, index)
     body += attribute(_IFA_LOCAL, packed) + attribute(_IFA_ADDRESS, packed)
     if deprecated:
         body += attribute(_IFA_CACHEINFO, struct.pack("=IIII", 0, _FOREVER, 0, 0))  # preferred, valid
     return _RTM_NEWADDR, CREATE, body
 
 
-def local_route_message(index: int, address: str) -> Message:
-    """Have IPv6 take packets for an address of this device as its own at once.
+def delete_address_message(index: int, address: str, prefix: int) -> Message:
+    return _RTM_DELADDR, ACK, address_message(index, address, prefix=prefix)[2]
 
-    The kernel adds such a route by itself, but IPv6's only after the answer to address_message.
+
+def local_route_message(index: int, address: str) -> Message:
+    """Have the namespace take packets for an address as its own, whether a device lists it or not.
+
+    For a device's address the kernel adds such a route by itself, but IPv6's only after the answer to address_message.
     """
-    packed = socket.inet_pton(socket.AF_INET6, address)
-    body = struct.pack("=BBBBBBBBI", socket.AF_INET6, 128, 0, 0, _RT_TABLE_LOCAL, _RTPROT_BOOT, 0, _RTN_LOCAL, 0)
+    family = family_of(address)
+    packed, scope = socket.inet_pton(family, address), _RT_SCOPE_HOST if family == socket.AF_INET else 0
+    body = struct.pack("=BBBBBBBBI", family, len(packed) * 8, 0, 0, _RT_TABLE_LOCAL, _RTPROT_BOOT, scope, _RTN_LOCAL, 0)
     body += attribute(_RTA_DST, packed) + attribute(_RTA_OIF, struct.pack("=I", index))
     return _RTM_NEWROUTE, CREATE, body
 

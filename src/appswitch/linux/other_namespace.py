@@ -15,6 +15,10 @@ def of_process(pid: int, kind: str = "net") -> AbstractContextManager[None]:
     return _inside(os.open(f"/proc/{pid}/ns/{kind}", os.O_RDONLY), kind)
 
 
+def of_file(path: str) -> AbstractContextManager[None]:
+    return _inside(os.open(path, os.O_RDONLY), "net")
+
+
 def of_socket(fd: int) -> AbstractContextManager[None]:
     return _inside(fcntl.ioctl(fd, SIOCGSKNS), "net")
 

@@ -88,6 +88,21 @@ def tcp_ports_connected(netlink: socket.socket) -> set[int]:
     return {int.from_bytes(body[4:6]) for body in _tcp_sockets(netlink, _UNFINISHED, unowned=True)}
 
 
+def tcp_owner(local: tuple[bytes, int], peer: tuple[bytes, int]) -> int | None:
+    """The user of this namespace's socket with exactly these ends (addresses as IPv6); None if there is none."""
+    v4 = local[0].startswith(_MAPPED)
+    ends = b"".join((address[12:] + bytes(12) if v4 else address) for address, _ in (local, peer))
+    name = struct.pack("!HH", local[1], peer[1]) + ends + bytes(4) + b"\xff" * 8
+    request = _INET_REQUEST.pack(socket.AF_INET if v4 else socket.AF_INET6, socket.IPPROTO_TCP, 0, 0, _ALL, name)
+    with open_socket() as netlink:
+        netlink.send(frames.pack(_BY_FAMILY, frames.REQUEST, request, 1))
+        kind, _, body = next(frames.messages(netlink.recv(1 << 12, socket.MSG_DONTWAIT)))
+    # Without a connection the kernel answers with a listener at that port; one that is closed has no inode.
+    if kind != _BY_FAMILY or _peer(body) != peer or not any(body[68:72]):
+        return None
+    return int(struct.unpack_from("=I", body, 64)[0])
+
+
 def _tcp_sockets(netlink: socket.socket, states: int, *, unowned: bool = False) -> list[bytes]:
     found = []
     for family in (socket.AF_INET, socket.AF_INET6):

@@ -38,7 +38,7 @@ class Attachment(NamedTuple):
 
 
 class Container(NamedTuple):
-    """What is fixed when a container starts. `model.sandbox` has what may change later."""
+    """One program's. `model.sandbox` has what the containers of a pod have in common."""
 
     #: The engine's.
     id: str
@@ -52,7 +52,7 @@ class Container(NamedTuple):
     resolvers: Sequence[str] = ()
     #: The cookie of the network namespace that the engine made. A pod's containers have the same.
     sandbox: int = 0
-    #: As they were at its start.
+    #: The supervisor keeps these up to date; other processes read the sandbox's record.
     attachments: Sequence[Attachment] = ()
     #: Its loopback belongs to the sandbox. Otherwise it is shared by virtual IP, as that of any program is.
     private: bool = False
@@ -66,6 +66,11 @@ class Container(NamedTuple):
     plain: bool = False
     #: The name that it would have with flat names, if that is another.
     alias: str = ""
+    #: This program was started by an exec.
+    is_exec: bool = False
+    pod_uid: str = ""
+    #: A NetworkPolicy selected its pod when that was last known.
+    selected: bool = False
 
     @classmethod
     def of(cls, document: Sequence[Any]) -> Container:

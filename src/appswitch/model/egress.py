@@ -46,15 +46,16 @@ class Virtual:
 
 
 def leave(
-    destination: bytes, virtual: Virtual, *, denied: bool, verdict: Verdict | None = None
+    destination: bytes, virtual: Virtual, *, denied: bool, verdict: Verdict | None = None, engine: bool = False
 ) -> Outside | Nobody | Deny:
     """What becomes of a packed address that `resolve` found to be no service's.
 
-    `denied`: `--egress deny`. `verdict`: policy's, of this destination as one outside.
+    `denied`: `--egress deny`. `verdict`: policy's, of this destination as one outside. `engine`: see
+    `sandbox.way_out`.
     """
-    if denied:
+    if denied and not engine:
         return _DENIED
-    if destination in virtual:
+    if not engine and destination in virtual:
         return Nobody()
     return Outside() if verdict is None or verdict.allowed else Deny(verdict.rule, OUTSIDE, verdict.line)
 

@@ -108,17 +108,20 @@ def _nearest(rows: Sequence[Service]) -> list[Service]:
     return [row for row in rows if row.nearness == best[row.host, row.program]]
 
 
-def arrives(row: Service, client: bytes, destination: bytes, port: int, party: Party | None = None) -> bool:
+def arrives(
+    row: Service, client: bytes, destination: bytes, port: int, party: Party | None = None, engine: bool = False
+) -> bool:
     """Can a connection of another host be for this row, by the virtual addresses that its caller's host gives?
 
     A loopback address stands for the virtual IP that both sides have. The address of a `party` from outside stands
-    for nobody; as at a published port, its family need not be the listener's.
+    for nobody; as at a published port, its family need not be the listener's. `engine`: the destination is an
+    address that its engine has given the row's container.
     """
     if party is not None and party.outside:
         its = behind(destination) == row.vip or destination == link_local(row.vip)
         return its and port == row.port and not row.own_only
     loopback = is_loopback(destination)
-    if port != row.port or not row.takes(destination) or not (loopback or behind(destination) == row.vip):
+    if port != row.port or not row.takes(destination) or not (loopback or engine or behind(destination) == row.vip):
         return False
     own = is_loopback(client) if loopback else behind(client) == row.vip
     return own or not (row.own_only or loopback)

@@ -10,10 +10,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from appswitch.model import engine_tags
 from appswitch.model.access import Access
-from appswitch.model.address import is_v4, pack
-from appswitch.model.container import Attachment
+from appswitch.model.address import is_link_local, is_v4, pack
+from appswitch.model.container import Attachment, Container
 from appswitch.model.identity import Identity, Tags
 from appswitch.model.party import Party
 from appswitch.model.policy import Verdict
@@ -77,6 +76,14 @@ class Sandbox(NamedTuple):
     def serves(self, row: Service) -> bool:
         """Whether the listener takes new connections at these addresses. Kubernetes decides that for a pod."""
         return row.state != DOWN if self.pod else row.state in OPEN
+
+
+class PodFacts(NamedTuple):
+    """What the node agent says of a pod. `selected`: by a NetworkPolicy; None if that is not known now."""
+
+    tags: Tags = ()
+    selected: bool | None = None
+    uid: str = ""
 
 
 def _attachment(fields: Sequence[Any]) -> Attachment:
@@ -160,6 +167,15 @@ def resolve(
     return (Audited if verdict.audit else Reach)(rows, address, source, party, [verdict] * len(rows))
 
 
-def network_tags(attachments: Iterable[Attachment]) -> Tags:
-    names = {each.network for each in attachments if each.network and not each.isolated}
-    return tuple((engine_tags.NETWORK, name) for name in sorted(names))
+def way_out(container: Container | None, own: Sandbox | None, address: bytes, *, egress: str, virtual: bool) -> bool:
+    """Whether an address that no service has is left to the engine's network, as under runc, whatever else applies.
+
+    `egress`: the container's setting. `virtual`: the address is of a range that switches give out.
+    """
+    if container is None or own is None or not container.engine_first:
+        return False
+    on_link = [each for each in own.attachments if each.is_on_link(address)]
+    if egress == "deny":  # by default on internal networks
+        return container.plain and any(each.internal for each in on_link)
+    # Clusters have services at link-local addresses, and some take their pods' addresses from our default range.
+    return bool(on_link) or (virtual and (is_link_local(address) or container.in_pod))

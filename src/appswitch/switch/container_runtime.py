@@ -12,17 +12,33 @@ import os
 import socket
 import time
 from contextlib import suppress
+from dataclasses import asdict
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from appswitch.container import command_line, engines, init, network, spec, state, wishes
+from appswitch.container import (
+    command_line,
+    engine_networks,
+    engines,
+    files,
+    firewall,
+    init,
+    install,
+    native,
+    network,
+    placement,
+    spec,
+    state,
+    wishes,
+)
+from appswitch.container.facts import Facts
 from appswitch.container.spec import Document
 from appswitch.launch import host_files
 from appswitch.launch.namespace_setup import Plan, SetupError
 from appswitch.model import draining, duration
 from appswitch.model.address import pack, unpack
 from appswitch.model.container import POD, Container
-from appswitch.model.identity import Refusal, link_local
+from appswitch.model.identity import DOMAIN, Refusal, link_local
 from appswitch.model.program_spec import ProgramSpec
 from appswitch.switch import client, wire
 from appswitch.switch.paths import RunDir, SwitchError
@@ -39,11 +55,27 @@ _ASK_EVERY, _LATE = 0.05, 2.0
 
 
 class Notes(NamedTuple):
-    """What `create` leaves in the bundle for `start`. `hosts`: the path of the container's hosts file."""
+    """What `create` leaves in the bundle for `start`.
+
+    `hosts`, `resolv_conf`: the paths of the container's own files; "" where it keeps the engine's.
+    """
 
     wishes: wishes.Wishes
     first_fd: int
     hosts: str
+    resolv_conf: str = ""
+    mode: native.Mode = native.Mode()
+    facts: Facts = Facts("")
+
+    def document(self) -> list[object]:
+        return [*self[:-1], asdict(self.facts)]
+
+    @classmethod
+    def of(cls, document: list[Any]) -> Notes:
+        """Released versions wrote the first three fields."""
+        wished, first_fd, hosts, *rest = document
+        more = (rest[0], native.Mode(*rest[1]), Facts(**rest[2])) if rest else ()
+        return cls(wishes.Wishes(*wished), first_fd, hosts, *more)
 
 
 def serve(fd: int, run_dir: RunDir, containers: list[Entry]) -> None:
@@ -85,14 +117,19 @@ class _Call:
             return
         bundle, pid = state.read(self._line, self._init.parent)
         config = _read(bundle / "config.json")
-        if self._line.command == "exec":
-            self._exec(config)
-        elif (notes := json.loads((bundle / _NOTES).read_bytes())) is None:
+        document = json.loads((bundle / _NOTES).read_bytes())
+        if document is None:
             self._run_runc([])
+        elif (notes := Notes.of(document)).mode.native:
+            if self._line.command == "start":
+                self._start_natively(notes.mode, pid)
+            self._run_runc([])
+        elif self._line.command == "exec":
+            self._exec(config)
         elif self._line.command == "kill":
-            self._kill(wishes.Wishes(*notes[0]))
+            self._kill(notes.wishes)
         else:
-            self._start(config, Notes(wishes.Wishes(*notes[0]), *notes[1:]), pid)
+            self._start(config, notes, pid)
 
     def _run_runc(self, fds: list[int]) -> None:
         wire.send(self._runtime, {"ok": True}, fds)
@@ -104,43 +141,89 @@ class _Call:
         original = path.read_bytes()
         config = json.loads(original)
         facts = engines.facts(self._line.container, bundle, config)
-        spec.check_network(config, in_pod=facts is None or facts.owner.startswith(POD))
         if facts is None:
             _write(bundle / _NOTES, None)
             self._run_runc([])
             return
-        notes = Notes(wishes.decide(facts), first_fd, f"{facts.folder or bundle}/appswitch.hosts")
-        check_request(notes.wishes.request)
-        files = [
-            spec.file_mount(self._run_dir.resolv_conf, host_files.RESOLV_CONF),
-            _hosts_mount(config, notes.hosts, on_disk=bool(facts.folder)),
-        ]
-        _write(bundle / _NOTES, notes)
+        wished = wishes.decide(facts, scoped=install.has_scoped_names(self._init.parent))
+        notes = Notes(wished, first_fd, "", "", self._mode(wished, facts, config), facts)
+        if notes.mode.native:
+            _write(bundle / _NOTES, notes.document())
+            self._run_runc([])
+            return
+        check_request(wished.request)
+        folder, mounts = facts.folder or bundle, []
+        if not wished.engine_first:
+            notes = notes._replace(resolv_conf=f"{folder}/appswitch.resolv.conf")
+            mounts.append(_own_file(config, host_files.RESOLV_CONF, notes.resolv_conf, writable=False))
+        if not wished.engine_first or wished.request["ip"]:
+            notes = notes._replace(hosts=f"{folder}/appswitch.hosts")
+            mounts.append(_own_file(config, host_files.HOSTS, notes.hosts, writable=bool(facts.folder)))
+        _write(bundle / _NOTES, notes.document())
         try:
-            _write(path, spec.changed(config, first_fd, files))
+            _write(path, spec.changed(config, first_fd, mounts))
             self._run_runc(init.descriptors(self._init))
             self._runtime.recv(1)  # returns when runc has ended
         finally:
             path.write_bytes(original)  # Podman takes the capabilities of an exec from there
 
+    def _mode(self, wished: wishes.Wishes, facts: Facts, config: Document) -> native.Mode:
+        path = spec.network_path(config)
+        on_host = facts.host_network or path is None or (bool(path) and self._is_hosts(path))
+        firewalled = bool(path) and not on_host and firewall.exists(path or "", by_rules=facts.owner.startswith(POD))
+        return native.decide(wished, config, on_host=on_host, firewalled=firewalled)
+
+    def _is_hosts(self, namespace: str) -> bool:
+        return any(os.path.samefile(namespace, f"/proc/{pid}/ns/net") for pid in (self._pid, os.getpid()))
+
+    def _start_natively(self, mode: native.Mode, pid: int) -> None:
+        if mode.firewalled and not self._is_hosts(f"/proc/{pid}/ns/net"):
+            firewall.mark(pid)
+            with self._switch() as switch:
+                switch.request({"op": "container", "firewalled": network.sandbox_of(network.socket_beside(pid))})
+        self._warn(pid, mode.warning)
+
+    def _warn(self, pid: int, warning: str, *, logged: bool = False) -> None:
+        """Engines show a runtime's output only if it fails, so this goes to the container's standard error."""
+        if warning:
+            if not logged:
+                log.warning("container %s: %s", self._line.container[:12], warning)
+            with suppress(OSError):  # it has none
+                os.write(init.copy_from(pid, 2), f"appswitch: warning: {warning}\n".encode())
+
     def _start(self, config: Document, notes: Notes, pid: int) -> None:
         engine = network.socket_beside(pid)
-        if any(os.path.samefile(f"/proc/{pid}/ns/net", f"/proc/{host}/ns/net") for host in (self._pid, os.getpid())):
-            raise Refusal(spec.HOST_NETWORK)
+        if self._is_hosts(f"/proc/{pid}/ns/net"):
+            raise Refusal(native.HOST_NETWORK)
+        hosts, resolv_conf = (_mounted(config, path) for path in (host_files.HOSTS, host_files.RESOLV_CONF))
+        hostname, leads_outside = network.hostname_of(pid), network.leads_outside(pid)
+        places = engine_networks.describe(notes.facts, pid, network.attachments(engine))
+        address = files.engine_address(hosts, hostname) or next((each.address for each in places), "")
+        found = Container(
+            self._line.container, notes.wishes.owner, address, None, files.resolvers(resolv_conf)
+        )._replace(
+            sandbox=network.sandbox_of(engine),
+            attachments=[each._replace(internal=each.internal or not leads_outside) for each in places],
+            pod_uid=notes.facts.pod_uid,
+        )
         running = [(entry.identity, entry.container) for entry in self._containers if entry.container]
-        request = notes.wishes.request | {"ip": wishes.address(notes.wishes, running)}
-        if not network.leads_outside(pid):
+        request, container = placement.place(notes.wishes, found, running)
+        if not leads_outside:
             request["options"].setdefault("egress", "deny")
-        hosts = _mounted(config, host_files.HOSTS)
-        resolvers = network.resolvers(_mounted(config, host_files.RESOLV_CONF))
-        hostname = network.hostname_of(pid)
-        address = network.engine_address(hosts, hostname)
-        container = Container(self._line.container, notes.wishes.owner, address, notes.wishes.ports, resolvers)
         with socket.socket(fileno=init.copy_from(pid, notes.first_fd + 1)) as to_init:
             self._run_runc([])
-            vip = self._attach(to_init, config, request | {"container": container}, engine)
-            vips = {other.address: unpack(who.vip) for who, other in running} | {address: vip}
-            Path(notes.hosts).write_bytes(network.hosts_file(hosts, hostname, vip, vips))
+            ours = self._attach(to_init, config, request, container, engine)
+            if notes.hosts:
+                # On a network without communication between containers, only its own addresses work for a link.
+                linked = [] if any(each.isolated for each in places) else running
+                own = placement.hostname_address(container, ours["vip"])
+                others = {other.address: unpack(who.vip) for who, other in linked} | {address: own}
+                Path(notes.hosts).write_bytes(files.hosts_file(hosts, hostname, own, others))
+            if notes.resolv_conf:
+                Path(notes.resolv_conf).write_bytes(files.resolver_file(resolv_conf, ours["nameserver"], DOMAIN))
+            self._warn(pid, notes.mode.warning)
+            for warning in ours["warnings"]:
+                self._warn(pid, warning, logged=True)
             init.release(to_init)
 
     def _programs(self) -> list[Entry]:
@@ -149,7 +232,8 @@ class _Call:
     def _kill(self, wished: wishes.Wishes) -> None:
         """Drain it first if it is to end. The runtime sends the signal after the second reply."""
         wire.send(self._runtime, {"ok": True})
-        if not wished.stops(self._line.signal):
+        # Kubernetes takes a pod out of its Services by itself.
+        if not wished.stops(self._line.signal) or (wished.plain and wished.scoped and wished.owner.startswith(POD)):
             return
         request = {"op": "drain", "programs": [entry.number for entry in self._programs()], "seconds": wished.drain}
         action, latest = draining.WITHDRAW, time.monotonic() + wished.drain + _LATE
@@ -162,7 +246,7 @@ class _Call:
 
     def _exec(self, config: Document) -> None:
         same = self._programs()
-        if not same:
+        if not same or (container := same[-1].container) is None:
             raise Refusal("the switch that served this container has ended, so it has no network: restart it")
         path = Path(self._line.process)
         process = _read(path)
@@ -172,25 +256,42 @@ class _Call:
         fds = init.descriptors(self._init)
         with socket.socket(fileno=os.dup(fds[1])) as to_init:
             self._run_runc(fds)
-            self._attach(to_init, config | {"process": process}, _request_like(same[-1]), same[-1].fds["engine"][0])
+            request, [engine] = _request_like(same[-1]), same[-1].fds["engine"]
+            self._attach(to_init, config | {"process": process}, request, container._replace(is_exec=True), engine)
             init.release(to_init)
 
-    def _attach(self, to_init: socket.socket, config: Document, request: wire.Message, engine: int) -> str:
-        """Make the process at `to_init` a program of the switch; its virtual IP. `engine`: see `Entry`."""
-        pid, listener = init.confine(to_init, spec.capability_masks(config["process"]), self._runtime)
+    def _switch(self) -> client.Connection:
         switch = client.connect(self._run_dir, uid=0)
         if switch is None:
             raise SwitchError("the switch has gone down: start it with `sudo appswitch up`, then try again")
+        return switch
+
+    def _attach(
+        self, to_init: socket.socket, config: Document, request: wire.Message, container: Container, engine: int
+    ) -> wire.Message:
+        """Make the process at `to_init` a program of the switch; returns its registration. `engine`: see `Entry`."""
+        pid, listener = init.confine(to_init, spec.capability_masks(config["process"]), self._runtime)
         argv = check_request({"argv": config["process"]["args"]}).argv
-        with switch:
-            ours = switch.request(request | {"op": "register", "argv": argv, "pid": pid})
+        with self._switch() as switch:
+            ours: wire.Message = switch.request(
+                request | {"op": "register", "argv": argv, "pid": pid, "container": container}
+            )
             vip: str = ours["vip"]
-            source4 = unpack(link_local(pack(vip))) if ":" in vip else ""
-            plan = Plan(False, ours["addresses"], ours["nameserver"], ours["resolv_conf"], source4=source4)
+            places = [(each.address, each.prefix) for each in container.attachments]
+            plan = Plan(
+                False,
+                ours["addresses"],
+                ours["nameserver"],
+                ours["resolv_conf"],
+                source4=unpack(link_local(pack(vip))) if ":" in vip else "",
+                engine=places,
+                engine_dns=container.engine_first,
+                as_engine=container.engine_first and container.private and ":" not in vip,
+            )
             made = network.furnish(pid, listener, engine, plan, config["linux"].get("sysctl") or {})
             counts = made.counts | {"engine": 1}
             switch.request({"op": "attach", "device": made.device, "fds": counts}, [*made.fds, engine])
-        return vip
+        return ours
 
 
 def _request_like(entry: Entry) -> wire.Message:
@@ -208,18 +309,18 @@ def _request_like(entry: Entry) -> wire.Message:
             ProgramSpec.wait_timeout: duration.decimal(options.wait_timeout),
         }
     )
-    return spec.request() | {"container": entry.container}
+    return spec.request()
 
 
-def _hosts_mount(config: Document, path: str, *, on_disk: bool) -> Document:
-    """Make the container's hosts file; `start` fills it. It may be written as the engine's may, but not in memory."""
-    theirs = spec.mount_at(config, host_files.HOSTS)
+def _own_file(config: Document, destination: str, path: str, *, writable: bool) -> Document:
+    """Make a file in place of the engine's; `start` fills it. `writable`: if the engine's is."""
+    theirs = spec.mount_at(config, destination)
     Path(path).write_bytes(b"")
     os.chmod(path, 0o644)
     if theirs:
         owner = os.stat(theirs["source"])
         os.chown(path, owner.st_uid, owner.st_gid)
-    return spec.file_mount(path, host_files.HOSTS, writable=on_disk and "ro" not in theirs.get("options", ["ro"]))
+    return spec.file_mount(path, destination, writable=writable and "ro" not in theirs.get("options", ["ro"]))
 
 
 def _mounted(config: Document, destination: str) -> bytes:

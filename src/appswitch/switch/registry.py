@@ -129,6 +129,7 @@ class Entry:
             "since": self.since,
             "worker": self.worker,
             "options": self.options.message(),
+            **({"sandbox": self.container.sandbox} if self.container else {}),
         }
 
 

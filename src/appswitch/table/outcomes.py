@@ -58,21 +58,30 @@ class Outcomes(Recorder):
 
         A check that repeats `per_datagram` is listed, but adds neither a flow nor a count.
         """
+        return self.admit(outsider(address), rows, rule_prefix, per_datagram=per_datagram)
+
+    def admit(
+        self, client: Party, rows: list[Service], rule_prefix: str = "", *, per_datagram: bool = False
+    ) -> list[Service]:
+        """As `admit_outsider`, also for a container that has come over its engine's network."""
         access = self._table.policy.access()
-        if access.policy is None or not rows:
+        if (access.policy is None and client.outside) or not rows:
             return rows
-        client, first = outsider(address), rows[0]
-        verdicts = [(row, access.verdict(client, access.party(row), row.port, row.proto)) for row in rows]
+        verdicts = [(row, access.verdict(client, access.party(row), row.port, row.proto, routed=True)) for row in rows]
         for row, verdict in verdicts:
             self.audit(verdict, client, 0, row.name, (row.vip, row.port))
         allowed = [row for row, verdict in verdicts if verdict.allowed]
         if not allowed:
-            denial = access.party(first).label, (first.vip, first.port), rule_prefix + verdicts[0][1].rule
-            if per_datagram:
-                _list(self._table, client, 0, *denial)
-            else:
-                self.denied(client, *denial, to_instance(client.label, first))
+            self.deny_at(client, rows[0], rule_prefix + verdicts[0][1].rule, per_datagram=per_datagram)
         return allowed
+
+    def deny_at(self, client: Party, row: Service, rule: str, *, per_datagram: bool = False) -> None:
+        """Record that a client which is no program of this host was denied this instance."""
+        denial = row.name or unpack(row.vip), (row.vip, row.port), rule
+        if per_datagram:
+            _list(self._table, client, 0, *denial)
+        else:
+            self.denied(client, *denial, to_instance(client.label, row))
 
 
 @lru_cache(maxsize=1024)

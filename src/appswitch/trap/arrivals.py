@@ -132,7 +132,9 @@ def _verify(worker: Worker, listener: Listener, data: bytes) -> tuple[int, Heade
         raise Truncated(size)
     if ring is None or listener.row.state != "up":
         return size, None
-    return size, verify(data[:size], ring, listener.row, listener.windows)
+    program = worker.programs.get(listener.row.program)
+    sandbox = None if program is None or program.engine is None else worker.table.sandboxes.of(program.engine.container)
+    return size, verify(data[:size], ring, listener.row, listener.windows, sandbox)
 
 
 def _log_rejection(listener: Listener, address: tuple[str, int], refused: Refused) -> None:

@@ -24,7 +24,8 @@ from socket import SO_REUSEADDR, SOL_SOCKET
 from appswitch.linux.sockopt import SO_ACCEPTCONN
 from appswitch.linux.view import View, release, view
 from appswitch.model.address import pack, unpack
-from appswitch.model.exposure import ANY4, ANY6, PATIENCE, Place, seen_as, unanswered
+from appswitch.model.container import Container
+from appswitch.model.exposure import PATIENCE, Place, seen_as, unanswered
 from appswitch.model.flow import to_instance
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import OPEN, STALLED
@@ -32,6 +33,7 @@ from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import reset, reset_when_lost
 from appswitch.table.ends import INGRESS
+from appswitch.trap import engine_ports
 from appswitch.trap.backlog_waiters import RETRY
 from appswitch.trap.calls import accept
 from appswitch.trap.options import ProgramOptions
@@ -127,11 +129,11 @@ class PublishedPorts:
 
     def _bind_for_container(self, worker: Worker, row: Service) -> None:
         program = worker.programs.get(row.program)
-        if program is None or program.engine is None or not program.engine.container.opens(row.port, "tcp"):
+        if program is None or program.engine is None:
             return
-        for place in (Place(address, row.port, row.port) for address in (ANY4, ANY6)):
+        for place in engine_ports.places(program.engine.container, row):
             key = row.vip, place, row.program
-            if place.is_for(row) and key not in self._gates:
+            if key not in self._gates:
                 try:
                     self._gates[key] = PublishedPort(place, row.vip, program.engine.bind(place), row.program)
                 except OSError as error:
@@ -168,14 +170,7 @@ class PublishedPorts:
         version = worker.table.version()
         if version != gate.seen:
             rows, _ = worker.table.lookup(gate.vip, gate.place.port)
-            gate.takers = [
-                row
-                for row in rows
-                if not row.remote
-                and row.state in OPEN
-                and gate.place.is_for(row)
-                and _publishes(worker, row.program, gate)
-            ]
+            gate.takers = [row for row in rows if not row.remote and _takes(worker, row, gate)]
             gate.seen = version
         return gate.takers
 
@@ -230,15 +225,24 @@ class PublishedPorts:
         full: Service | None = None
         gate.held_for = None
         takers = self._takers(worker, gate)
-        if takers and not (takers := worker.flows.admit_outsider(client, takers)):
-            reset(sock)
-            return True
+        container = _container(worker, gate)
+        if takers:
+            if container is None:
+                takers = worker.flows.admit_outsider(client, takers)
+            else:
+                takers = engine_ports.admit(worker, container, sock, (client, port), takers)
+            if not takers:
+                reset(sock)
+                return True
         ordered = worker.balancer.order_for(takers, client)
         worker.balancer.count(ordered)
         for row in ordered:
             if full is not None and row.state == STALLED != full.state:
                 break  # better to wait for one that accepts
-            note = Note(INGRESS, client, port, seen_as(row, client), row.port)
+            own = (
+                seen_as(row, client) if container is None else engine_ports.local_address(container, row, sock, client)
+            )
+            note = Note(INGRESS, client, port, own, row.port)
             try:
                 _bring(worker, row, sock, note)
             except BlockingIOError:
@@ -295,6 +299,23 @@ def _is_reserved(worker: Worker, gate: PublishedPort) -> bool:
         and pack(record["vip"]) == gate.vip
         and _publishes(worker, number, gate)
         for number, record in worker.table.programs().items()
+    )
+
+
+def _container(worker: Worker, gate: PublishedPort) -> Container | None:
+    program = worker.programs.get(gate.only)
+    return None if program is None or program.engine is None else program.engine.container
+
+
+def _takes(worker: Worker, row: Service, gate: PublishedPort) -> bool:
+    if not gate.only:
+        return row.state in OPEN and gate.place.is_for(row) and _publishes(worker, row.program, gate)
+    container = _container(worker, gate)
+    return (
+        container is not None
+        and row.program == gate.only
+        and (row.state in OPEN or container.in_pod)  # Kubernetes decides when a pod gets connections
+        and gate.place in engine_ports.places(container, row)
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from functools import partial
 
 from appswitch.container import init
@@ -11,11 +12,16 @@ from appswitch.switch import container_runtime, published_ports, wire
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
+from appswitch.switch.supervisor.sandboxes import Sandboxes
 
 
-def serve_runtime(context: Context, client: Client, message: wire.Message) -> None:
+def serve_runtime(context: Context, sandboxes: Sandboxes, client: Client, message: wire.Message) -> None:
     """Hand the connection of `appswitch-runc` to a process of its own. SwitchError."""
     _check_root(client)
+    if isinstance(id_ := message.get("firewalled"), int):  # from that process
+        sandboxes.isolate(id_)
+        context.control.reply(client, {"ok": True})
+        return
     if message.get("version") != container_runtime.VERSION:
         raise SwitchError("the runtime is of another version than the switch: run `appswitch container install` again")
     init.seccomp_filter()  # built once, here
@@ -37,8 +43,9 @@ def registered(client: Client, message: wire.Message) -> tuple[int, Container | 
         return client.pid, None
     _check_root(client)
     match message:
-        case {"pid": int(pid), "container": [str(id_), str(owner), str(address), (list() | None) as ports, list(dns)]}:
-            return pid, Container(id_, owner, address, ports, dns)
+        case {"pid": int(pid), "container": [str(), str(), str(), list() | None, list(), *_] as fields}:
+            with suppress(TypeError):
+                return pid, Container.of(fields)
     raise SwitchError("the request's container is not as this switch knows it: start it through its engine")
 
 

@@ -28,6 +28,7 @@ from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
 from appswitch.switch.supervisor.device_closer import DeviceCloser
 from appswitch.switch.supervisor.isolation import Isolation
+from appswitch.switch.supervisor.sandboxes import Sandboxes
 from appswitch.switch.supervisor.shutdown import Shutdown
 from appswitch.switch.supervisor.starting import StartingPrograms
 from appswitch.switch.supervisor.tagging import Tagging
@@ -53,7 +54,8 @@ class Programs:
         self._uid = os.geteuid()
         self._nameserver = resolver_address(self._registry.network)
         self.starting = StartingPrograms(self._loop, self._relay, self._begin)
-        self.tagging = Tagging(context, self._keep)
+        self.tagging = Tagging(context, self._keep, lambda entries: self.sandboxes.retagged(entries))
+        self.sandboxes: Sandboxes = Sandboxes(context, self.tagging, self._keep)
         self._device_closer = DeviceCloser(context.loop, context.forks)
         #: Programs whose last process has ended, to be dealt with.
         self._over: deque[Entry] = deque()
@@ -80,6 +82,7 @@ class Programs:
                 table.put_program(entry.number, entry.record())
             for vip in {*table.claims_of_host(""), *(entry.identity.vip for entry in entries.values())}:
                 table.set_claims(vip, self._registry.claims(vip))
+            self.sandboxes.enter_all(table)
         finally:
             table.close()
 
@@ -94,16 +97,17 @@ class Programs:
             pid, container = containers.registered(client, message)
             entry = self._claim(request, uid, pid)
             entry.container = container
+            warnings = self._complete(entry)
             self._take_ports(entry, client.uid)
         except Refusal as refusal:
             raise SwitchError(str(refusal)) from None
         client.entry = entry
         self._keeper.put("numbers", {"next": entry.number + 1})
         self._control.renew(client)
-        warnings = slips(key for key, _ in entry.identity.tags)
+        warnings += slips(key for key, _ in entry.identity.tags)
         warnings += publishing.warnings(entry.options.at, self._run_dir.table)
         warnings += unit_filters.warnings(systemd_units.of_process(pid), entry.options)
-        for sentence in warnings if container else ():  # no engine would show it
+        for sentence in warnings if container and not container.is_exec else ():
             log.warning("%s: %s", entry.identity.label, sentence)
         sent = self._control.reply(
             client,
@@ -142,6 +146,13 @@ class Programs:
             return self._registry.claim(request, uid=uid, pid=pid, hosts=table)
         finally:
             table.close()
+
+    def _complete(self, entry: Entry) -> list[str]:
+        try:
+            return self.sandboxes.complete(entry)
+        except Refusal:
+            self._registry.release(entry.number)
+            raise
 
     def _take_ports(self, entry: Entry, uid: int) -> None:
         """Those of this host that it publishes; Refusal, and it has no identity, when one cannot be had."""
@@ -182,6 +193,7 @@ class Programs:
                     changes.wake(self._run_dir.table, exchange.HEAD)  # another process looks the name up
                 table.put_program(entry.number, entry.record())
                 table.set_claims(entry.identity.vip, self._registry.claims(entry.identity.vip))
+                self.sandboxes.enter(table, entry)
             finally:
                 table.close()
             # Without events: what is left is EPOLLHUP, when the last process under the filter has ended.
@@ -288,6 +300,7 @@ class Programs:
                 try:
                     table.delete_program(entry.number)
                     table.set_claims(entry.identity.vip, self._registry.claims(entry.identity.vip))
+                    self.sandboxes.enter(table, entry)
                 except OSError as error:
                     log.error("the rows of program %d, which has ended, stay for a while: %s", entry.number, error)
                     self._unstruck.append(entry)

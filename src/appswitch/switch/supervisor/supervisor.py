@@ -96,7 +96,6 @@ class Supervisor:
         self._context = context
         self._shutdown = Shutdown(context)
         self._api = ApiSockets(context)
-        self._serve_runtime = partial(containers.serve_runtime, context)
         memory = settings.memory or f"{settings.run_dir}.cluster"
         self._cluster = Cluster(context, memory)
         self._policy = PolicyUpdates(context, self._cluster, self._view, memory)
@@ -104,6 +103,7 @@ class Supervisor:
         self._gateway = GatewayLink(context)
         self._isolation = Isolation(self._workers, self._add_worker, self._registry, self._children)
         self._programs = Programs(context, self._cluster, self._isolation, self._shutdown)
+        self._serve_runtime = partial(containers.serve_runtime, context, self._programs.sandboxes)
         self._watchdog = Watchdog(self._loop, self._children, self._pending_of, self._programs.held_up)
         self._host_files = HostFiles(self._run_dir, self._registry, self._loop, self._forks)
         self._queries = QueryProcesses(self._control, self._view, self._forks)

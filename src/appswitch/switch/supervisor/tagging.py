@@ -10,7 +10,8 @@ from itertools import count
 
 from appswitch.channel import messages
 from appswitch.model.address import unpack
-from appswitch.model.identity import Refusal, changed_tags
+from appswitch.model.engine_tags import is_reserved
+from appswitch.model.identity import Refusal, Tags, changed_tags
 from appswitch.switch import wire
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.registry import Entry
@@ -20,10 +21,12 @@ from appswitch.table.store import Table
 
 
 class Tagging:
-    """`keep` saves a program for the next supervisor."""
+    """`keep` saves a program for the next supervisor. `retagged` is called when a user has changed tags."""
 
-    def __init__(self, context: Context, keep: Callable[[Entry], None]) -> None:
-        self._context, self._keep = context, keep
+    def __init__(
+        self, context: Context, keep: Callable[[Entry], None], retagged: Callable[[list[Entry]], None]
+    ) -> None:
+        self._context, self._keep, self._retagged = context, keep, retagged
         self._numbers = count()
         #: The numbers of the messages that children have yet to confirm, and the client's answer.
         self._waiting: dict[Client, tuple[set[int], list[wire.Message]]] = {}
@@ -37,6 +40,9 @@ class Tagging:
                 raise SwitchError("the request is not as this switch knows it: use `appswitch` of the same version")
         if not entries and not message.get("missing_ok"):
             raise SwitchError(f"no program {target[:80]!r} runs on this host: `appswitch ps` shows those that do")
+        for key in (word.partition("=")[0] if "=" in word else word.removesuffix("-") for word in words):
+            if is_reserved(key) and any(entry.container for entry in entries):
+                raise SwitchError(f"the tag {key[:80]} of a container says what its engine knows: choose another key")
         try:
             new = [replace(entry.identity, tags=changed_tags(entry.identity.tags, words)) for entry in entries]
             with closing(Table(self._context.run_dir.table)) as table:
@@ -48,16 +54,22 @@ class Tagging:
             raise SwitchError(f"cannot write the tags ({error.strerror}): make room in the run directory") from None
         client.busy = True
         awaited, rows = self._waiting[client] = set(), []
-        roles = self._context.roles
         for entry, identity in zip(entries, new, strict=True):
-            entry.identity = identity
-            self._keep(entry)
+            awaited.update(self.apply(entry, identity.tags))
             rows.append({"id": entry.number, "name": identity.name, "tags": entry.record()["tags"]})
-            for child in (roles.workers[entry.worker], roles.relay):
-                if child.alive:  # else its successor is told of the whole program
-                    awaited.add(number := next(self._numbers))
-                    self._context.children.tell(child, 0, messages.SetTags(entry.number, identity.tags, number))
+        self._retagged(entries)
         self.confirmed(-1)
+
+    def apply(self, entry: Entry, tags: Tags) -> list[int]:
+        """Give the program tags that the table has already. Returns the numbers that its children will confirm."""
+        entry.identity = replace(entry.identity, tags=tags)
+        self._keep(entry)
+        roles, numbers = self._context.roles, []
+        for child in (roles.workers[entry.worker], roles.relay):
+            if child.alive:  # else its successor is told of the whole program
+                numbers.append(next(self._numbers))
+                self._context.children.tell(child, 0, messages.SetTags(entry.number, tags, numbers[-1]))
+        return numbers
 
     def confirmed(self, number: int) -> None:
         for client, (awaited, rows) in list(self._waiting.items()):

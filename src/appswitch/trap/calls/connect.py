@@ -16,15 +16,17 @@ from collections.abc import Sequence
 from functools import partial
 from socket import AF_INET, AF_INET6, IPPROTO_TCP, SOL_SOCKET
 
-from appswitch.linux import sockaddr
+from appswitch.launch.namespace_setup import DOCKER_DNS
+from appswitch.linux import sock_diag, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_ERROR
-from appswitch.model.address import is_loopback, is_v4
+from appswitch.model.address import is_loopback, is_v4, pack, unpack
 from appswitch.model.egress import OUTSIDE, Nobody, Outside, leave
 from appswitch.model.flow import NO_OWNER, Flow
 from appswitch.model.gateway import ALL_DRAINED, NO_WAY_OUT
 from appswitch.model.party import outsider
 from appswitch.model.resolve import Audited, Deny, Reach, Refuse
+from appswitch.model.sandbox import Routed, way_out
 from appswitch.model.service import Service
 from appswitch.model.states import STALLED
 from appswitch.peer import handoff
@@ -42,6 +44,7 @@ from appswitch.trap.transports.gateway import GatewayConnect
 from appswitch.trap.worker import Handler, Worker
 
 _DNS = 53
+_DOCKER_DNS = pack(DOCKER_DNS)
 _NOBODY_PORT = 0  # nothing can listen there
 _TCP_SYN_SENT, _TCP_CLOSE = 2, 7
 # plain numbers: comparing with the enumerations of `socket` costs
@@ -215,7 +218,7 @@ def _disconnect(worker: Worker, program: Program, call: Call, sock: Borrowed, en
 
 
 def _go(attempt: Attempt, destination: bytes, port: int) -> None:
-    if port == _DNS:
+    if port == _DNS and not _is_own_dns_server(attempt, destination):
         _ask_switch(attempt, destination, port)
         return
     decision = attempt.worker.decide(attempt.program, destination, port)
@@ -224,27 +227,63 @@ def _go(attempt: Attempt, destination: bytes, port: int) -> None:
     if isinstance(decision, Reach):
         _reach(attempt, decision, port)
     elif isinstance(decision, Refuse):
-        _refuse_unless_new(attempt, destination, port)
+        if _engine_listens(attempt.program, destination, port):
+            egress.join(attempt, destination, port, attempt.flow(destination, port)._replace(transport="egress"))
+        else:
+            _refuse_unless_new(attempt, destination, port)
     elif isinstance(decision, Deny):
         _deny(attempt, decision.service, destination, port, decision.rule)
+    elif isinstance(decision, Routed) and attempt.program.engine is not None:
+        _by_engine(attempt, decision, destination, port)
     else:
         _leave(attempt, destination, port)
 
 
+def _is_own_dns_server(attempt: Attempt, destination: bytes) -> bool:
+    """A container that keeps its engine's resolvers may serve DNS itself, on loopback or at its own address."""
+    engine = attempt.program.engine
+    if engine is None or not engine.container.engine_first or destination == _DOCKER_DNS:
+        return False
+    own = attempt.worker.table.sandboxes.of(engine.container)
+    return is_loopback(destination) or (own is not None and own.attachment(destination) is not None)
+
+
+def _engine_listens(program: Program, destination: bytes, port: int) -> bool:
+    """Whether a container that shares the sandbox, but runs natively, serves this port of loopback."""
+    if program.engine is None or not is_loopback(destination):
+        return False
+    try:
+        return port in sock_diag.tcp_ports_listening(program.engine.diag)
+    except OSError:
+        return False
+
+
+def _by_engine(attempt: Attempt, routed: Routed, destination: bytes, port: int) -> None:
+    worker, program = attempt.worker, attempt.program
+    client = worker.table.policy.access().party(program.identity)
+    worker.flows.audit(routed.verdict, client, program.number, routed.service, (destination, port))
+    flow = attempt.flow(destination, port)._replace(service=routed.service)
+    egress.join(attempt, destination, port, flow.judged(routed.verdict, "egress"))
+
+
 def _leave(attempt: Attempt, destination: bytes, port: int) -> None:
-    way, access = attempt.program.options.egress, attempt.worker.table.policy.access()
-    client = access.party(attempt.program.identity)
+    worker, program = attempt.worker, attempt.program
+    way, access = program.options.egress, worker.table.policy.access()
+    container = None if program.engine is None else program.engine.container
+    own = worker.table.sandboxes.of(container)
+    engine = own is not None and way_out(container, own, destination, egress=way, virtual=destination in worker.virtual)
+    client = access.party(program.identity)
     verdict = access.verdict(client, outsider(destination), port, IPPROTO_TCP)
-    decision = leave(destination, attempt.worker.virtual, denied=way == options.DENY, verdict=verdict)
+    decision = leave(destination, worker.virtual, denied=way == options.DENY, verdict=verdict, engine=engine)
     flow = attempt.flow(destination, port)
     if isinstance(decision, Outside):
-        attempt.worker.flows.audit(verdict, client, attempt.program.number, OUTSIDE, (destination, port))
+        worker.flows.audit(verdict, client, program.number, OUTSIDE, (destination, port))
     if isinstance(decision, Deny):
         _deny(attempt, decision.service, destination, port, decision.rule)
     elif isinstance(decision, Nobody):
         attempt.record(flow.refused(NO_OWNER))
         raise Failure(errno.EHOSTUNREACH)
-    elif way == options.GATEWAY:
+    elif way == options.GATEWAY and not engine:
         _by_gateway(attempt, destination, port, flow.judged(verdict, "gateway"))
     else:
         egress.join(attempt, destination, port, flow.judged(verdict, "egress"))
@@ -394,7 +433,7 @@ def _ask_switch(attempt: Attempt, destination: bytes, port: int) -> None:
     except OSError:
         relay.close()
         raise Failure(errno.ECONNREFUSED) from None
-    text = json.dumps({"program": attempt.program.number}).encode()
+    text = json.dumps({"program": attempt.program.number, "server": unpack(destination)}).encode()
 
     def deliver(end: int, _: Note) -> None:
         relay.sendmsg([text], [(SOL_SOCKET, socket.SCM_RIGHTS, end.to_bytes(4, "little"))])

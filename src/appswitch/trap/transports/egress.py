@@ -15,6 +15,7 @@ from socket import SOCK_STREAM, SOL_SOCKET
 
 from appswitch.linux import links, sockaddr
 from appswitch.linux.seccomp import Call
+from appswitch.model.address import is_loopback, pack
 from appswitch.model.flow import Flow
 from appswitch.peer.handoff import Note
 from appswitch.table.ends import EGRESS
@@ -50,8 +51,11 @@ def join(attempt: Attempt, destination: bytes, port: int, flow: Flow) -> None:
         if not nonblocking:
             fcntl.fcntl(new.fileno(), fcntl.F_SETFL, 0)
         attempt.exchange(new)
+        real, source_port = new.getsockname()[:2]
         source = program.identity.source_for(destination)
-        note = Note(EGRESS, source, new.getsockname()[1], destination, port)
+        if program.engine is not None and (program.engine.container.engine_first or is_loopback(destination)):
+            source = pack(real.partition("%")[0])
+        note = Note(EGRESS, source, source_port, destination, port)
         attempt.remember(cookie_of(new), EGRESS, note, {}, in_progress=False)
         worker.counters.add("egress")
         if nonblocking:

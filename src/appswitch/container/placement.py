@@ -1,0 +1,83 @@
+"""A container's identity among those that run already: whose address and loopback it shares. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from appswitch.container.wishes import Wishes
+from appswitch.model import engine_tags, policy
+from appswitch.model.address import unpack
+from appswitch.model.container import POD, Container
+from appswitch.model.identity import Identity, Refusal, check_address, check_name, check_tags
+
+#: What the hostname leads to in a container that has no address of its own.
+_OWN_LOOPBACK = "127.0.1.1"
+
+Running = Sequence[tuple[Identity, Container]]
+
+
+class Placement(NamedTuple):
+    """`request`: as `appswitch run` makes it."""
+
+    request: dict[str, Any]
+    container: Container
+
+
+def place(wishes: Wishes, found: Container, running: Running) -> Placement:
+    """Complete `found`, which has what the engine says of the container. Raises Refusal on a conflict."""
+    request, ip = dict(wishes.request), wishes.request["ip"]
+    container = found._replace(
+        ports=wishes.ports,
+        private=ip is None,
+        exclusive=ip is None and not (wishes.name_given or wishes.owner),
+        access=_access(wishes),
+        engine_first=wishes.engine_first,
+        plain=wishes.plain,
+        alias=wishes.alias,
+    )
+    siblings = [pair for pair in running if pair[1].sandbox == found.sandbox or _same_old_pod(pair[1], found)]
+    if siblings:
+        who, first = siblings[0]
+        if ip is not None and check_address(ip) != who.vip:
+            raise Refusal(f"it shares the network of {who.label}, whose address is {unpack(who.vip)}: leave --ip out")
+        if not first.in_pod:
+            if wishes.plain:  # it is one more program of that container
+                request |= {"name": who.name, "tags": [f"{key}={value}" for key, value in who.tags]}
+                return Placement(request, first._replace(id=found.id, engine_first=wishes.engine_first))
+            ports = None if wishes.ports is None else sorted({*wishes.ports, *(first.ports or ())})
+            container = container._replace(ports=ports, exclusive=first.exclusive)
+        if who.name != check_name(request["name"]):
+            request["ip"] = unpack(who.vip)
+        container = container._replace(private=first.private, attachments=first.attachments or found.attachments)
+    if not wishes.name_given:
+        _check_name_is_free(request, container, running)
+    return Placement(request, container)
+
+
+def _same_old_pod(other: Container, found: Container) -> bool:
+    """A released version has started that container, and did not note its sandbox."""
+    return not other.sandbox and other.owner == found.owner and found.owner.startswith(POD)
+
+
+def _access(wishes: Wishes) -> str:
+    if not wishes.scoped:
+        return ""
+    return engine_tags.PUBLIC if wishes.name_given or wishes.request["ip"] else engine_tags.MEMBERS
+
+
+def _check_name_is_free(request: dict[str, Any], container: Container, running: Running) -> None:
+    """Raises Refusal if it would join another's service by chance."""
+    name, tags = check_name(request["name"]), check_tags(request["tags"])
+    for who, other in running:
+        if other.owner != container.owner and who.name == name and policy.check(tags, who.tags).allowed:
+            remedy = "" if container.access else ". `appswitch container install --names scoped` keeps them apart"
+            raise Refusal(
+                f"the name {name!r} is in use by {other.owner or 'another container'}: give appswitch.name, "
+                f"the same to share its clients or another, or a appswitch.tag.group of its own{remedy}"
+            )
+
+
+def hostname_address(container: Container, vip: str) -> str:
+    """Where its hostname leads: to an address that no replica has, unless the user has them share one."""
+    return vip if container.exclusive or not container.private else container.address or _OWN_LOOPBACK

@@ -1,0 +1,184 @@
+"""Keeps the table's record of each sandbox (`model.sandbox`), and its containers' tags, as its networks change."""
+
+from __future__ import annotations
+
+import logging
+import os
+import select
+import socket
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import closing, suppress
+from dataclasses import replace
+from functools import partial
+
+from appswitch.container import network
+from appswitch.launch import engine_addresses
+from appswitch.launch.namespace_setup import DEVICE
+from appswitch.linux import addresses, netlink, other_namespace
+from appswitch.model import sandbox_changes
+from appswitch.model.container import POD, Attachment, Container
+from appswitch.model.engine_tags import ISOLATED
+from appswitch.model.identity import Refusal
+from appswitch.model.sandbox import PodFacts, Sandbox
+from appswitch.switch.registry import Entry
+from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.tagging import Tagging
+from appswitch.table.store import Table
+
+log = logging.getLogger("appswitch.supervisor")
+
+#: Seconds until a sandbox whose update has failed is tried again.
+_RETRY = 1.0
+
+
+class Sandboxes:
+    """`keep` saves a program for the next supervisor."""
+
+    def __init__(self, context: Context, tagging: Tagging, keep: Callable[[Entry], None]) -> None:
+        self._context, self._tagging, self._keep = context, tagging, keep
+        #: By sandbox: the descriptor that reports changes of its addresses.
+        self._watches: dict[int, int] = {}
+        self._pods: Mapping[str, PodFacts] = {}
+
+    def complete(self, entry: Entry) -> list[str]:
+        """Give a container that is being registered its engine's tags; returns warnings. Raises Refusal."""
+        if (container := entry.container) is None:
+            return []
+        if container.in_pod:
+            container = sandbox_changes.of_pod(container, container.attachments, self._pod(container))
+        tags, dropped = sandbox_changes.tags(entry.identity.tags, container, self._pod(container))
+        entry.container, entry.identity = container, replace(entry.identity, tags=tags)
+        return [] if container.is_exec else list(map(_does_not_fit, dropped))
+
+    def enter(self, table: Table, entry: Entry) -> None:
+        """A program has been attached, or has ended. Raises OSError."""
+        if entry.container is not None and entry.container.sandbox:
+            self._update(table, entry.container.sandbox)
+            if not entry.container.is_exec and not entry.container.in_pod:  # it may know their network
+                for id_ in self._ids(lambda other: any(not each.network for each in other.attachments)):
+                    self._update(table, id_)
+
+    def enter_all(self, table: Table) -> None:
+        """After the start of a supervisor. Raises OSError."""
+        table.sandboxes.reindex()
+        for id_ in {*table.sandboxes.own_ids(), *self._ids(lambda _: True)}:
+            self._update(table, id_)
+
+    def set_pods(self, pods: Mapping[str, PodFacts]) -> None:
+        """What the node agent knows of this host's pods now, by NAMESPACE/NAME."""
+        before, self._pods = self._pods, pods
+        changed = {POD + name for name in before.keys() | pods.keys() if before.get(name) != pods.get(name)}
+        self._refresh(self._ids(lambda container: container.owner in changed))
+
+    def retagged(self, entries: Iterable[Entry]) -> None:
+        self._refresh({entry.container.sandbox for entry in entries if entry.container} - {0})
+
+    def isolate(self, id_: int) -> None:
+        """A container that runs natively may set firewall rules there: no connection of a plain one may bypass them."""
+        for entry in self._members(id_):
+            if entry.container is not None and entry.container.plain and entry.container.access:
+                entry.container = entry.container._replace(access=ISOLATED)
+                self._keep(entry)
+        self._refresh([id_])
+
+    def _pod(self, container: Container) -> PodFacts | None:
+        pod = self._pods.get(container.owner.removeprefix(POD)) if container.in_pod else None
+        return None if pod is None or (pod.uid and container.pod_uid not in ("", pod.uid)) else pod
+
+    def _containers(self) -> list[tuple[Entry, Container]]:
+        return [(entry, entry.container) for entry in self._context.registry.attached() if entry.container]
+
+    def _ids(self, wanted: Callable[[Container], bool]) -> set[int]:
+        return {container.sandbox for _, container in self._containers() if container.sandbox and wanted(container)}
+
+    def _members(self, id_: int) -> list[Entry]:
+        return [entry for entry, container in self._containers() if container.sandbox == id_]
+
+    def _on_addresses(self, id_: int, _events: int) -> None:
+        with suppress(OSError):  # EAGAIN at the end; after ENOBUFS the next turn reads on
+            while os.read(self._watches[id_], 1 << 16):
+                pass
+        self._refresh([id_])
+
+    def _refresh(self, ids: Iterable[int]) -> None:
+        for id_ in ids:
+            try:
+                with closing(Table(self._context.run_dir.table)) as table:
+                    self._update(table, id_)
+            except OSError as error:
+                log.error("cannot update a container's networks, will retry: %s", error)
+                self._context.loop.call_later(_RETRY, partial(self._refresh, [id_]))
+
+    def _update(self, table: Table, id_: int) -> None:
+        members = self._members(id_)
+        if not members:
+            if id_ in self._watches:
+                self._context.loop.close_later([self._watches.pop(id_)])
+            table.sandboxes.put(id_, None)
+            return
+        [engine] = members[0].fds["engine"]
+        if id_ not in self._watches:
+            with other_namespace.of_socket(engine):
+                self._watches[id_] = addresses.watch().detach()
+            self._context.loop.watch(self._watches[id_], select.EPOLLIN, partial(self._on_addresses, id_))
+        found = network.attachments(engine)
+        for entry in members:
+            self._follow(table, entry, found)
+        table.sandboxes.put(id_, _record(id_, members))
+
+    def _follow(self, table: Table, entry: Entry, found: list[Attachment]) -> None:
+        before = entry.container
+        assert before is not None
+        if before.in_pod:
+            container = sandbox_changes.of_pod(before, found, self._pod(before))
+        else:
+            neighbours = [each for _, other in self._containers() if not other.in_pod for each in other.attachments]
+            container = before._replace(attachments=sandbox_changes.attachments(before.attachments, found, neighbours))
+        try:
+            tags, dropped = sandbox_changes.tags(entry.identity.tags, container, self._pod(before))
+        except Refusal as refusal:
+            log.warning("%s reaches others only on its engine's network: %s", entry.identity.label, refusal)
+            tags, dropped = sandbox_changes.without_networks(entry.identity.tags), []
+        if tags != entry.identity.tags:
+            for key in dropped:
+                log.warning("%s: %s", entry.identity.label, _does_not_fit(key))
+            table.put_program(entry.number, replace(entry, identity=replace(entry.identity, tags=tags)).record())
+            entry.container = container
+            self._tagging.apply(entry, tags)
+        elif container != before:
+            entry.container = container
+            self._keep(entry)
+        _update_device(entry, before, container)
+
+
+def _update_device(entry: Entry, before: Container, now: Container) -> None:
+    old, new = ([(each.address, each.prefix) for each in which.attachments] for which in (before, now))
+    if old != new:
+        try:
+            with other_namespace.of_socket(entry.diags.queries), netlink.Route() as route:
+                engine_addresses.update(route, socket.if_nametoindex(DEVICE), old, new)
+        except OSError as error:
+            log.warning("%s cannot bind its new addresses: %s", entry.identity.label, error)
+
+
+def _record(id_: int, members: list[Entry]) -> Sandbox:
+    containers = {entry.number: entry.container for entry in members if entry.container is not None}
+    mains = [number for number, container in containers.items() if not container.is_exec]
+    who, first = members[0].identity, containers[members[0].number]
+    isolated = any(container.access == ISOLATED for container in containers.values())
+    return Sandbox(
+        id_,
+        who.name or "",
+        who.vip,
+        who.tags,
+        tuple(each._replace(isolated=each.isolated or isolated) for each in first.attachments),
+        tuple(mains),
+        tuple(sorted({containers[number].alias for number in mains} - {""})),
+        first.private,
+        first.plain,
+        first.in_pod,
+    )
+
+
+def _does_not_fit(key: str) -> str:
+    return f"the tag {key} is left out, because the tags would be too long: a policy cannot select the pod by it"
