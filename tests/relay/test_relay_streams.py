@@ -34,7 +34,7 @@ class Bench:
         self.size = 0
         self.streams = Streams(self.loop, path, self._resolve, idle=30, limit=6, share=4, clock=lambda: self.now)
 
-    def _resolve(self, query: bytes, program: int, deliver: Deliver) -> None:
+    def _resolve(self, query: bytes, program: int, server: bytes | None, deliver: Deliver) -> None:
         self.asked.append((query, program))
         if query == b"later":
             self.later.append(deliver)

@@ -55,7 +55,7 @@ class Forwarder:
     """Takes queries and gives for each exactly one answer, under the query's id, possibly from its cache.
 
     `upstreams` (see `parse_server`) replaces the servers of the host's resolv.conf, which is else followed.
-    `attempt` sends a question in place of `by_socket`.
+    `attempt` sends a question in place of `by_socket`. `cache` replaces one of the usual size.
     """
 
     def __init__(
@@ -69,6 +69,7 @@ class Forwarder:
         share: int = SHARE,
         clock: Callable[[], float] = time.monotonic,
         attempt: Callable[[Send, Heard], Attempt] | None = None,
+        cache: Cache | None = None,
     ) -> None:
         self._attempt = attempt or partial(by_socket, poller)
         self._stats, self._clock = stats, clock
@@ -76,20 +77,23 @@ class Forwarder:
         self._host = host or Followed().now
         self._seen: ResolvConf | None = None
         self._asked = self._host()
-        self._inquiries = Inquiries(lambda: secrets.randbits(16), Cache(), limit, share)
+        self._inquiries = Inquiries(lambda: secrets.randbits(16), cache, limit, share)
         self._sockets: dict[int, Attempt] = {}
 
     def __len__(self) -> int:
         """Queries in flight."""
         return len(self._inquiries)
 
-    def submit(self, query: bytes, owner: Hashable, over_tcp: bool, deliver: Answer) -> None:
+    def submit(
+        self, query: bytes, owner: Hashable, over_tcp: bool, deliver: Answer, servers: ResolvConf | None = None
+    ) -> None:
         """Ask. `deliver` is called once with the answer, possibly before this returns.
 
-        `query` must be well formed. `over_tcp`: the client takes an answer of any size.
+        `query` must be well formed. `over_tcp`: the client takes an answer of any size. `servers`: whom to ask
+        this time; only for a forwarder whose cache keeps nothing.
         """
         waiting = len(self._inquiries)
-        effects = self._inquiries.ask(query, owner, deliver, over_tcp, self._resolvers(), self._clock())
+        effects = self._inquiries.ask(query, owner, deliver, over_tcp, servers or self._resolvers(), self._clock())
         self._stats.add("dns_forwarded", len(self._inquiries) - waiting)
         self._do(effects)
 

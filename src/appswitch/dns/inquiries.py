@@ -132,9 +132,9 @@ class Inquiries:
             return [Deliver(client, m.error(raw, m.SERVFAIL), "dns_failed")]
         self._owners[owner] += 1
         self._waiting += 1
-        inquiry = self._open.get((key, over_tcp))
+        inquiry = self._open.get((key, over_tcp, host.servers))
         if inquiry is None:
-            inquiry = self._begin(query, raw, (key, over_tcp), over_tcp, host, now)
+            inquiry = self._begin(query, raw, (key, over_tcp, host.servers), over_tcp, host, now)
             inquiry.clients.append(_Client(owner, client, query, raw))
             return self._ask_next(inquiry, now)
         inquiry.clients.append(_Client(owner, client, query, raw))
@@ -267,6 +267,8 @@ class Inquiries:
         self, inquiry: _Inquiry, answer: upstream.Answer | None, now: float, server: Server | None = None
     ) -> list[Effect]:
         """Answer the clients; without an answer (of `server`) by what some server said, or SERVFAIL."""
+        if len(self._silent) > LIMIT:  # a container may address any number of servers
+            self._silent.clear()
         for attempt in inquiry.pending.values():
             # Of who answers now an earlier question may have been lost.
             if attempt.server != server and now - attempt.since >= inquiry.step * 0.9:

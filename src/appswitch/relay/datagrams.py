@@ -38,6 +38,7 @@ from appswitch.relay.health import HealthWatch
 from appswitch.relay.host_socket import OtherHost, PeerRelays
 from appswitch.relay.local import Local
 from appswitch.relay.loopback import Loopback
+from appswitch.relay.neighbours import Neighbours
 from appswitch.relay.offload.offload import Offload
 from appswitch.relay.packets import Packet, Reason
 from appswitch.relay.program import Program, Write
@@ -102,6 +103,7 @@ class Datagrams:
         self._under: dict[bytes, list[Program]] = {}
         self._bursts: dict[int, Burst] = {}
         self._virtual = Virtual(virtual_range, is_routed)
+        self.neighbours = Neighbours(table, self._virtual, self._outcomes)
         self._hosts.renewed = self._place
         self._turns: dict[tuple[bytes, int], int] = {}
         self._random = random.Random()

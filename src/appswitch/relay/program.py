@@ -33,6 +33,7 @@ class Program:
         self.id, self.name = message.number, message.name or str(message.number)
         self.fd, self.kind = message.device, message.kind
         self.identity, self.container = message.identity, message.container
+        self.engine_first = self.container is not None and self.container.engine_first
         self.expected = dict(message.expected)
         self.may_leave, self.by_gateway = message.egress != "deny", message.egress == "gateway"
         self.balance, self.weight, self.since = message.balance, message.weight, message.since

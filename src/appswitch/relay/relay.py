@@ -20,14 +20,16 @@ from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
 from appswitch.dns import message as dns
 from appswitch.dns import resolv_conf
-from appswitch.dns.answers import Directory, Drop, Expecting, Reply, decide
+from appswitch.dns.answers import Directory, decide
 from appswitch.dns.forward import Forwarder, Stats
 from appswitch.linux import device, vnet
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.timers import Timer
 from appswitch.linux.vnet import FINISHED, Unfinished
+from appswitch.model.address import pack
 from appswitch.relay import batches, packets, streams
 from appswitch.relay.datagrams import Datagrams
+from appswitch.relay.dns_queries import Deliver, DnsQueries
 from appswitch.relay.program import Program
 from appswitch.relay.refusals import Refusals
 from appswitch.relay.resolver_file import ResolverFile
@@ -39,8 +41,6 @@ DRAIN = 64  # packets of one device in a turn of the loop: the others' turn come
 FRESH = 8  # packets that one counts as which begins a conversation
 
 log = logging.getLogger("appswitch.relay")
-
-Deliver = Callable[[bytes | None], None]
 
 
 def run(
@@ -98,8 +98,7 @@ class Relay:
         host_file: str = resolv_conf.HOST,
         table: Table | None = None,
     ) -> None:
-        self._control, self._directory, self._stats = control, directory, stats
-        self._domain, self._virtual_range = domain, virtual_range
+        self._control, self._stats = control, stats
         self._loop = EventLoop()
         self._resolver_file = ResolverFile(run_dir, domain, virtual_range, host_file)
         of_host = Forwarder(self._loop, stats, upstreams, host=self._resolver_file.follow)
@@ -111,7 +110,10 @@ class Relay:
         if table is not None:
             self._datagrams = Datagrams(self._loop, table, stats, virtual_range, run_dir, self._write)
         gateways = self._datagrams.gateways if self._datagrams is not None and upstreams is None else None
-        self._resolvers = Resolvers(self._loop, stats, of_host, gateways)
+        route = None if self._datagrams is None else self._datagrams.neighbours.route
+        self._resolvers = Resolvers(self._loop, stats, of_host, gateways, route)
+        answer = partial(decide, domain=domain, virtual_range=virtual_range)
+        self._queries = DnsQueries(self._loop, directory, table, self._resolvers, stats, answer)
         self._expiry = Timer(self._loop, self._expire)
         self._ended = False
         self._turns = 0
@@ -260,8 +262,9 @@ class Relay:
             self._stats.add("spoofed")
             return False
         if packet.port == DNS_PORT and packet.protocol == packets.UDP:
+            server, reply = packets.stored(packet.destination), partial(self._reply, program, packet)
             for query in packet.payloads:
-                self._resolve(query, program.id, False, partial(self._reply, program, packet))
+                self._queries.resolve(query, program.id, program, server, False, reply)
             if packet.payloads:
                 return False
         elif self._datagrams is not None and program.identity is not None:
@@ -318,6 +321,7 @@ class Relay:
         return True
 
     def _on_socket(self, program: Program, sock: socket.socket, _events: int) -> None:
+        server = pack(sock.getsockname()[0]) if program.engine_first else None
         for _ in range(DRAIN):
             try:
                 query, client = sock.recvfrom(dns.LIMIT, socket.MSG_DONTWAIT)
@@ -331,37 +335,12 @@ class Relay:
                     except OSError:
                         pass
 
-            self._resolve(query, program.id, False, deliver)
+            self._queries.resolve(query, program.id, program, server, False, deliver)
 
     # ---- DNS ----
 
-    def _resolve_stream(self, query: bytes, program: int, deliver: Deliver) -> None:
-        self._resolve(query, program, True, deliver)
-
-    def _resolve(self, query: bytes, program: int, over_tcp: bool, deliver: Deliver) -> None:
-        try:
-            asker = self._programs.get(program)
-            directory = Expecting(self._directory, asker.expected) if asker and asker.expected else self._directory
-            decision = decide(
-                query,
-                directory,
-                domain=self._domain,
-                over_tcp=over_tcp,
-                virtual_range=self._virtual_range,
-            )
-        except Exception as problem:  # whatever is wrong with the table, the others' DNS goes on
-            self._stats.add("faults")
-            if self._refusals.worth_a_line(None, repr(problem), time.monotonic()):
-                log.error("a DNS query could not be answered from the table: %r", problem)
-            deliver(dns.error(query, dns.SERVFAIL))
-            return
-        if isinstance(decision, Reply):
-            self._stats.add("dns_answered")
-            deliver(decision.message)
-        elif isinstance(decision, Drop):
-            deliver(None)
-        else:
-            self._resolvers.submit(query, program, asker, over_tcp, deliver)
+    def _resolve_stream(self, query: bytes, program: int, server: bytes | None, deliver: Deliver) -> None:
+        self._queries.resolve(query, program, self._programs.get(program), server, True, deliver)
 
 
 def _packet(kind: str, frame: bytes) -> packets.Packet | None:

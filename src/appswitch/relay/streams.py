@@ -1,8 +1,9 @@
 """DNS over TCP (RFC 7766): the relay's ends of the streams that trap workers gave to programs instead of a
 connection to port 53.
 
-A worker connects to a Unix SOCK_SEQPACKET socket in the run directory and sends one message, {"program": id},
-with one descriptor, the stream. From then on that carries DNS messages, each after its length in two octets.
+A worker connects to a Unix SOCK_SEQPACKET socket in the run directory and sends one message, {"program": id,
+"server": the address that the program connected to}, with one descriptor, the stream. From then on that carries DNS
+messages, each after its length in two octets.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from collections import Counter
 from collections.abc import Callable
 
 from appswitch.dns.forward import Poller
+from appswitch.model.address import pack
 
 NAME = "dns.sock"
 LIMIT = 256  # connections, deliveries under way included
@@ -30,8 +32,8 @@ _CHUNK = 16384
 
 log = logging.getLogger("appswitch.relay")
 
-Resolve = Callable[[bytes, int, Callable[[bytes | None], None]], None]
-"""(query, program, deliver): `deliver` is called once, with None where silence is the answer."""
+Resolve = Callable[[bytes, int, bytes | None, Callable[[bytes | None], None]], None]
+"""(query, program, server, deliver): `deliver` is called once, with None where silence is the answer."""
 
 
 class Streams:
@@ -105,14 +107,14 @@ class Streams:
             if not self._programs[connection.program]:
                 del self._programs[connection.program]
 
-    def delivered(self, sock: socket.socket, program: int) -> None:
+    def delivered(self, sock: socket.socket, program: int, server: bytes | None) -> None:
         """Serve DNS on `sock` for `program`."""
         if self._programs[program] >= self._share:
             log.info("connection of %s to DNS closed: it has %d already", program, self._share)
             sock.close()
             return
         self._programs[program] += 1
-        _Stream(self, sock, program)
+        _Stream(self, sock, program, server)
 
     def _accept(self, _events: int) -> None:
         for _ in range(16):
@@ -199,9 +201,9 @@ class _Delivery(_Connection):
             return
         self.close()
         stream = _stream(fds)
-        program = _program(data)
-        if stream is not None and program is not None:
-            self.streams.delivered(stream, program)
+        sender = _sender(data)
+        if stream is not None and sender is not None:
+            self.streams.delivered(stream, *sender)
             return
         if data:
             log.error("a stream for DNS was closed, its delivery is not as agreed: %.200r", data)
@@ -226,20 +228,24 @@ def _stream(fds: list[int]) -> socket.socket | None:
     return None
 
 
-def _program(data: bytes) -> int | None:
+def _sender(data: bytes) -> tuple[int, bytes | None] | None:
+    """The program, and the server that it asked."""
     try:
-        message = json.loads(data)
+        match json.loads(data):
+            case {"program": int(program), "server": str(server)}:
+                return program, pack(server)
+            case {"program": int(program)}:
+                return program, None
     except ValueError:
-        return None
-    program = message.get("program") if isinstance(message, dict) else None
-    return program if isinstance(program, int) else None
+        pass
+    return None
 
 
 class _Stream(_Connection):
     """A program's DNS connection. Answers go out as they come, in whatever order (RFC 7766, 7)."""
 
-    def __init__(self, streams: Streams, sock: socket.socket, program: int) -> None:
-        self.program = program
+    def __init__(self, streams: Streams, sock: socket.socket, program: int, server: bytes | None) -> None:
+        self.program, self._server = program, server
         self._in, self._out = bytearray(), bytearray()
         self._asked = 0  # queries without an answer yet
         self._ended = False  # the client sends no more
@@ -272,7 +278,7 @@ class _Stream(_Connection):
             if query is None:
                 break
             self._asked += 1
-            self.streams.resolve(query, self.program, self._answer)
+            self.streams.resolve(query, self.program, self._server, self._answer)
         self._busy = False
         self._send()
 

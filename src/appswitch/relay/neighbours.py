@@ -1,0 +1,67 @@
+"""Whether a container may send something to an address by its engine's network: a DNS query, or a ping."""
+
+from __future__ import annotations
+
+import time
+
+from appswitch.model import sandbox
+from appswitch.model.address import is_loopback, is_v4, pack
+from appswitch.model.egress import OUTSIDE, Nobody, Outside, Virtual, leave
+from appswitch.model.party import outsider
+from appswitch.model.resolve import Deny
+from appswitch.relay.program import Program
+from appswitch.relay.refusals import Refusals
+from appswitch.relay.remote_conversations import DENIED
+from appswitch.table.outcomes import Outcomes
+from appswitch.table.store import Table
+
+
+class Neighbours:
+    def __init__(self, table: Table, virtual: Virtual, outcomes: Outcomes) -> None:
+        self._table, self._virtual, self._outcomes = table, virtual, outcomes
+        self._recorded = Refusals(interval=DENIED)
+
+    def route(self, program: Program, address: bytes, port: int, protocol: int) -> bytes | Deny | None:
+        """The address to send to, or the denial. None if the engine's network does not lead there.
+
+        A denial of another container is recorded, at most once a second.
+        """
+        who = program.identity
+        if who is None:
+            return None
+        found = self._decide(program, address, port, protocol)
+        if not isinstance(found, Deny) or found.service == OUTSIDE:
+            return found
+        if self._recorded.worth_a_line(None, (program.id, address, port), time.monotonic()):
+            self._outcomes.denied(who, found.service, (address, port), found.rule)
+        return found
+
+    def _decide(self, program: Program, address: bytes, port: int, protocol: int) -> bytes | Deny | None:
+        """The virtual IP of a container on one of the sender's networks stands for its address there."""
+        table, virtual = self._table, self._virtual
+        who, sandboxes, access = program.identity, table.sandboxes, table.policy.access()
+        assert who is not None
+        own = sandboxes.of(program.container)
+        if is_loopback(address):
+            return None
+        if table.names_of(address) is not None:
+            places = (
+                place
+                for each in sandboxes.under(address)
+                for place in (pack(attachment.address) for attachment in each.attachments)
+                if own is not None and not each.host and is_v4(place) and sandbox.direct_source(who, own, each, place)
+            )
+            if (found := next(places, None)) is None:
+                return None
+            address = found
+        if (target := sandboxes.at(address, own)) is not None:
+            server = target.party(access)
+            verdict = access.verdict(access.party(who), server, port, protocol, routed=True)
+            return address if verdict.allowed else Deny(verdict.rule, server.label, verdict.line)
+        verdict = access.verdict(access.party(who), outsider(address), port, protocol)
+        if own is not None and program.engine_first and any(each.is_on_link(address) for each in own.attachments):
+            return address if verdict.allowed else Deny(verdict.rule, OUTSIDE, verdict.line)
+        outcome = leave(address, virtual, denied=not program.may_leave, verdict=verdict)
+        if isinstance(outcome, Outside | Nobody):
+            return address if isinstance(outcome, Outside) and not program.by_gateway else None
+        return outcome

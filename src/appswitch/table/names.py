@@ -1,0 +1,98 @@
+"""What a name means to one client, now that containers' names may be scoped by their project or namespace."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from appswitch.model import engine_tags
+from appswitch.model.container import Container
+from appswitch.model.identity import Identity, Tags
+from appswitch.model.policy import check
+from appswitch.model.sandbox import Sandbox, network_tags
+from appswitch.model.service import TCP
+from appswitch.table.store import Table
+
+
+class Match(NamedTuple):
+    """A full name, and its virtual IP."""
+
+    name: str
+    vip: bytes
+
+
+def vip_for(table: Table, name: str, client: Identity, container: Container | None) -> bytes | None:
+    """`Table.vip_of` for this client. None if the name is unknown or ambiguous."""
+    found = matches(table, name, client, container)
+    return found[0].vip if len(found) == 1 else None
+
+
+def matches(table: Table, name: str, client: Identity, container: Container | None) -> list[Match]:
+    """The name in the client's project, else the name itself, else the scoped containers that it is short for.
+
+    More than one match means that the name is ambiguous.
+    """
+    if (found := _exact(table, name, client, container)) is not None:
+        return [found]
+    by_vip = {
+        each.vip: Match(each.name, each.vip)
+        for each in table.sandboxes.called(name)
+        # In Kubernetes a container's name is no address: it must not stand in for a missing Service.
+        if not (each.pod and container is not None and container.in_pod and container.plain)
+        and _may_reach(table, client, each)
+    }
+    return sorted(by_vip.values())
+
+
+def overrides_engine(table: Table, name: str, client: Identity, container: Container) -> bool:
+    """Whether a name that the engine knows too must lead to its virtual IP, for balancing, health or other hosts."""
+    found = None if container.in_pod else _exact(table, name, client, container)
+    own = table.sandboxes.of(container)
+    if found is None or own is None:
+        return False
+    networks = set(network_tags(own.attachments))
+    neighbours = [
+        each
+        for each in table.sandboxes.under(found.vip)
+        if not (each.host or each.pod)
+        and networks.intersection(network_tags(each.attachments))
+        and engine_tags.separation(client.tags, each.tags) is None
+    ]
+    return bool(neighbours) and (
+        not all(each.plain for each in neighbours) or any(claim.host for claim in table.claims(found.vip))
+    )
+
+
+def _exact(table: Table, name: str, client: Identity, container: Container | None) -> Match | None:
+    projects = () if container is None else engine_tags.values(client.tags, engine_tags.PROJECT)
+    for full in (*(f"{name}.{engine_tags.as_label(project)}" for project in projects), name):
+        vip = table.vip_of(full)
+        if vip is not None and not (container is not None and container.plain and _is_separated(table, client, vip)):
+            return Match(full, vip)
+    return None
+
+
+def _is_separated(table: Table, client: Identity, vip: bytes) -> bool:
+    """Whether the engines' networks keep the client from everything under a virtual IP."""
+
+    def all_apart(servers: list[Tags]) -> bool:
+        return all(engine_tags.separation(client.tags, tags) is not None for tags in servers)
+
+    return (
+        vip != client.vip
+        and all_apart([each.tags for each in table.sandboxes.under(vip)] or [()])
+        and all_apart([row.tags for row in table.under(vip)])
+    )
+
+
+def _may_reach(table: Table, client: Identity, target: Sandbox) -> bool:
+    """Groups and networks allow it, or the policy allows one of its ports."""
+    if target.vip == client.vip:
+        return True
+    if engine_tags.separation(client.tags, target.tags) is not None:
+        return False
+    if check(client.tags, target.tags).allowed:
+        return True
+    access = table.policy.access()
+    ours, theirs = access.party(client), target.party(access)
+    ports = {(0, TCP), *((row.port, row.proto) for row in table.under(target.vip))}
+    return any(access.verdict(ours, theirs, *port).allowed for port in ports)
