@@ -21,7 +21,7 @@ def main(values: Values) -> int:
         ("name", found["name"]),
         ("virtual ip", found["vip"]),
         ("owner", ", ".join(map(user_name, found["owners"]))),
-        ("tags", found["tags"]),
+        ("tags", [*found["tags"], *found.get("engine_tags", ())]),
         ("programs", f"{len(found['programs'])} on this host"),
         ("services", len(found["services"])),
         ("connections", len(found["connections"])),

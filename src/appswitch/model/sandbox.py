@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from appswitch.model.access import Access
 from appswitch.model.address import is_link_local, is_v4, pack
 from appswitch.model.container import Attachment, Container
+from appswitch.model.engine_tags import NETWORK
 from appswitch.model.identity import Identity, Tags
 from appswitch.model.party import Party
 from appswitch.model.policy import Verdict
@@ -165,6 +166,10 @@ def resolve(
     if source is None or not rows:
         return Routed(server.label, verdict)
     return (Audited if verdict.audit else Reach)(rows, address, source, party, [verdict] * len(rows))
+
+
+def network_tags(attachments: Iterable[Attachment]) -> Tags:
+    return tuple(sorted({(NETWORK, each.network) for each in attachments if each.network and not each.isolated}))
 
 
 def way_out(container: Container | None, own: Sandbox | None, address: bytes, *, egress: str, virtual: bool) -> bool:

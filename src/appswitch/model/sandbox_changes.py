@@ -9,7 +9,7 @@ from appswitch.model import engine_tags
 from appswitch.model.container import Attachment, Container
 from appswitch.model.engine_tags import ACCESS, INTERNAL, ISOLATED, LABEL, NETWORK, SERVICE_ACCOUNT
 from appswitch.model.identity import TAG_COUNT_MOST, Refusal, Tags, check_tags
-from appswitch.model.sandbox import PODS, PodFacts
+from appswitch.model.sandbox import PODS, PodFacts, network_tags
 
 
 class Retagged(NamedTuple):
@@ -56,7 +56,7 @@ def tags(before: Tags, container: Container, pod: PodFacts | None) -> Retagged:
         places = container.attachments
         closed = container.plain and not container.in_pod and all(each.internal for each in places)
         ours = [(ACCESS, INTERNAL if closed else container.access)]
-        ours += ((NETWORK, each.network) for each in places if each.network and not each.isolated)
+        ours += network_tags(places)
     kept = [pair for pair in before if pair[0] not in (ACCESS, NETWORK)] if container.access else list(before)
     if pod is None:
         return Retagged(_checked([*kept, *ours]), [])

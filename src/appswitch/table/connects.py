@@ -2,24 +2,38 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from appswitch.model import sandbox
+from appswitch.model.access import Access
 from appswitch.model.container import Container
 from appswitch.model.identity import Identity
 from appswitch.model.resolve import Decision, resolve, where
-from appswitch.model.service import TCP
+from appswitch.model.service import TCP, Service
 from appswitch.table.store import Table
 
 
 def decide(
-    table: Table, client: Identity, container: Container | None, destination: bytes, port: int
+    table: Table,
+    client: Identity,
+    container: Container | None,
+    destination: bytes,
+    port: int,
+    *,
+    access: Access | None = None,
+    is_live: Callable[[Service], bool] | None = None,
 ) -> tuple[Decision, tuple[bytes, ...]]:
-    """The decision, and the addresses by whose generations it is valid."""
+    """The decision, and the addresses by whose generations it is valid. `is_live` leaves rows out."""
     vip, shown = where(client, destination)
     rows, known = table.lookup(vip, port, client=client)
-    access, sandboxes = table.policy.access(), table.sandboxes
+    rows, access, sandboxes = list(filter(is_live, rows)), access or table.policy.access(), table.sandboxes
     if vip == client.vip:
         rows = sandboxes.visible(client, container, rows, shown)
     elif not known and (target := sandboxes.at(destination, own := sandboxes.of(container))) is not None:
-        rows = [row for row in table.lookup(target.vip, port, client=client)[0] if sandboxes.owns(target, row)]
+        rows = [
+            row
+            for row in filter(is_live, table.lookup(target.vip, port, client=client)[0])
+            if sandboxes.owns(target, row)
+        ]
         return sandbox.resolve(client, own, target, (destination, port), TCP, rows, access), (vip, target.vip)
     return resolve(client, destination, port, rows, known=known, access=access), (vip,)

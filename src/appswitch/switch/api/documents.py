@@ -9,6 +9,7 @@ from typing import Annotated, Any, NotRequired, TypedDict
 WARNINGS = "AppSwitch-Warnings"
 
 Tags = Annotated[list[str], "Each is KEY=VALUE."]
+EngineTags = Annotated[list[str], "Of a container with scoped names: engine.access and engine.network, as KEY=VALUE."]
 Time = Annotated[str, "ISO 8601, in UTC."]
 Host = Annotated[str | None, "The host's name in its cluster; null outside a cluster."]
 ProgramId = Annotated[int, "The program's id on its host."]
@@ -66,6 +67,7 @@ class Program(TypedDict):
     name: str | None
     vip: str
     tags: Tags
+    engine_tags: EngineTags
     command: str
     since: Time
     services: Annotated[list[int], "Its ports."]
@@ -89,6 +91,7 @@ class Service(TypedDict):
     transport: str
     balance: str
     tags: Tags
+    engine_tags: EngineTags
     since_s: float
     host: Host
     weight: int
@@ -171,6 +174,7 @@ class Inspection(TypedDict):
     vip: str
     owners: list[int]
     tags: Tags
+    engine_tags: EngineTags
     programs: list[Program]
     services: list[Service]
     connections: list[Connection]

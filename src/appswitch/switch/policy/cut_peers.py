@@ -25,7 +25,7 @@ from appswitch.switch.policy.cut_verdict import Peer
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Entry
 from appswitch.table import gateways
-from appswitch.table.ends import EGRESS, INGRESS, REMOTE, End
+from appswitch.table.ends import EGRESS, INGRESS, OF_HOST, REMOTE, End
 from appswitch.table.store import Table
 from appswitch.trap.options import GATEWAY
 
@@ -80,6 +80,18 @@ class Peers:
 
     def of(self, end: End, real: Address | None, *, exact: bool) -> list[Peer]:
         """Everybody it may be; at least one. `real`: the socket's peer. `exact`: spend a request to narrow it down."""
+        sandboxes = self._table.sandboxes
+        own = sandboxes.get((self._table.program(end.program) or {}).get("sandbox", 0))
+        is_virtual = self._table.names_of(end.peer[0]) is not None
+        by_host = own is None and end.kind in (INGRESS, EGRESS)
+        if not (is_virtual or by_host) and (known := sandboxes.at(end.peer[0], own)) is not None:
+            owners = () if end.kind in OF_HOST else self._local_owners(end, known.vip)
+            parties = [self._access.party(self._entries[number].identity) for number in owners]
+            return [Peer(party, routed=True) for party in parties or [known.party(self._access)]]
+        routed = own is not None and end.server and own.attachment(end.local[0]) is not None
+        return [peer._replace(routed=routed) for peer in self._by_virtual_ip(end, real, exact)]
+
+    def _by_virtual_ip(self, end: End, real: Address | None, exact: bool) -> list[Peer]:
         outside, entry = Peer(outsider(end.peer[0])), self._entries[end.program]
         if end.kind in (INGRESS, EGRESS) or (end.kind == REMOTE and not end.server and real in self._egress_gateways):
             return [outside]

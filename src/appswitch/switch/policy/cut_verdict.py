@@ -12,10 +12,14 @@ from appswitch.model.service import TCP
 
 
 class Peer(NamedTuple):
-    """Who may be at the other end. With a `doubt`, which says why, its tags and missing attributes could be any."""
+    """Who may be at the other end. With a `doubt`, which says why, its tags and missing attributes could be any.
+
+    `routed`: the connection goes to an address that an engine gave out.
+    """
 
     party: Party
     doubt: str = ""
+    routed: bool = False
 
 
 def outcomes(access: Access, own: Party, peer: Peer, port: int, *, serving: bool) -> set[bool]:
@@ -23,7 +27,7 @@ def outcomes(access: Access, own: Party, peer: Peer, port: int, *, serving: bool
     if peer.doubt:
         return _possible(access.policy, own, peer.party, port, serving)
     client, server = (peer.party, own) if serving else (own, peer.party)
-    return {access.verdict(client, server, port, TCP).allowed}
+    return {access.verdict(client, server, port, TCP, routed=peer.routed).allowed}
 
 
 def _possible(policy: Policy | None, own: Party, other: Party, port: int, serving: bool) -> set[bool]:

@@ -41,7 +41,8 @@ def parties(access: Access, host: str, rows: object) -> list[Party]:
         match row:
             case {"id": int(), "name": str() | None as name, "vip": str(vip), "tags": list(tags), "uid": int(uid)}:
                 with suppress(ValueError, TypeError, Refusal):
-                    found.append(Party(name or "", pack(vip), check_tags(tags), uid, access.user_name(host, uid), host))
+                    pairs = check_tags([*tags, *row.get("engine_tags", ())])
+                    found.append(Party(name or "", pack(vip), pairs, uid, access.user_name(host, uid), host))
     return found
 
 

@@ -6,6 +6,7 @@ from typing import Any
 
 from appswitch.model.address import pack, unpack
 from appswitch.model.identity import Refusal, check_name
+from appswitch.switch import short_names
 from appswitch.switch.queries.resolution import known_names, unknown
 from appswitch.switch.registry import Entry
 from appswitch.table.store import Table
@@ -40,6 +41,7 @@ def select(
             name = check_name(text)
         except Refusal:
             name = text
+        name = short_names.full_name(table, name)
         vip = table.vip_of(name)
     found = [entry for entry in entries if entry.identity.vip == vip and name in (None, entry.identity.name)]
     shown = unpack(vip) if vip is not None else None
@@ -62,6 +64,7 @@ def compose(
         "vip": vip,
         "owners": owners,
         "tags": sorted({tag for row in [*programs, *services] for tag in row["tags"]}),
+        "engine_tags": sorted({tag for row in [*programs, *services] for tag in row["engine_tags"]}),
         "programs": [row | {"options": _options(entry)} for row, entry in zip(programs, entries, strict=True)],
         "services": services,
         "connections": [row for row in connections if row["program"] in numbers],

@@ -13,6 +13,7 @@ from typing import Any
 
 from appswitch import __version__
 from appswitch.linux import features, namespace, priority, procfs, sock_diag
+from appswitch.model import engine_tags
 from appswitch.model.address import unpack
 from appswitch.model.identity import Tags
 from appswitch.model.service import PROTOCOLS, TCP, UDP, Service
@@ -140,7 +141,7 @@ def services(view: View, table: Table) -> list[Row]:
             "listener": row.listener or None,
             "transport": sigpipe.asked_for(row.transport),
             "balance": row.balance,
-            "tags": _tags(row.tags),
+            **_tags(row.tags),
             "since_s": round(max(0.0, now - row.since), 1),
             "host": row.host or own,
             "weight": row.weight,
@@ -215,6 +216,7 @@ def ps(view: View, table: Table, message: dict[str, Any]) -> list[Row]:
             "name": row["name"],
             "vip": row["vip"],
             "tags": row["tags"],
+            "engine_tags": [],
             "command": row["argv"],
             "since": iso(row["since"]),
             "services": [],
@@ -236,7 +238,7 @@ def programs(view: View, rows: list[Service]) -> list[Row]:
             "uid": entry.identity.uid,
             "name": entry.identity.name,
             "vip": unpack(entry.identity.vip),
-            "tags": _tags(entry.identity.tags),
+            **_tags(entry.identity.tags),
             "command": list(entry.argv),
             "since": iso(entry.since),
             "services": sorted(ports.get(entry.number, ())),
@@ -275,8 +277,13 @@ def denials(_: View, table: Table) -> list[Row]:
     ]
 
 
-def _tags(tags: Tags) -> list[str]:
-    return [f"{key}={value}" for key, value in tags]
+def _tags(tags: Tags) -> Row:
+    """Those that say which networks a container is on are listed apart from the others."""
+    keys = (engine_tags.ACCESS, engine_tags.NETWORK) if engine_tags.values(tags, engine_tags.ACCESS) else ()
+    return {
+        "tags": [f"{key}={value}" for key, value in tags if key not in keys],
+        "engine_tags": [f"{key}={value}" for key, value in tags if key in keys],
+    }
 
 
 def _endpoint(real: tuple[str, int]) -> str | None:

@@ -16,13 +16,17 @@ from appswitch.model.address import pack, unpack
 from appswitch.model.egress import Nobody, Virtual, leave
 from appswitch.model.identity import Identity, Refusal, behind, check_name, check_tags, link_local
 from appswitch.model.party import outsider
-from appswitch.model.resolve import Deny, Reach, Refuse, resolve, where
+from appswitch.model.resolve import Deny, Reach, Refuse, where
+from appswitch.model.sandbox import Routed, way_out
 from appswitch.model.service import TCP, Service
 from appswitch.peer.handoff import Buffers
+from appswitch.switch import short_names
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.policy import users
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Entry
+from appswitch.table import connects
+from appswitch.table.names import matches
 from appswitch.table.store import Table
 from appswitch.trap import options
 from appswitch.trap.sigpipe import AUTO_TCP
@@ -34,8 +38,10 @@ _DNS = 53
 
 def resolution(view: View, table: Table, live: list[Service], message: dict[str, Any]) -> Row:
     """The document; SwitchError when nobody has the name, or the request is not right. `live`: this host's rows."""
-    name, vip, port = _target(table, view.entries, message.get("target"))
+    if isinstance(wanted := message.get("as"), str):
+        message = message | {"as": short_names.full_name(table, wanted)}
     client, entry = _client(view.entries, message)
+    name, vip, port = _target(table, view.entries, message.get("target"), client, entry)
     ports = [port] if port else sorted({row.port for row in table.under(vip) if row.proto == TCP})
     if name is None and not ports:
         raise SwitchError(f"nobody serves {unpack(vip)} here: give a port too, to see where a connect would go")
@@ -66,7 +72,9 @@ def known_names(table: Table, entries: Iterable[Entry]) -> set[str]:
     return {name for name in names if name}
 
 
-def _target(table: Table, entries: list[Entry], text: object) -> tuple[str | None, bytes, int]:
+def _target(
+    table: Table, entries: list[Entry], text: object, client: Identity, entry: Entry | None
+) -> tuple[str | None, bytes, int]:
     """(name, virtual IP, port or 0) of NAME[:PORT], ADDRESS[:PORT] or [ADDRESS]:PORT."""
     if not isinstance(text, str):
         raise SwitchError("the request is not as this switch knows it: use `appswitch` of the same version")
@@ -88,6 +96,8 @@ def _target(table: Table, entries: list[Entry], text: object) -> tuple[str | Non
         name = check_name(host)
     except Refusal as refusal:
         raise SwitchError(str(refusal)) from None
+    found = matches(table, name, client, entry.container if entry else None)
+    name = found[0].name if len(found) == 1 else short_names.full_name(table, name)
     vip = table.vip_of(name)
     if vip is None:
         raise unknown(name, known_names(table, entries))
@@ -129,11 +139,13 @@ def _at(
     view: View, table: Table, live: set[int], client: Identity, entry: Entry | None, destination: bytes, port: int
 ) -> Row:
     vip, _ = where(client, destination)
-    rows, known = table.lookup(vip, port, client=client)
+    rows, _ = table.lookup(vip, port, client=client)
+    access, container = _access(table), entry.container if entry else None
     # what a worker learns at its first try: a listener that its program has closed is passed over
+    decision, _ = connects.decide(
+        table, client, container, destination, port, access=access, is_live=lambda row: row.remote or row.cookie in live
+    )
     rows = [row for row in rows if row.remote or row.cookie in live]
-    access = _access(table)
-    decision = resolve(client, destination, port, rows, known=known, access=access)
     found: Row = {"port": port, "decision": "", "rule": "", "error": None, "balance": None, "instances": []}
     found |= {"line": None, "audit": False}
     if port == _DNS:
@@ -154,15 +166,20 @@ def _at(
     if isinstance(decision, Refuse):
         why = "its instances are drained" if rows and not balance.usable(rows) else "nothing listens there for it"
         return found | {"decision": "refused", "rule": why, "error": "ECONNREFUSED"}
+    if isinstance(decision, Routed) and container is not None:
+        rule = f"{decision.service}, if its engine's network lets it through ({decision.verdict.rule})"
+        return found | {"decision": "outside", "rule": rule, "line": decision.verdict.line or None}
     denied = entry is not None and entry.options.egress == options.DENY
     verdict = access.verdict(access.party(client), outsider(destination), port, TCP)
-    outcome = leave(vip, Virtual(str(view.network), is_routed), denied=denied, verdict=verdict)
+    virtual, way = Virtual(str(view.network), is_routed), entry.options.egress if entry else options.ALLOW
+    engine = way_out(container, table.sandboxes.of(container), vip, egress=way, virtual=vip in virtual)
+    outcome = leave(vip, virtual, denied=denied, verdict=verdict, engine=engine)
     if isinstance(outcome, Deny):
         rule = f"{outcome.service}, and {outcome.rule}" + " denies it" * bool(outcome.line)
         return found | {"decision": "denied", "rule": rule, "line": outcome.line or None, "error": "EACCES"}
     if isinstance(outcome, Nobody):
         return found | {"decision": "refused", "rule": "nobody has this virtual IP", "error": "EHOSTUNREACH"}
-    by_gateway = entry is not None and entry.options.egress == options.GATEWAY
+    by_gateway = way == options.GATEWAY and not engine
     rule = f"not an address of AppSwitch's: {'by an egress gateway' if by_gateway else 'straight to the network'}"
     rule += f", as {verdict.rule} allows" if verdict.line else ""
     return found | {"decision": "outside", "rule": rule, "line": verdict.line or None, "audit": verdict.audit}

@@ -14,7 +14,7 @@ from appswitch.linux import namespace, procfs
 from appswitch.model import draining, states
 from appswitch.model.draining import Request
 from appswitch.model.identity import Refusal
-from appswitch.switch import wire
+from appswitch.switch import short_names, wire
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.processes import Exit
 from appswitch.switch.queries.view import View
@@ -44,6 +44,9 @@ class Draining:
         context = self._context
         try:
             request = Request.of(message)
+            if request.name:
+                with closing(Table(context.run_dir.table, readonly=True)) as table:
+                    request = request._replace(name=short_names.full_name(table, request.name))
             entries, skipped = self._chosen(request, None if client.uid in (0, os.geteuid()) else client.uid)
             with closing(Table(context.run_dir.table)) as table:
                 if request.action != draining.SHOW:

@@ -16,10 +16,13 @@ from appswitch.launch import engine_addresses
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux import addresses, netlink, other_namespace
 from appswitch.model import sandbox_changes
+from appswitch.model.address import pack
 from appswitch.model.container import POD, Attachment, Container
 from appswitch.model.engine_tags import ISOLATED
 from appswitch.model.identity import Refusal
 from appswitch.model.sandbox import PodFacts, Sandbox
+from appswitch.switch.policy import disconnect
+from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Entry
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.tagging import Tagging
@@ -122,9 +125,19 @@ class Sandboxes:
                 self._watches[id_] = addresses.watch().detach()
             self._context.loop.watch(self._watches[id_], select.EPOLLIN, partial(self._on_addresses, id_))
         found = network.attachments(engine)
+        had = {each.address for entry in members if entry.container for each in entry.container.attachments}
         for entry in members:
             self._follow(table, entry, found)
         table.sandboxes.put(id_, _record(id_, members))
+        if removed := had - {each.address for each in found}:
+            self._cut(members, removed)
+
+    def _cut(self, members: list[Entry], removed: set[str]) -> None:
+        work = partial(disconnect.cut, View(self._context.run_dir, 0, [], 0, 0, members), set(map(pack, removed)))
+        try:
+            self._context.forks.spawn("appswitch-cut", work, [entry.diags.queries for entry in members])
+        except OSError as error:
+            log.error("%s has left a network, but its connections stay open: %s", members[0].identity.label, error)
 
     def _follow(self, table: Table, entry: Entry, found: list[Attachment]) -> None:
         before = entry.container

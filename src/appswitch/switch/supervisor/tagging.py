@@ -12,7 +12,7 @@ from appswitch.channel import messages
 from appswitch.model.address import unpack
 from appswitch.model.engine_tags import is_reserved
 from appswitch.model.identity import Refusal, Tags, changed_tags
-from appswitch.switch import wire
+from appswitch.switch import short_names, wire
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.registry import Entry
 from appswitch.switch.supervisor.context import Context
@@ -35,7 +35,8 @@ class Tagging:
         """SwitchError, and nothing is changed."""
         match message:
             case {"target": str(target), "changes": list(words)} if all(isinstance(word, str) for word in words):
-                entries = self._select(target, client.uid)
+                with closing(Table(self._context.run_dir.table, readonly=True)) as table:
+                    entries = self._select(short_names.full_name(table, target), client.uid)
             case _:
                 raise SwitchError("the request is not as this switch knows it: use `appswitch` of the same version")
         if not entries and not message.get("missing_ok"):

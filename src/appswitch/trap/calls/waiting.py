@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING
 from appswitch.linux.view import release
 from appswitch.model.address import is_v4
 from appswitch.model.resolve import Egress, Refuse, where
+from appswitch.model.sandbox import direct_source
+from appswitch.table import names
 from appswitch.trap.program import cookie_of
 from appswitch.trap.waiting_calls import deadline_of
 
@@ -27,10 +29,15 @@ def meant(worker: Worker, program: Program, destination: bytes, port: int) -> by
     """The address to decide on: where the name that is waited for lives, if that is not where it was expected."""
     for name, wanted, vip in program.options.wait_for:
         if destination == vip and wanted in (0, port):
-            there = worker.table.vip_of(name)
+            there = _vip_of(worker, program, name)
             if there is not None and is_v4(there) == is_v4(destination):
                 return there
     return destination
+
+
+def _vip_of(worker: Worker, program: Program, name: str) -> bytes | None:
+    container = None if program.engine is None else program.engine.container
+    return names.vip_for(worker.table, name, program.identity, container)
 
 
 def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, again: Handler) -> bool:
@@ -89,13 +96,19 @@ def interrupted(worker: Worker, program: Program, call: Call) -> bytes | None:
 
 
 def _waited_for(attempt: Attempt, destination: bytes, port: int) -> bool:
-    identity, table = attempt.program.identity, attempt.worker.table
+    identity = attempt.program.identity
     vip, _ = where(identity, destination)
     own = vip == identity.vip
+    if (engine := attempt.program.engine) is not None:
+        # The engine's resolver may have given the address of a container that does not listen yet.
+        sandboxes = attempt.worker.table.sandboxes
+        target = sandboxes.at(destination, ours := sandboxes.of(engine.container))
+        if target is not None and direct_source(identity, ours, target, destination) is not None:
+            vip = target.vip
     for name, wanted, expected in attempt.program.options.wait_for:
         if wanted not in (0, port):
             continue
-        there = table.vip_of(name)
+        there = _vip_of(attempt.worker, attempt.program, name)
         # Programs of one virtual IP reach each other over loopback, whatever name they will have.
         if vip in (there, expected) or (own and wanted and there is None):
             return True
