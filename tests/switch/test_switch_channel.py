@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from appswitch.channel import codec, messages
-from appswitch.model.container import Container
+from appswitch.model.container import Attachment, Container
 from appswitch.model.exposure import Place
 from appswitch.model.identity import Identity
 
@@ -19,7 +19,7 @@ def test_values_and_descriptors_arrive_under_their_names():
         "options": {"weight": 2},
         "again": False,
         "places": [Place("::", 8080, 80)],
-        "container": Container("id", "pod", "", None, ["192.0.2.1"]),
+        "container": Container("id", "pod", "", None, ["192.0.2.1"], 7, [Attachment("172.18.0.2", 16, "back")]),
         "acceptors": [],
         "trace": None,
     }
