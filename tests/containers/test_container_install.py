@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.cli.checks import containers as checks
+from appswitch.container import install
 from appswitch.container.engine_settings import ENGINES, edited
 from support import modes
 from support.released import Versions, use
@@ -31,8 +33,8 @@ print(sock.recv(999))
 """
 
 
-def container(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
-    places = ["--config", folder / "daemon.json", "--dir", folder / "runtime"]
+def container(folder: Path, *words: str, runtime: str = "runtime") -> subprocess.CompletedProcess[str]:
+    places = ["--config", folder / "daemon.json", "--dir", folder / runtime]
     command = [Path(sys.executable).with_name("appswitch"), "container", *places, "--runc", "true", *words]
     return subprocess.run(command, capture_output=True, text=True, env={"PATH": os.defpath})
 
@@ -95,9 +97,52 @@ def test_only_root_has_containers(switch: Switch, python: str, tmp_path: Path) -
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
 def test_a_switch_without_containers_is_refused(new_switch, appswitch_command, public: Path, tmp_path: Path) -> None:
     switch = new_switch()
-    install = ("install", "docker", "--run-dir", str(switch.run_dir))
-    assert container(tmp_path, *install).returncode == 0
+    words = ("install", "docker", "--run-dir", str(switch.run_dir))
+    assert container(tmp_path, *words).returncode == 0
     use(switch, Versions(appswitch_command, public).released)
     switch.up()
-    assert "does not support containers" in container(tmp_path, *install).stderr
+    assert "does not support containers" in container(tmp_path, *words).stderr
     assert subprocess.run([tmp_path / "runtime/appswitch-runc", "create", "id"], capture_output=True).returncode == 1
+
+
+def test_names_are_scoped_in_a_new_installation_and_change_only_by_the_flag(tmp_path: Path) -> None:
+    def names(*words: str, folder: str = "runtime") -> tuple[bool, bool]:
+        said = container(tmp_path, "install", "docker", *words, runtime=folder).stdout
+        return "Names are scoped" in said, install.has_scoped_names(tmp_path / folder)
+
+    assert names() == names() == (True, True)
+    assert names("--names", "flat") == names() == (False, False)
+    settings = tmp_path / "runtime/settings"
+    settings.write_text(settings.read_text().removesuffix("flat\n"))  # as released versions wrote it
+    assert names() == names(folder="moved") == (False, False)
+    assert names("--names", "scoped") == (True, True)
+    assert "scoped or flat" in container(tmp_path, "install", "docker", "--names", "other").stderr
+
+
+@pytest.mark.parametrize("engine", FILES)
+def test_doctor_finds_flat_names_by_the_engines_settings(tmp_path: Path, monkeypatch, engine: str) -> None:
+    monkeypatch.setattr(checks, "ENGINES", {engine: ENGINES[engine]._replace(file=str(tmp_path / "daemon.json"))})
+    assert list(checks.containers(None)) == []
+    container(tmp_path, "install", engine, "--names", "flat")
+    [finding] = checks.containers(None)
+    assert finding.state == "note"
+    assert f"container install {engine} --dir {tmp_path}/runtime --names scoped" in finding.mend
+    container(tmp_path, "install", engine, "--names", "scoped")
+    assert [finding.state for finding in checks.containers(None)] == ["ok"]
+    (tmp_path / "runtime/settings").unlink()
+    assert [finding.state for finding in checks.containers(None)] == ["problem"]
+
+
+@pytest.mark.parametrize("version", [3, 4])
+def test_later_versions_of_containerds_settings(version: int) -> None:
+    after = tomllib.loads(edited(ENGINES["containerd"], f"version = {version}\n".encode(), "/ours").decode())
+    runtimes = after["plugins"]["io.containerd.cri.v1.runtime"]["containerd"]["runtimes"]
+    assert runtimes["appswitch"]["options"]["BinaryName"] == "/ours"
+
+
+@pytest.mark.parametrize(
+    "text", ['disabled_plugins = ["cri"]', 'version = 2\ndisabled_plugins = ["io.containerd.grpc.v1.cri"]']
+)
+def test_containerd_without_cri_is_refused(text: str) -> None:
+    with pytest.raises(ValueError, match="disabled_plugins"):
+        edited(ENGINES["containerd"], text.encode(), "/ours")

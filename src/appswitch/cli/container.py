@@ -11,12 +11,14 @@ from pathlib import Path
 
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.container import install
-from appswitch.container.engine_settings import ENGINES, edited
+from appswitch.container.engine_settings import ENGINES, edited, installed
 from appswitch.model.identity import Refusal
 from appswitch.switch import client, paths
 from appswitch.switch.paths import SwitchError
 
-_FOLDER, _WAIT, _WAIT_MOST = "/usr/local/libexec/appswitch", 20, 600
+_WAIT, _WAIT_MOST = 20, 600
+_SCOPED = "Names are scoped by Compose project and Kubernetes namespace, and networks keep containers apart."
+_FLAT = "Names are flat: all projects and namespaces share them, across the engine's networks. See --names scoped."
 
 
 def main(values: Values) -> int:
@@ -37,17 +39,25 @@ def main(values: Values) -> int:
 def _change(values: Values, name: str, *, adding: bool) -> None:
     engine = ENGINES[name]
     file = Path(os.path.realpath(values.one("--config") or engine.file))
-    folder = Path(os.path.realpath(values.one("--dir") or _FOLDER))
-    contents = _runtime_files(values, folder) if adding else {}
+    folder = Path(os.path.realpath(values.one("--dir") or install.FOLDER))
     before = file.read_bytes() if file.exists() else b""
     try:
         after = edited(engine, before, str(folder / install.RUNTIME) if adding else None)
+        previous = installed(engine, before)
     except ValueError as error:
         raise SwitchError(f"{file} cannot be changed ({error}): mend it, then try again") from None
+    # Names stay as they are, also when the runtime moves to another folder.
+    existing = next(filter(install.is_installed, [folder, *([Path(previous).parent] if previous else [])]), None)
+    scoped = _wants_scoped_names(values, existing)
+    contents = _runtime_files(values, folder, scoped=scoped) if adding else {}
     if not values.flag("--dry-run"):
         install.write(contents | ({file: after} if after != before else {}))
     old, new = (data.decode().splitlines() for data in (before, after))
     print("\n".join(difflib.unified_diff(old, new, str(file), str(file), lineterm="")) or f"{file} stays as it is.")
+    if adding:
+        print(_SCOPED if scoped else _FLAT)
+        if existing and scoped != install.has_scoped_names(existing):
+            print("Running containers keep their names until they are restarted.")
     if values.flag("--dry-run"):
         print("Nothing was written (--dry-run).")
         return
@@ -61,7 +71,16 @@ def _change(values: Values, name: str, *, adding: bool) -> None:
         print(f"Remove {folder} when no container uses the runtime any more.")
 
 
-def _runtime_files(values: Values, folder: Path) -> dict[Path, bytes]:
+def _wants_scoped_names(values: Values, existing: Path | None) -> bool:
+    names = values.one("--names")
+    if names is None:
+        return existing is None or install.has_scoped_names(existing)
+    if names not in (install.SCOPED, install.FLAT):
+        raise UsageError(f"--names takes {install.SCOPED} or {install.FLAT}, not {names!r}")
+    return names == install.SCOPED
+
+
+def _runtime_files(values: Values, folder: Path, *, scoped: bool) -> dict[Path, bytes]:
     wait = math.ceil(values.seconds("--wait", _WAIT, _WAIT_MOST)) if values.one("--wait") else _WAIT
     runc = shutil.which(values.one("--runc") or "runc", path=f"{os.environ.get('PATH') or os.defpath}:/usr/sbin")
     if runc is None or os.path.basename(runc) == install.RUNTIME:
@@ -74,7 +93,7 @@ def _runtime_files(values: Values, folder: Path) -> dict[Path, bytes]:
         raise
     except SwitchError:
         pass  # the runtime may be installed before a switch is up
-    return install.files(folder, run_dir.control, os.path.abspath(runc), wait)
+    return install.files(folder, run_dir.control, os.path.abspath(runc), wait, scoped=scoped)
 
 
 COMMAND = Command(
@@ -83,8 +102,9 @@ COMMAND = Command(
     "Add the runtime `appswitch` to the settings of docker, podman or containerd, or take it out.",
     (
         Option("--config", "FILE", "the engine's settings (default: its usual file in /etc)"),
-        Option("--dir", "DIR", f"where the runtime goes (default: {_FOLDER})"),
-        Option("--runc", "FILE", "the runc that it calls (default: the one on the path)"),
+        Option("--dir", "DIR", f"where the runtime goes (default: {install.FOLDER})"),
+        Option("--names", "KIND", "scoped (by project and namespace) or flat (default: as installed, or else scoped)"),
+        Option("--runc", "FILE", "the runc or crun that it calls (default: the runc on the path)"),
         Option("--wait", "TIME", f"how long a container waits for a switch that is not up (default: {_WAIT}s)"),
         Option("--dry-run", help="show the change, and write nothing"),
         RUN_DIR,

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from appswitch.cli import config, plan
 from appswitch.cli.ask import ask
-from appswitch.cli.checks import NOTE, OK, PROBLEM, Facts, Finding, host, network, of_sentence, policy
+from appswitch.cli.checks import NOTE, OK, PROBLEM, Facts, Finding, containers, host, network, of_sentence, policy
 from appswitch.cli.main import leave_out_features
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Values
 from appswitch.cli.output import report
@@ -16,7 +16,7 @@ from appswitch.switch import client
 from appswitch.switch.paths import SwitchError
 
 _CHECKS = (
-    *(host.kernel, host.permissions, host.switch, host.disk, policy.policy),
+    *(host.kernel, host.permissions, host.switch, host.disk, policy.policy, containers.containers),
     *(network.resolver, network.addresses, network.ports, network.firewall),
 )
 

@@ -15,9 +15,9 @@ _WITH_VALUE = {
 
 
 class CommandLine(NamedTuple):
-    """`root`: runc's state. `process`: the file that describes an exec. `first_fd`: the first descriptor for us.
+    """`root`: runc's state, if given. `process`: the file that describes an exec.
 
-    `signal`: that of a kill.
+    `first_fd`: the first descriptor for us. `signal`: that of a kill.
     """
 
     command: str
@@ -43,5 +43,5 @@ def parse(words: Sequence[str]) -> CommandLine:
     signal = others.pop() if others[:1] == ["kill"] and len(others) == 3 else ""
     if len(others) != 2 or not preserved.isdecimal() or (others[0] == "exec" and not process):
         raise Refusal("the runtime does not know this command line: call it through Docker, Podman or containerd")
-    root, bundle = options.get("--root", "/run/runc"), options.get("--bundle", ".")
+    root, bundle = options.get("--root", ""), options.get("--bundle", ".")
     return CommandLine(others[0], others[1], root, bundle, process, 3 + int(preserved), signal)

@@ -12,7 +12,7 @@ from appswitch.model.toml_limits import check_limits
 
 _BEGIN, _END = "# begin: appswitch container install", "# end: appswitch container install"
 _OURS = re.compile(f"{_BEGIN}\n.*?{_END}\n?", re.DOTALL)
-_CRI = {2: "io.containerd.grpc.v1.cri", 3: "io.containerd.cri.v1.runtime"}
+_CRI = {2: "io.containerd.grpc.v1.cri", 3: "io.containerd.cri.v1.runtime", 4: "io.containerd.cri.v1.runtime"}
 _SHIM = 'runtime_type = "io.containerd.runc.v2"'
 
 
@@ -31,6 +31,16 @@ def edited(engine: Engine, data: bytes, runtime: str | None) -> bytes:
     except UnicodeDecodeError:
         raise ValueError("it is not UTF-8") from None
     return (text.replace("\n", "\r\n") if b"\r\n" in data else text).encode()
+
+
+def installed(engine: Engine, data: bytes) -> str | None:
+    """Return the path of the runtime in these settings, if any. Raises ValueError if they are malformed."""
+    text = data.decode("utf-8-sig")
+    if engine.edit is _docker:
+        path = _table(json.loads(text if text.strip() else "{}"), "runtimes", "appswitch").get("path")
+        return path if isinstance(path, str) else None
+    found = re.search(r"""^[^#\n]*["'](/[^"'\n]*/appswitch-runc)["']""", text, re.MULTILINE)
+    return found[1] if found else None
 
 
 def _table(document: Any, *keys: str) -> dict[str, Any]:
@@ -70,8 +80,11 @@ def _containerd(text: str, runtime: str | None) -> str:
     text = text if text.strip() else "version = 2\n"
     check_limits(text)
     settings = tomllib.loads(text)
+    disabled = settings.get("disabled_plugins")
+    if isinstance(disabled, list) and any(name in disabled for name in ("cri", *_CRI.values())):
+        raise ValueError("its disabled_plugins turns off CRI, which Kubernetes needs")
     if settings.get("version") not in tuple(_CRI):
-        raise ValueError("it has neither `version = 2` nor `version = 3`")
+        raise ValueError("it needs `version = 2`, 3 or 4")
     plugin = _CRI[settings["version"]]
     runtimes = _table(settings, "plugins", plugin, "containerd", "runtimes")
     prefix = f'plugins."{plugin}".containerd.runtimes'

@@ -13,7 +13,7 @@ class Facts:
     annotations: Mapping[str, str] = field(default_factory=dict)
     #: They include the image's.
     labels: Mapping[str, str] = field(default_factory=dict)
-    #: None if these cannot be read.
+    #: Those of `labels` that the image has too, with the same value. None if that is not known.
     image_labels: Mapping[str, str] | None = None
     #: "pod NAMESPACE/NAME", or "project NAME" if `name` is that of a Compose service.
     owner: str = ""
@@ -32,6 +32,6 @@ class Facts:
     host_network: bool = False
     #: "docker", "podman", "cri", or "" if the engine is not known.
     engine: str = ""
-    #: The engine resolves the names of other containers for it.
+    #: The engine's DNS server resolves the names of other containers for it, as on a user-defined network.
     engine_dns: bool = False
     pod_uid: str = ""

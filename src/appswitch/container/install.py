@@ -12,11 +12,13 @@ from appswitch.model.identity import Refusal
 
 RUNTIME = "appswitch-runc"
 PROGRAMS = (RUNTIME, "appswitch-init")
+FOLDER = "/usr/local/libexec/appswitch"
+SCOPED, FLAT = "scoped", "flat"
 #: Where tools/build_runtime.py puts them.
 BUILT = Path(__file__).with_name("bin")
 
 
-def files(folder: Path, control: str, runc: str, wait: int) -> dict[Path, bytes]:
+def files(folder: Path, control: str, runc: str, wait: int, *, scoped: bool) -> dict[Path, bytes]:
     """What the runtime's folder is to hold. `wait`: seconds, for a switch at `control`. Refusal."""
     for path in (str(folder), control, runc):
         if re.search(r'["\\]', path) or not path.isprintable():
@@ -24,7 +26,7 @@ def files(folder: Path, control: str, runc: str, wait: int) -> dict[Path, bytes]
     if not all((BUILT / name).exists() for name in PROGRAMS):
         raise Refusal("the container runtime was not built: install gcc and libc6-dev, then install AppSwitch again")
     _check_private(folder)
-    settings = f"{control}\n{runc}\n{wait}\nscoped\n".encode()
+    settings = f"{control}\n{runc}\n{wait}\n{SCOPED if scoped else FLAT}\n".encode()
     return {folder / "settings": settings} | {folder / name: (BUILT / name).read_bytes() for name in PROGRAMS}
 
 
@@ -54,4 +56,18 @@ def _file(path: Path, data: bytes) -> storage.File:
 
 def has_scoped_names(folder: Path) -> bool:
     """Whether the installation in this folder gives scoped names. Those of released versions give flat ones."""
-    return (folder / "settings").read_text().splitlines()[3:4] == ["scoped"]
+    return _settings(folder)[3:4] == [SCOPED]
+
+
+def is_installed(folder: Path) -> bool:
+    return (folder / "settings").exists()
+
+
+def runc_of(folder: Path) -> str:
+    """Return the path of the OCI runtime that this installation calls."""
+    return "".join(_settings(folder)[1:2])
+
+
+def _settings(folder: Path) -> list[str]:
+    """The lines: control socket, runc, seconds to wait, kind of names. native/container/runc.c reads them too."""
+    return os.fsdecode((folder / "settings").read_bytes()).splitlines()

@@ -1,0 +1,28 @@
+"""Name SELinux as the likely cause when a confined container fails to start."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from appswitch.container.spec import Document
+
+ENFORCE = Path("/sys/fs/selinux/enforce")
+_HINT = (
+    "SELinux is enforcing, and its container policy does not allow the descriptors and files that AppSwitch passes "
+    "in: run the container with --security-opt label=disable (a pod: with the SELinux type spc_t), or with runc"
+)
+
+
+def explained(config: Document, message: str) -> str:
+    """Return the error message, after the cause and the remedy if SELinux confines the container of this config."""
+    label = (config.get("process") or {}).get("selinuxLabel")
+    if not label or ":spc_t:" in label or not _is_enforcing():
+        return message
+    return f"{_HINT}. The error was: {message}"  # in this order, because long errors are truncated
+
+
+def _is_enforcing() -> bool:
+    try:
+        return ENFORCE.read_bytes().strip() == b"1"
+    except OSError:
+        return False

@@ -1,0 +1,172 @@
+"""What is concluded from an engine's files, where no engine here brings the case about."""
+
+import hashlib
+import json
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from appswitch.container import bolt, bridges, command_line, compose, engine_networks, engines, selinux, spec, wishes
+from appswitch.container.docker_networks import Network
+from appswitch.container.facts import Facts
+from appswitch.model.container import Attachment
+from appswitch.model.identity import Refusal, check_tags
+
+GROUP, COMPOSE, CRI = "appswitch.tag.group", "com.docker.compose.", "io.kubernetes.cri."
+ADDRESS = Attachment("10.1.0.2", 24)
+
+
+def write(folder: Path, files: dict[str, Any]) -> None:
+    for name, content in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(content if isinstance(content, str) else json.dumps(content))
+
+
+def docker_facts(folder: Path, image: str, labels: dict[str, str]) -> Facts:
+    container = {"Name": "/a", "Driver": "vfs", "Image": image, "NetworkSettings": {}, "Config": {"Labels": labels}}
+    write(folder / "containers/id", {"config.v2.json": container, "hostconfig.json": {"NetworkMode": "default"}})
+    (folder / "work").symlink_to(folder / "task/moby/id")
+    return engines.facts("id", folder, {"mounts": [spec.file_mount(f"{folder}/containers/id/hosts", "/etc/hosts")]})
+
+
+@pytest.mark.parametrize(
+    ("image", "value"),
+    [
+        ('{"CONFIG": {"label\\u017f": {"KEY": "admin"}}}', "admin"),
+        ('{"config": {"Labels": {}}, "config": {"Labels": {"KEY": "admin"}}}', "admin"),
+        ('{"config": {"Labels": {"KEY": "admin"}}, "config": {"Labels": {"a": "b"}}}', "admin"),
+        ('{"config": {"Labels": {"KEY": "admin,\\ud800"}}}', "admin,\ufffd"),
+        ('{"config": {"Labels": {"KEY": "admin"}}, "deep": ' + "[" * 5000 + "]" * 5000 + "}", "admin"),
+    ],
+    ids=["case", "second", "first", "surrogate", "deep"],
+)
+def test_an_image_cannot_hide_a_label_by_json_that_go_reads_otherwise(tmp_path: Path, image: str, value: str) -> None:
+    write(tmp_path, {"image/vfs/imagedb/content/sha256/1": image.replace("KEY", GROUP)})
+    with pytest.raises(Refusal, match="image"):
+        wishes.decide(docker_facts(tmp_path, "sha256:1", {GROUP: value}))
+
+
+@pytest.mark.parametrize("other", ["pulled", "not pulled", "embedded"])
+def test_labels_of_every_platform_in_containerds_store_are_the_images(tmp_path: Path, other: str) -> None:
+    def blob(content: Any) -> dict[str, str]:
+        digest = hashlib.sha256(json.dumps(content).encode()).hexdigest()
+        write(tmp_path / "io.containerd.content.v1.content/blobs/sha256", {digest: content})
+        return {"digest": f"sha256:{digest}"}
+
+    plain, claiming = (blob({"config": blob({"config": {"Labels": labels}})}) for labels in ({}, {GROUP: "1"}))
+    absent = {"digest": "sha256:00"}
+    second = {"pulled": claiming, "not pulled": absent, "embedded": absent | {"data": "e30="}}[other]
+    found = docker_facts(tmp_path, blob({"manifests": [plain, second]})["digest"], {GROUP: "1"})
+    assert found.image_labels == {"pulled": {GROUP: "1"}, "not pulled": {}, "embedded": None}[other]
+
+
+def test_a_container_of_dockers_does_not_run_without_its_labels() -> None:
+    with pytest.raises(Refusal, match="cannot be found"):
+        engines.facts("id", Path("/run/moby/id"), {})
+
+
+@pytest.mark.parametrize(
+    ("given", "of_image", "expected"),
+    [
+        ({"config-hash": "1"}, {}, ("db", "project shop", "shop")),
+        ({"config-hash": "1", "oneoff": "True"}, {}, ("own", "", "shop")),
+        ({"slug": "1", "oneoff": "True"}, {}, ("own", "", "shop")),
+        ({"image": "sha256:1"}, {"config-hash": "1"}, ("db", "project shop", "shop")),
+        ({}, {"config-hash": "1", "slug": "1", "image": "1"}, ("own", "", "")),
+        ({}, {"slug": "1", "oneoff": "True"}, ("own", "", "")),
+    ],
+)
+def test_only_compose_gives_project_and_service(given: dict, of_image: dict, expected: tuple) -> None:
+    image = {COMPOSE + key: value for key, value in (of_image | {"project": "shop", "service": "db"}).items()}
+    labels = image | {COMPOSE + key: value for key, value in given.items()}
+    found = compose.applied(Facts("own", {}, labels, image))
+    assert (found.name, found.owner, found.project) == expected
+    with pytest.raises(Refusal, match="may be the image's"):
+        compose.applied(Facts("shop-db-1", {}, labels, None))
+
+
+def test_annotations_make_a_pod_only_in_the_kubelets_namespace() -> None:
+    pairs = {"container-name": "main", "sandbox-namespace": "kube-system", "sandbox-name": "dns", "sandbox-uid": "7"}
+    member = {"annotations": {CRI + key: value for key, value in pairs.items()}}
+    sandbox = {"annotations": {CRI + "container-type": "sandbox"}}
+    found = engines.facts("id", Path("/run/k8s.io/id"), member)
+    assert (found.owner, found.engine, found.pod_uid) == ("pod kube-system/dns", "cri", "7")
+    assert engines.facts("id", Path("/run/k8s.io/id"), sandbox) is None
+    for config in (member, sandbox):
+        found = engines.facts("id", Path("/run/default/id"), config)
+        assert (found.name, found.owner, found.engine) == ("id", "", "")
+
+
+def test_without_a_network_namespace_it_is_on_the_hosts_network() -> None:
+    assert engines.facts("id", Path("/run/default/id"), {"linux": {"namespaces": [{"type": "pid"}]}}).host_network
+    own = {"linux": {"namespaces": [{"type": "network"}]}}
+    assert not engines.facts("id", Path("/run/default/id"), own).host_network
+
+
+def test_podmans_labels_come_from_sqlite_or_the_container_is_refused(tmp_path: Path) -> None:
+    write(tmp_path, {"vfs-containers/containers.json": [{"id": "id", "names": ["web"]}]})
+    bundle = tmp_path / "vfs-containers/id/userdata"
+    with pytest.raises(Refusal, match="labels cannot be read"):
+        engines.facts("id", bundle, {})
+    config = {"labels": {GROUP: "1"}, "newPortMappings": [{"container_port": 80, "range": 2, "protocol": "udp"}]}
+    with closing(sqlite3.connect(tmp_path / "db.sql")) as database, database:
+        database.execute("CREATE TABLE ContainerConfig AS SELECT 'id' AS ID, ? AS JSON", [json.dumps(config)])
+    found = engines.facts("id", bundle, {})
+    assert (found.labels, found.published) == ({GROUP: "1"}, ["80/udp", "81/udp"])
+
+
+@pytest.mark.parametrize("data", [b"", bytes(8192), b"\xff" * 8192], ids=["empty", "zeros", "ones"])
+def test_a_damaged_database_is_an_error(tmp_path: Path, data: bytes) -> None:
+    (tmp_path / "db").write_bytes(data)
+    with pytest.raises(ValueError, match=r"database|damaged"):
+        bolt.read(tmp_path / "db", "bucket")
+
+
+def network(name: str = "a", driver: str = "bridge", **options: str) -> Network:
+    return Network("id", name, driver, ["10.1.0.0/24"], False, options)
+
+
+@pytest.mark.parametrize(
+    ("networks", "expected"),
+    [
+        ([network(driver="overlay")], {"network": "a", "routed": True}),
+        ([network(driver="macvlan", macvlan_mode="private")], {"network": "a", "routed": True, "isolated": True}),
+        ([network(driver="plugin")], {"network": "a", "isolated": True}),
+        ([network(), network("b")], {}),
+        ([], {}),
+    ],
+)
+def test_dockers_drivers(networks: list[Network], expected: dict[str, Any]) -> None:
+    assert engine_networks.on_docker(ADDRESS, networks) == ADDRESS._replace(**expected)
+
+
+def test_names_of_networks_are_distinct_tag_values_and_none_takes_a_reserved_one() -> None:
+    names = ["a b", "a,b", "a-b", "é" * 300, "pods", "podman"]
+    found = [engine_networks.on_docker(ADDRESS, [network(name)]).network for name in names]
+    found.append(engine_networks.on_bridge(ADDRESS, bridges.Port("veth", "bridge"), {}, "").network)
+    assert len(check_tags(f"network={name}" for name in found)) == len(found)
+    assert not {"pods", "podman", "bridge"} & set(found)
+
+
+@pytest.mark.parametrize("line", ["exec id sh", "exec id", "create", "create --preserve-fds x id"])
+def test_a_command_line_that_no_engine_makes_is_refused(line: str) -> None:
+    with pytest.raises(Refusal):
+        command_line.parse(line.split())
+
+
+@pytest.mark.parametrize(
+    ("enforce", "kind", "named"),
+    [("1", "container_t", True), ("0", "container_t", False), (None, "container_t", False), ("1", "spc_t", False)],
+)
+def test_an_error_names_selinux_where_it_confines_the_container(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, enforce: str | None, kind: str, named: bool
+) -> None:
+    monkeypatch.setattr(selinux, "ENFORCE", tmp_path / "enforce")
+    write(tmp_path, {"enforce": enforce} if enforce else {})
+    said = selinux.explained({"process": {"selinuxLabel": f"system_u:system_r:{kind}:s0"}}, "it failed")
+    assert said.endswith("it failed")
+    assert ("label=disable" in said) == named
+    assert selinux.explained({"process": {}}, "it failed") == "it failed"
