@@ -2,7 +2,7 @@
 
 import pytest
 
-from containers import images
+from containers import crun, images, learned
 from containers.dockerd import HTTPD
 from containers.images import BOX
 from containers.machine import Machine
@@ -77,3 +77,43 @@ def test_a_pod_is_refused(machine: Machine, run: str) -> None:
 def test_others_networks_are_refused(machine: Machine, run: str, network: str) -> None:
     machine.sh("ln -sf /proc/1/ns/net /run/host")
     assert "leave --network" in machine.refusal(f"{run} --rm --network {network} {BOX} true")
+
+
+def test_labels_and_published_ports(machine: Machine, run: str) -> None:
+    machine.sh(f"{run} -d --name labelled -p 8081:80 --label appswitch.tag.group=secret {HTTPD}")
+    assert "group=secret" in machine.wait_service("labelled")[0]["tags"]
+    assert "Permission denied" in machine.sh(f"{run} --rm {BOX} wget -qO- http://labelled/", 1)
+    assert machine.sh("curl -sS http://127.0.0.1:8081/") == "hello"
+
+
+def test_an_images_labels_give_no_identity(machine: Machine, run: str) -> None:
+    path = images.write(machine.folder, "localhost/labels:1", Labels={"appswitch.tag.group": "1"})
+    machine.sh(f"podman load -i {path}")
+    assert "the image has the label" in machine.refusal(f"{run} --rm localhost/labels:1 true")
+
+
+def test_networks_and_compose_projects(machine: Machine, run: str) -> None:
+    labels = "-l com.docker.compose.project=shop -l com.docker.compose.service=db -l io.podman.compose.config-hash=1"
+    machine.sh("podman network create --internal back")
+    machine.sh(f"{run} --runtime runc -d --name both --network podman,back {labels} {BOX}")
+    machine.sh(f"{run} --runtime runc -d --name inner --network back {BOX}")
+    found = learned.facts(machine, "both", engine="podman")
+    assert found["networks"] == [["back", True, False, False], ["podman", False, False, False]]
+    assert (found["name"], found["project"], found["internal"]) == ("db", "shop", False)
+    assert learned.facts(machine, "inner", engine="podman")["internal"]
+
+
+def test_crun(machine: Machine, run: str) -> None:
+    """Last, because the containers of runc can no longer be managed."""
+    crun.install(machine, "podman")
+    machine.sh(
+        f"{run} -d --name light --stop-signal USR1 {GROUP}=1 {BOX} sh -c 'trap \"exit 7\" USR1; httpd -f & wait'"
+    )
+    machine.wait_service("light")
+    assert machine.sh("podman exec light wget -qO- http://web/") == "hello"
+    assert machine.sh("podman exec light probe rights 0") == machine.sh(
+        f"{run} --runtime crun --rm {BOX} probe rights 0"
+    )
+    assert machine.sh(f"{run} --rm --preserve-fds 1 {BOX} sh -c 'cat <&3' 3<<<passed") == "passed"
+    assert machine.sh("podman exec --preserve-fds 1 light sh -c 'cat <&3' 3<<<passed") == "passed"
+    assert machine.sh("podman stop -t 80 light; podman wait light").split() == ["light", "7"]

@@ -1,0 +1,16 @@
+"""Docker with crun behind the runtime."""
+
+from containers import crun, dockerd
+from containers.dockerd import HTTPD, RUN
+from containers.images import BOX
+from containers.machine import Machine
+
+
+def test_create_start_exec_and_kill(machine: Machine) -> None:
+    dockerd.set_up(machine)
+    crun.install(machine, "docker")
+    machine.sh(f"{RUN} -d --name web --init {HTTPD}")
+    machine.wait_service("web")
+    assert machine.sh(f"{RUN} --rm {BOX} wget -qO- http://web/") == "hello"
+    assert machine.sh("docker exec web wget -qO- http://localhost/") == "hello"
+    assert machine.sh("docker stop -t 80 web; docker wait web").split() == ["web", "143"]
