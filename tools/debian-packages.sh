@@ -40,6 +40,7 @@ libpython3.11-testsuite  -
 docker.io       dockerd
 containerd      containerd
 runc            runc
+crun            crun
 podman          podman
 docker-compose  docker-compose
 containernetworking-plugins  -

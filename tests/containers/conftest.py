@@ -15,6 +15,7 @@ _PROGRAMS = {
     "docker.io": "dockerd",
     "docker-compose": "docker-compose",
     "podman": "podman",
+    "crun": "crun",
     "containernetworking-plugins": "/usr/lib/cni/bridge",
 }
 

@@ -14,7 +14,7 @@ def test_privileged(docker: Machine) -> None:
 def test_annotations(docker: Machine) -> None:
     group = "--annotation appswitch.tag.group=1"
     docker.sh(f"{RUN} -d --name web -p 8080:80 {group} {HTTPD}")
-    assert docker.wait_service("web")[0]["tags"] == ["group=1"]
+    assert docker.wait_service("web")[0]["tags"].count("group=1") == 1
     assert docker.sh(f"{RUN} --rm {group} {BOX} curl -sS http://web/") == "hello"
     assert "give only one" in docker.refusal(f"{RUN} --rm {group} --label appswitch.tag.group=2 {BOX} true")
 
@@ -35,7 +35,7 @@ def test_labels_with_the_containerd_image_store(engines: None) -> None:
         docker.sh(f"{RUN} -d --name claims {mounts} {serve}")
         for restart in (True, False):  # at boot there is no API
             assert "group=1" in docker.wait_service("claims")[0]["tags"]
-            docker.wait_service("store")
+            docker.wait_service("store.shop")
             if restart:
                 dockerd.stop(docker)
                 docker.wait_service("claims", 0)

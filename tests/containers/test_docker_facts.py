@@ -76,4 +76,4 @@ def test_networks_are_known_while_dockerd_starts_containers_and_serves_no_api(do
     dockerd.stop(docker)
     docker.wait_service("early", 0)
     dockerd.start(docker)
-    docker.wait_service("early")
+    assert "engine.network=again" in docker.wait_service("early")[0]["tags"]

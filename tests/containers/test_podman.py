@@ -1,5 +1,7 @@
 """Podman, as the manual shows it."""
 
+from collections.abc import Iterator
+
 import pytest
 
 from containers import crun, images, learned
@@ -67,16 +69,21 @@ def test_an_images_annotations_give_no_identity_and_no_way_past_the_switch(machi
     assert "Permission denied" in machine.sh(f"{run} --rm {GROUP}= {get}", 1)
 
 
-def test_a_pod_is_refused(machine: Machine, run: str) -> None:
+def test_containers_of_a_pod_share_their_loopback(machine: Machine, run: str) -> None:
     infra = f"--infra-image {BOX} --infra-command 'sleep inf' --cgroup-parent {machine.cgroup}"
-    machine.sh(f"podman pod create {infra} pod; podman pod start pod")
-    assert "(or --pod) out" in machine.refusal(f"{run} --rm --pod pod {BOX} true")
+    machine.sh(f"podman pod create {infra} -p 8082:80 pod; podman pod start pod")
+    machine.sh(f"{run} -d --name member --pod pod {GROUP}=1 {HTTPD}")
+    machine.wait_service("member")
+    assert machine.sh(f"{run} --rm --pod pod {GROUP}=1 {BOX} wget -qO- http://127.0.0.1/") == "hello"
+    assert machine.sh("curl -sS http://127.0.0.1:8082/") == "hello"
 
 
-@pytest.mark.parametrize("network", ["host", "ns:/run/host", "container:web"])
-def test_others_networks_are_refused(machine: Machine, run: str, network: str) -> None:
+@pytest.mark.parametrize("network", ["host", "ns:/run/host"])
+def test_on_the_hosts_network_it_runs_natively_and_has_no_identity(machine: Machine, run: str, network: str) -> None:
     machine.sh("ln -sf /proc/1/ns/net /run/host")
-    assert "leave --network" in machine.refusal(f"{run} --rm --network {network} {BOX} true")
+    own = "readlink /proc/self/ns/net"
+    assert machine.sh(f"{run} --rm --network {network} {BOX} {own}") == machine.sh(own)
+    assert "leave --network" in machine.refusal(f"{run} --rm --network {network} {GROUP}=1 {BOX} true")
 
 
 def test_labels_and_published_ports(machine: Machine, run: str) -> None:
@@ -103,9 +110,15 @@ def test_networks_and_compose_projects(machine: Machine, run: str) -> None:
     assert learned.facts(machine, "inner", engine="podman")["internal"]
 
 
-def test_crun(machine: Machine, run: str) -> None:
-    """Last, because the containers of runc can no longer be managed."""
+@pytest.fixture
+def _with_crun(machine: Machine, run: str) -> Iterator[None]:
     crun.install(machine, "podman")
+    yield
+    machine.install("podman")
+
+
+@pytest.mark.usefixtures("_with_crun")
+def test_crun(machine: Machine, run: str) -> None:
     machine.sh(
         f"{run} -d --name light --stop-signal USR1 {GROUP}=1 {BOX} sh -c 'trap \"exit 7\" USR1; httpd -f & wait'"
     )

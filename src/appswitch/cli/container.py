@@ -82,9 +82,10 @@ def _wants_scoped_names(values: Values, existing: Path | None) -> bool:
 
 def _runtime_files(values: Values, folder: Path, *, scoped: bool) -> dict[Path, bytes]:
     wait = math.ceil(values.seconds("--wait", _WAIT, _WAIT_MOST)) if values.one("--wait") else _WAIT
-    runc = shutil.which(values.one("--runc") or "runc", path=f"{os.environ.get('PATH') or os.defpath}:/usr/sbin")
+    path, given = f"{os.environ.get('PATH') or os.defpath}:/usr/sbin", values.one("--runc")
+    runc = shutil.which(given or "runc", path=path) or shutil.which(given or "crun", path=path)
     if runc is None or os.path.basename(runc) == install.RUNTIME:
-        raise SwitchError("runc is not found: install it, or give its path with --runc")
+        raise SwitchError("runc is not found: install it or crun, or give its path with --runc")
     run_dir = client.home(values.one("--run-dir"), os.environ, 0)
     paths.check_path(run_dir)
     try:
@@ -104,7 +105,7 @@ COMMAND = Command(
         Option("--config", "FILE", "the engine's settings (default: its usual file in /etc)"),
         Option("--dir", "DIR", f"where the runtime goes (default: {install.FOLDER})"),
         Option("--names", "KIND", "scoped (by project and namespace) or flat (default: as installed, or else scoped)"),
-        Option("--runc", "FILE", "the runc or crun that it calls (default: the runc on the path)"),
+        Option("--runc", "FILE", "the runc or crun that it calls (default: runc on the path, or else crun)"),
         Option("--wait", "TIME", f"how long a container waits for a switch that is not up (default: {_WAIT}s)"),
         Option("--dry-run", help="show the change, and write nothing"),
         RUN_DIR,

@@ -37,10 +37,10 @@ def _of_engine(container: str, bundle: Path, config: Document) -> Facts | None:
             pod = f"{annotations[_CRI + 'sandbox-namespace']}/{annotations[_CRI + 'sandbox-name']}"
             uid = annotations.get(_CRI + "sandbox-uid", "")
             return Facts(name, annotations, owner=POD + pod, engine="cri", pod_uid=uid)
-    elif bundle.name == "userdata":
+    if bundle.name == "userdata":
         return podman.facts(container, bundle.parents[1], annotations)
-    elif folder := docker.folder_of(container, config):
+    if folder := docker.folder_of(container, config):
         return docker.facts(folder, bundle, annotations)
-    elif bundle.parent.name.startswith(_DOCKER_NAMESPACE):
+    if bundle.parent.name.startswith(_DOCKER_NAMESPACE):
         raise Refusal("Docker's name and labels of this container cannot be found: do not mount over /etc/hostname")
     return Facts(container[:63], annotations)

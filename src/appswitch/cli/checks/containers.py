@@ -28,4 +28,4 @@ def containers(facts: Facts) -> Iterator[Finding]:
             yield Finding(OK, f"{name} has the runtime, with scoped names")
         else:
             text = f"{name} has flat names: projects and namespaces share them, and networks keep no containers apart"
-            yield Finding(NOTE, text, f"`{command} --names scoped`, then restart the containers")
+            yield Finding(NOTE, text, f"`{command} --names scoped` with your other options; restart the containers")
