@@ -95,6 +95,11 @@ class Machine:
         """Start the switch. It does not see the engine's /run, as where an engine has its own mount namespace."""
         self.sh("unshare --mount sh -ec " + shlex.quote(f"mount -t tmpfs none /run; {APPSWITCH} up {options}"))
 
+    def use(self, run_dir: Path) -> None:
+        """From now on the switch is the one in this directory."""
+        self.run_dir = run_dir
+        self._env["APPSWITCH_RUN_DIR"] = str(run_dir)
+
     def install(self, engine: str, options: str = "") -> str:
         return self.sh(f"appswitch container install {engine} --dir {self.folder}/runtime {options}")
 

@@ -125,8 +125,7 @@ def test_the_manuals_compose_file_with_its_health_check(docker: Machine) -> None
     client = docker.sh("docker ps -aqf name=shop.client")
     assert docker.sh(f"docker wait {client}; docker logs {client}").split() == ["0", "hello"]
     assert docker.sh("curl -sS http://127.0.0.1:8081/") == "hello"
-    labels = " ".join(f"-l com.docker.compose.{pair}" for pair in ("project=blog", "service=store", "config-hash=1"))
-    assert "'store' is in use by project shop" in docker.refusal(f"{RUN} --rm {labels} {GROUP}=shop {BOX} true")
+    assert docker.sh("appswitch run --tag group=shop -- curl -sS http://store/") == "hello"
     docker.sh("docker rm -f $(docker ps -aqf name=shop)")
 
 
@@ -143,9 +142,7 @@ def test_an_image_cannot_choose_its_identity(docker: Machine) -> None:
 @pytest.mark.parametrize(
     ("options", "sentence"),
     [
-        ("--network host", "leave --network host"),
-        ("--network container:web", "the same appswitch.ip"),
-        ("--dns-search example", "leave --dns"),
+        ("--network host -l appswitch.name=x", "leave --network host"),
         ("-l appswitch.name=web -l appswitch.ip=10.9.9.9", "leave appswitch.ip out"),
         ("--network none -p 8080:80", "8080"),
     ],

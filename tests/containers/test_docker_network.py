@@ -74,7 +74,8 @@ def test_a_group_is_not_passed_by_the_engines_address_and_link_leads_to_the_virt
     group = "-l appswitch.tag.group=1"
     docker.sh(f"{RUN} -d --name closed {group} -l appswitch.ports=8,8/udp {BOX} sh -c 'probe serve 7 & probe serve 8'")
     vip, address = docker.wait_service("closed", 4)[0]["vip"], dockerd.address(docker, "closed")
-    assert ask(docker, "client", address, 7) == ["ECONNREFUSED"] * 2
+    assert ask(docker, "client", address, 8)[0] == "EACCES"
+    assert ask(docker, "plain", address, 7) == ["ECONNREFUSED"] * 2
     assert ask(docker, "plain", address, 8) == [dockerd.address(docker, "plain")] * 2
     script = "probe ask tcp alias 7; probe ask tcp added 7; echo >>/etc/hosts"
     said = docker.sh(f"{RUN} --rm {group} --link closed:alias --add-host added:{vip} {BOX} sh -c '{script}'")
@@ -101,11 +102,12 @@ def test_a_policy_holds_at_the_engines_address(docker: Machine) -> None:
 
 def test_networks_without_a_way_out_have_none(docker: Machine, hosts: Hosts) -> None:
     outside = f"probe ask tcp {hosts[0].address} 7007"
-    docker.sh(f"{RUN} -d --name none --network none -p 8080:80 {HTTPD}")
+    docker.sh(f"{RUN} -d --name none -l appswitch.name=none --network none -p 8080:80 {HTTPD}")
     docker.sh("docker network create --internal inner; docker network create outer")
     assert docker.until("curl -s http://127.0.0.1:8080/") == "hello"
     assert docker.sh(f"docker exec none {outside}") == "EACCES"
-    assert docker.sh(f"{RUN} --rm --network inner {BOX} sh -c '{outside}; wget -qO- none'") == "EACCES\nhello"
+    inner = f"{RUN} --rm --network inner -l appswitch.name=inner"
+    assert docker.sh(f"{inner} {BOX} sh -c '{outside}; wget -qO- none'") == "EACCES\nhello"
     assert docker.sh(f"{RUN} --rm --network outer {BOX} {outside}")[0].isdigit()
 
 

@@ -40,20 +40,62 @@ def kubelet(machine: Machine) -> Kubelet:
 def test_a_pod_is_reached_by_its_annotations_and_at_its_address(machine: Machine, kubelet: Kubelet) -> None:
     web = kubelet.pod("web-1", {"appswitch.name": "web", "appswitch.tag.group": "1", "appswitch.ports": "80"})
     kubelet.start(web, "main", "httpd -f -h /www")
-    assert machine.wait_service("web")[0]["tags"] == ["group=1"]
+    assert machine.wait_service("web")[0]["tags"] == ["group=1", "k8s.namespace=default"]
     client = kubelet.start(kubelet.pod("client", {"appswitch.tag.group": "1"}), "main")
     assert kubelet.exec(client, "wget -qO- http://web/") == "hello"
     plain = kubelet.start(kubelet.pod("plain", {}, handler=""), "main")
     assert kubelet.exec(plain, f"wget -qO- http://{web.address}/") == "hello"
 
 
-def test_containers_of_a_pod_share_address_and_loopback_with_no_other(machine: Machine, kubelet: Kubelet) -> None:
-    pod, other = kubelet.pod("one", {}), kubelet.pod("two", {})
-    kubelet.start(pod, "app", "httpd -f -p 127.0.0.1:80 -h /www")
-    vip = machine.wait_service("app")[0]["vip"]
-    sidecar = kubelet.start(pod, "sidecar")
-    assert kubelet.exec(sidecar, "hostname -i") == vip
+@pytest.mark.parametrize("names", ["scoped", "flat"])
+def test_containers_of_a_pod_share_address_and_loopback_with_no_other(
+    machine: Machine, kubelet: Kubelet, names: str
+) -> None:
+    machine.install("containerd", f"--config config.toml --names {names}")
+    try:
+        annotations = {"appswitch.name": f"replica-{names}"}
+        pod, other = kubelet.pod(f"one-{names}", annotations), kubelet.pod(f"two-{names}", annotations)
+        kubelet.start(pod, "app", "httpd -f -p 127.0.0.1:80 -h /www")
+        sidecar, stranger = kubelet.start(pod, "sidecar"), kubelet.start(other, "sidecar")
+    finally:
+        machine.install("containerd", "--config config.toml --names scoped")
+    machine.wait_service(f"replica-{names}")
     assert kubelet.exec(sidecar, "wget -qO- http://127.0.0.1/") == "hello"
-    with pytest.raises(Refused, match="is in use by pod default/one"):
-        kubelet.start(other, "app")
-    assert "refused" in kubelet.exec(kubelet.start(other, "stranger"), "wget -qO- http://127.0.0.1/")
+    assert "refused" in kubelet.exec(stranger, "wget -qO- http://127.0.0.1/")
+
+
+def test_pods_may_have_containers_of_one_name_only_with_scoped_names(machine: Machine, kubelet: Kubelet) -> None:
+    for name in ("a", "b"):
+        kubelet.start(kubelet.pod(name, {}), "main", "httpd -f -h /www")
+        machine.wait_service(f"{name}.default.pod")
+    machine.install("containerd", "--config config.toml --names flat")
+    try:
+        kubelet.start(kubelet.pod("c", {}), "app")
+        with pytest.raises(Refused, match="is in use by pod default/c"):
+            kubelet.start(kubelet.pod("d", {}), "app")
+    finally:
+        machine.install("containerd", "--config config.toml --names scoped")
+
+
+def test_a_pod_has_the_sysctls_of_its_sandbox_and_can_be_forwarded_to(machine: Machine, kubelet: Kubelet) -> None:
+    before = set(machine.sh("ip netns list | cut -d' ' -f1").split())
+    pod = kubelet.pod("tuned", {})
+    [sandbox] = set(machine.sh("ip netns list | cut -d' ' -f1").split()) - before
+    there = f"nsenter --net=/run/netns/{sandbox}"
+    machine.sh(f"{there} sysctl -qw net.ipv4.tcp_keepalive_time=77")
+    main = kubelet.start(pod, "main", "httpd -f -p 127.0.0.1:80 -h /www")
+    assert kubelet.exec(main, "cat /proc/sys/net/ipv4/tcp_keepalive_time") == "77"
+    assert machine.until(f"{there} curl -sS http://127.0.0.1/") == "hello"
+    machine.sh(f"{there} iptables-nft -A OUTPUT -p udp -j REJECT")  # as a service mesh's CNI plugin would
+    assert "as0" not in kubelet.exec(kubelet.start(pod, "meshed"), "cat /proc/net/if_inet6 /proc/net/dev")
+    assert [row["name"] for row in machine.ask("ps")].count("tuned.default.pod") == 1
+
+
+def test_only_root_on_its_node_reaches_a_closed_port_of_a_pod(machine: Machine, kubelet: Kubelet) -> None:
+    pod = kubelet.pod("probed", {"appswitch.tag.group": "1"})
+    kubelet.start(pod, "main", "httpd -f -h /www")
+    get = f"wget -qO- http://{pod.address}/"
+    assert machine.until(f"busybox {get}") == "hello"
+    assert "hello" not in machine.refusal(f"setpriv --reuid 1000 busybox {get}")
+    assert "hello" not in kubelet.exec(kubelet.start(kubelet.pod("native", {}, handler=""), "main"), get)
+    assert "appswitch.ports" in machine.sh("appswitch denials")

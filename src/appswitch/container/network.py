@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import socket
 import sys
@@ -11,6 +12,7 @@ from pathlib import Path
 
 from appswitch.launch import confine, namespace_setup
 from appswitch.linux import addresses, other_namespace, ports, sock_diag
+from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.sockopt import SO_NETNS_COOKIE
 from appswitch.model.container import Attachment
 
@@ -21,6 +23,11 @@ def socket_beside(pid: int) -> int:
     """A sock_diag socket in the process's namespace, which lives as long."""
     with other_namespace.of_process(pid):
         return sock_diag.open_socket().detach()
+
+
+def path_of(engine: int) -> str:
+    """A path of a socket's namespace. It is valid while this process lives."""
+    return f"/proc/{os.getpid()}/fd/{fcntl.ioctl(engine, SIOCGSKNS)}"
 
 
 def sandbox_of(engine: int) -> int:

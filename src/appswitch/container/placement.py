@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from appswitch.container.wishes import Wishes
 from appswitch.model import engine_tags, policy
 from appswitch.model.address import unpack
-from appswitch.model.container import POD, Container
+from appswitch.model.container import Container
 from appswitch.model.identity import Identity, Refusal, check_address, check_name, check_tags
 
 #: What the hostname leads to in a container that has no address of its own.
@@ -36,7 +36,7 @@ def place(wishes: Wishes, found: Container, running: Running) -> Placement:
         plain=wishes.plain,
         alias=wishes.alias,
     )
-    siblings = [pair for pair in running if pair[1].sandbox == found.sandbox or _same_old_pod(pair[1], found)]
+    siblings = [pair for pair in running if pair[1].sandbox == found.sandbox]
     if siblings:
         who, first = siblings[0]
         if ip is not None and check_address(ip) != who.vip:
@@ -53,11 +53,6 @@ def place(wishes: Wishes, found: Container, running: Running) -> Placement:
     if not wishes.name_given:
         _check_name_is_free(request, container, running)
     return Placement(request, container)
-
-
-def _same_old_pod(other: Container, found: Container) -> bool:
-    """A released version has started that container, and did not note its sandbox."""
-    return not other.sandbox and other.owner == found.owner and found.owner.startswith(POD)
 
 
 def _access(wishes: Wishes) -> str:

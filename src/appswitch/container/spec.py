@@ -31,6 +31,14 @@ def network_path(config: Document) -> str | None:
     return str(found[0].get("path") or "") if found else None
 
 
+def with_network(config: Document, path: str) -> Document:
+    """The configuration, with another network namespace to join."""
+    namespaces = [
+        item | {"path": path} if item["type"] == "network" else item for item in config["linux"]["namespaces"]
+    ]
+    return config | {"linux": config["linux"] | {"namespaces": namespaces}}
+
+
 def changed(config: Document, first_fd: int, files: list[Document]) -> Document:
     """What runc is to create; `files`: mounts in place of the engine's. Refusal."""
     _check_lending(config)

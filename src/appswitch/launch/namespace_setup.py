@@ -20,9 +20,6 @@ DEVICE = "as0"
 ENGINE_DEVICE = "eth0"
 """Its name where it stands for an engine's; DEVICE is its alternative name then."""
 
-DOCKER_DNS = "127.0.0.11"
-"""Where containers find their engine's resolver."""
-
 ACCEPTOR_PORT = 1
 """TCP port of the acceptors: one that no program serves (tcpmux), so that no bind() meets it."""
 MAPPED_LOOPBACK = "::ffff:127.0.0.2"
@@ -31,6 +28,7 @@ MAPPED_LOOPBACK = "::ffff:127.0.0.2"
 _BACKLOG = 128
 _DNS_PORT = 53
 _DNS_ADDRESSES = ("127.0.0.1", "127.0.0.53", "::1")
+_DOCKER_DNS = "127.0.0.11"
 # What the host may have tuned, programs meet, and a new network namespace does not take over.
 _TAKEN_OVER = ("net/unix/max_dgram_qlen", "net/ipv4/ip_local_port_range")
 # With no virtual IPv6 address, queries to IPv6 resolvers need a source to which answers can come back. It is
@@ -62,8 +60,8 @@ class Plan(NamedTuple):
     """Its own; empty: the host's."""
     engine: Sequence[engine_addresses.Prefixed] | None = None
     """Of a container: the addresses that its engine has given it."""
-    engine_dns: bool = False
-    """It keeps its engine's resolv.conf, so port 53 of its other loopback addresses is its own."""
+    owns_port_53: bool = False
+    """The switch answers DNS only at Docker's address on its loopback."""
     as_engine: bool = False
     """Show the network as the engine does: the device is ENGINE_DEVICE, and lists only the engine's addresses."""
 
@@ -155,7 +153,7 @@ def furnish(plan: Plan) -> ProgramNamespace:
     with _Step("listen for DNS queries on the program's loopback", _NO_REMEDY):
         addresses = [address for address in _DNS_ADDRESSES if ipv6 or ":" not in address]
         if plan.engine is not None:
-            addresses = [DOCKER_DNS] if plan.engine_dns else [*addresses, DOCKER_DNS]
+            addresses = [_DOCKER_DNS] if plan.owns_port_53 else [*addresses, _DOCKER_DNS]
         dns = [_bound_socket(address, _DNS_PORT, socket.SOCK_DGRAM) for address in addresses]
     return ProgramNamespace(end.kind, end.fd, end.ifindex, acceptor_v4, acceptor_v6, acceptor_mapped, dns, routes)
 

@@ -6,12 +6,14 @@ import ipaddress
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from appswitch.model.address import unpack
+from appswitch.model.address import is_loopback, pack, unpack
 
 #: With whose rights a worker acts for a container: its root has fewer than the host's.
 NOBODY = 65534
 #: How `Container.owner` begins for a container of a pod, and of a Compose project.
 POD, PROJECT = "pod ", "project "
+#: Where containers find Docker's resolver.
+DOCKER_DNS = "127.0.0.11"
 
 
 class Attachment(NamedTuple):
@@ -81,6 +83,12 @@ class Container(NamedTuple):
     @property
     def in_pod(self) -> bool:
         return self.owner.startswith(POD)
+
+    @property
+    def owns_port_53(self) -> bool:
+        """Whether DNS on its loopback is its own business. With a key it must find names even if it asks there."""
+        asks_loopback = any(is_loopback(pack(each.partition("%")[0])) and each != DOCKER_DNS for each in self.resolvers)
+        return self.engine_first and (self.plain or not asks_loopback)
 
     def opens(self, port: int, protocol: str) -> bool:
         return self.ports is None or f"{port}/{protocol}" in self.ports

@@ -27,6 +27,7 @@ from appswitch.container import (
     native,
     network,
     placement,
+    selinux,
     spec,
     state,
     wishes,
@@ -82,9 +83,10 @@ def serve(fd: int, run_dir: RunDir, containers: list[Entry]) -> None:
     """Answer the runtime at this connection. `containers`: the programs that run in containers."""
     runtime = socket.socket(fileno=fd)
     runtime.setblocking(True)
-    problem = None
+    problem, call = None, None
     try:
-        _Call(runtime, run_dir, containers).answer()
+        call = _Call(runtime, run_dir, containers)
+        call.answer()
     except (Refusal, SwitchError, SetupError) as error:
         problem = wishes.reworded(str(error))
     except OSError as error:
@@ -92,6 +94,8 @@ def serve(fd: int, run_dir: RunDir, containers: list[Entry]) -> None:
     except Exception:
         log.exception("a container could not be prepared")
         problem = f"the engine's files are not as the switch knows them: see {run_dir.log}, and report it"
+    if problem is not None and call is not None:
+        problem = selinux.explained(call.config, problem)
     with suppress(OSError):  # runc has failed, and the runtime has gone
         wire.send(runtime, {"ok": True} if problem is None else {"ok": False, "error": problem[:600]})
 
@@ -101,6 +105,8 @@ class _Call:
 
     def __init__(self, runtime: socket.socket, run_dir: RunDir, containers: list[Entry]) -> None:
         self._runtime, self._run_dir, self._containers = runtime, run_dir, containers
+        #: The container's, once it has been read.
+        self.config: Document = {}
         self._pid, _ = wire.credentials(runtime)
         caller = Path(f"/proc/{self._pid}")
         if not self._pid or not (caller / "ns/pid").samefile("/proc/self/ns/pid"):
@@ -116,7 +122,7 @@ class _Call:
             self._create(Path(self._line.bundle).absolute())
             return
         bundle, pid = state.read(self._line, self._init.parent)
-        config = _read(bundle / "config.json")
+        config = self.config = _read(bundle / "config.json")
         document = json.loads((bundle / _NOTES).read_bytes())
         if document is None:
             self._run_runc([])
@@ -139,33 +145,35 @@ class _Call:
     def _create(self, bundle: Path) -> None:
         path, first_fd = bundle / "config.json", self._line.first_fd
         original = path.read_bytes()
-        config = json.loads(original)
+        config = self.config = json.loads(original)
         facts = engines.facts(self._line.container, bundle, config)
         if facts is None:
             _write(bundle / _NOTES, None)
             self._run_runc([])
             return
         wished = wishes.decide(facts, scoped=install.has_scoped_names(self._init.parent))
-        notes = Notes(wished, first_fd, "", "", self._mode(wished, facts, config), facts)
-        if notes.mode.native:
-            _write(bundle / _NOTES, notes.document())
-            self._run_runc([])
-            return
-        check_request(wished.request)
-        folder, mounts = facts.folder or bundle, []
-        if not wished.engine_first:
-            notes = notes._replace(resolv_conf=f"{folder}/appswitch.resolv.conf")
-            mounts.append(_own_file(config, host_files.RESOLV_CONF, notes.resolv_conf, writable=False))
-        if not wished.engine_first or wished.request["ip"]:
-            notes = notes._replace(hosts=f"{folder}/appswitch.hosts")
-            mounts.append(_own_file(config, host_files.HOSTS, notes.hosts, writable=bool(facts.folder)))
+        config = self._join_engines_namespace(config)
+        notes, fds = Notes(wished, first_fd, "", "", self._mode(wished, facts, config), facts), []
+        if not notes.mode.native:
+            check_request(wished.request)
+            notes, mounts = _own_files(notes, config, facts.folder or str(bundle))
+            config, fds = spec.changed(config, first_fd, mounts), init.descriptors(self._init)
         _write(bundle / _NOTES, notes.document())
         try:
-            _write(path, spec.changed(config, first_fd, mounts))
-            self._run_runc(init.descriptors(self._init))
+            _write(path, config)
+            self._run_runc(fds)
             self._runtime.recv(1)  # returns when runc has ended
         finally:
             path.write_bytes(original)  # Podman takes the capabilities of an exec from there
+
+    def _join_engines_namespace(self, config: Document) -> Document:
+        """For `--network container:` an engine names the namespace of that container's process, which is ours."""
+        if path := spec.network_path(config):
+            for entry in self._containers:
+                with suppress(FileNotFoundError):
+                    if os.path.samefile(path, f"/proc/{entry.pid}/ns/net"):
+                        return spec.with_network(config, network.path_of(entry.fds["engine"][0]))
+        return config
 
     def _mode(self, wished: wishes.Wishes, facts: Facts, config: Document) -> native.Mode:
         path = spec.network_path(config)
@@ -285,7 +293,7 @@ class _Call:
                 ours["resolv_conf"],
                 source4=unpack(link_local(pack(vip))) if ":" in vip else "",
                 engine=places,
-                engine_dns=container.engine_first,
+                owns_port_53=container.owns_port_53,
                 as_engine=container.engine_first and container.private and ":" not in vip,
             )
             made = network.furnish(pid, listener, engine, plan, config["linux"].get("sysctl") or {})
@@ -310,6 +318,18 @@ def _request_like(entry: Entry) -> wire.Message:
         }
     )
     return spec.request()
+
+
+def _own_files(notes: Notes, config: Document, folder: str) -> tuple[Notes, list[Document]]:
+    """Make the files that replace the engine's; returns the notes with their paths, and their mounts."""
+    mounts = []
+    if not notes.wishes.engine_first:
+        notes = notes._replace(resolv_conf=f"{folder}/appswitch.resolv.conf")
+        mounts.append(_own_file(config, host_files.RESOLV_CONF, notes.resolv_conf, writable=False))
+    if not notes.wishes.engine_first or notes.wishes.request["ip"]:
+        notes = notes._replace(hosts=f"{folder}/appswitch.hosts")
+        mounts.append(_own_file(config, host_files.HOSTS, notes.hosts, writable=bool(notes.facts.folder)))
+    return notes, mounts
 
 
 def _own_file(config: Document, destination: str, path: str, *, writable: bool) -> Document:

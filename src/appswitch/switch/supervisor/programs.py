@@ -66,6 +66,7 @@ class Programs:
     def resume(self) -> None:
         """Take over those of a supervisor that died."""
         self._registry.resume(self._keeper.kept)
+        self.sandboxes.resume()
         self._worker_memory.resume()
         for entry in self._registry.entries.values():
             self._loop.watch(entry.listener, 0, partial(self._on_listener, entry))

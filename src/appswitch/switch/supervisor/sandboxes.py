@@ -53,9 +53,18 @@ class Sandboxes:
         entry.container, entry.identity = container, replace(entry.identity, tags=tags)
         return [] if container.is_exec else list(map(_does_not_fit, dropped))
 
+    def resume(self) -> None:
+        """Find the sandboxes of containers that a released version has started. Their loopback stays shared."""
+        for entry, container in self._containers():
+            if not container.sandbox:
+                [engine] = entry.fds["engine"]
+                entry.container = container._replace(
+                    sandbox=network.sandbox_of(engine), attachments=network.attachments(engine)
+                )
+
     def enter(self, table: Table, entry: Entry) -> None:
         """A program has been attached, or has ended. Raises OSError."""
-        if entry.container is not None and entry.container.sandbox:
+        if entry.container is not None:
             self._update(table, entry.container.sandbox)
             if not entry.container.is_exec and not entry.container.in_pod:  # it may know their network
                 for id_ in self._ids(lambda other: any(not each.network for each in other.attachments)):
@@ -74,7 +83,7 @@ class Sandboxes:
         self._refresh(self._ids(lambda container: container.owner in changed))
 
     def retagged(self, entries: Iterable[Entry]) -> None:
-        self._refresh({entry.container.sandbox for entry in entries if entry.container} - {0})
+        self._refresh({entry.container.sandbox for entry in entries if entry.container})
 
     def isolate(self, id_: int) -> None:
         """A container that runs natively may set firewall rules there: no connection of a plain one may bypass them."""
@@ -92,7 +101,7 @@ class Sandboxes:
         return [(entry, entry.container) for entry in self._context.registry.attached() if entry.container]
 
     def _ids(self, wanted: Callable[[Container], bool]) -> set[int]:
-        return {container.sandbox for _, container in self._containers() if container.sandbox and wanted(container)}
+        return {container.sandbox for _, container in self._containers() if wanted(container)}
 
     def _members(self, id_: int) -> list[Entry]:
         return [entry for entry, container in self._containers() if container.sandbox == id_]

@@ -16,11 +16,11 @@ from collections.abc import Sequence
 from functools import partial
 from socket import AF_INET, AF_INET6, IPPROTO_TCP, SOL_SOCKET
 
-from appswitch.launch.namespace_setup import DOCKER_DNS
 from appswitch.linux import sock_diag, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_ERROR
 from appswitch.model.address import is_loopback, is_v4, pack, unpack
+from appswitch.model.container import DOCKER_DNS
 from appswitch.model.egress import OUTSIDE, Nobody, Outside, leave
 from appswitch.model.flow import NO_OWNER, Flow
 from appswitch.model.gateway import ALL_DRAINED, NO_WAY_OUT
@@ -242,7 +242,7 @@ def _go(attempt: Attempt, destination: bytes, port: int) -> None:
 def _is_own_dns_server(attempt: Attempt, destination: bytes) -> bool:
     """A container that keeps its engine's resolvers may serve DNS itself, on loopback or at its own address."""
     engine = attempt.program.engine
-    if engine is None or not engine.container.engine_first or destination == _DOCKER_DNS:
+    if engine is None or not engine.container.owns_port_53 or destination == _DOCKER_DNS:
         return False
     own = attempt.worker.table.sandboxes.of(engine.container)
     return is_loopback(destination) or (own is not None and own.attachment(destination) is not None)
