@@ -175,7 +175,7 @@ def test_a_container_that_comes_over_the_engines_network_has_its_identity(
 
 def hold(docker: Machine, container: str, host: str) -> None:
     """Open a connection. When it ends, the container has the file /tmp/ended."""
-    script = f"rm -f /tmp/ended; (echo; sleep inf) | (nc {host} 8 >/tmp/held; : >/tmp/ended)"
+    script = f"rm -f /tmp/ended; (echo x; sleep inf) | (nc {host} 8 >/tmp/held; : >/tmp/ended)"
     docker.sh(f"docker exec -d {container} sh -c '{script}'")
     docker.until(f"docker exec {container} grep . /tmp/held")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from appswitch.container.wishes import Wishes
+from appswitch.container.wishes import Wishes, is_name
 from appswitch.model import engine_tags, policy
 from appswitch.model.address import unpack
 from appswitch.model.container import Container
@@ -13,6 +13,7 @@ from appswitch.model.identity import Identity, Refusal, check_address, check_nam
 
 #: What the hostname leads to in a container that has no address of its own.
 _OWN_LOOPBACK = "127.0.1.1"
+_DEFAULT_BRIDGES = {"bridge", "podman"}
 
 Running = Sequence[tuple[Identity, Container]]
 
@@ -50,8 +51,14 @@ def place(wishes: Wishes, found: Container, running: Running) -> Placement:
         if who.name != check_name(request["name"]):
             request["ip"] = unpack(who.vip)
         container = container._replace(private=first.private, attachments=first.attachments or found.attachments)
-    if not wishes.name_given:
-        _check_name_is_free(request, container, running)
+    elif _keeps_flat_name(request, container, running):
+        request["name"], container = container.alias, container._replace(alias="")
+    if not wishes.name_given and (other := _rival(request, container, running)) is not None:
+        remedy = "" if container.access else ". `appswitch container install --names scoped` keeps them apart"
+        raise Refusal(
+            f"the name {check_name(request['name'])!r} is in use by {other.owner or 'another container'}: give "
+            f"appswitch.name, the same to share its clients or another, or a appswitch.tag.group of its own{remedy}"
+        )
     return Placement(request, container)
 
 
@@ -61,16 +68,22 @@ def _access(wishes: Wishes) -> str:
     return engine_tags.PUBLIC if wishes.name_given or wishes.request["ip"] else engine_tags.MEMBERS
 
 
-def _check_name_is_free(request: dict[str, Any], container: Container, running: Running) -> None:
-    """Raises Refusal if it would join another's service by chance."""
+def _keeps_flat_name(request: dict[str, Any], container: Container, running: Running) -> bool:
+    """The default bridge belongs to no project, so a service there has its bare name unless another has taken it."""
+    networks = {each.network for each in container.attachments}
+    if not (container.alias and networks and networks <= _DEFAULT_BRIDGES and is_name(container.alias)):
+        return False
+    has_replica = any(who.name == check_name(request["name"]) for who, _ in running)
+    return not has_replica and _rival(request | {"name": container.alias}, container, running) is None
+
+
+def _rival(request: dict[str, Any], container: Container, running: Running) -> Container | None:
+    """A container whose service it would join by chance."""
     name, tags = check_name(request["name"]), check_tags(request["tags"])
     for who, other in running:
         if other.owner != container.owner and who.name == name and policy.check(tags, who.tags).allowed:
-            remedy = "" if container.access else ". `appswitch container install --names scoped` keeps them apart"
-            raise Refusal(
-                f"the name {name!r} is in use by {other.owner or 'another container'}: give appswitch.name, "
-                f"the same to share its clients or another, or a appswitch.tag.group of its own{remedy}"
-            )
+            return other
+    return None
 
 
 def hostname_address(container: Container, vip: str) -> str:

@@ -20,7 +20,6 @@ _PREFIX, _TAG = "appswitch.", "tag."
 _LABELS = {field.option: field for field in FIELDS if field not in (ProgramSpec.tags, ProgramSpec.hostname)}
 _KEYS = (*_LABELS, "ports", "drain")
 _PORTS_MOST = 2048
-#: Characters of a name that leave room for a project's.
 _MAX_UNSCOPED = 136
 #: Seconds that open connections are given before a container gets its stop signal; and the most.
 _DRAIN, _DRAIN_MOST = 2.0, 60.0
@@ -97,11 +96,12 @@ def _scope(facts: Facts) -> tuple[str, list[str]]:
         namespace, _, pod = facts.owner.removeprefix(POD).partition("/")
         return f"{as_label(pod)}.{as_label(namespace)}.pod", [f"{engine_tags.NAMESPACE}={namespace}"]
     tags = [f"{engine_tags.PROJECT}={facts.project}"] if facts.project else []
-    name = facts.name if _is_name(facts.name) else as_label(facts.name)
+    name = facts.name if is_name(facts.name) else as_label(facts.name)
     return (f"{name}.{as_label(facts.project)}" if facts.owner and facts.project else name), tags
 
 
-def _is_name(text: str) -> bool:
+def is_name(text: str) -> bool:
+    """Whether it is a valid name that leaves room for a project's."""
     try:
         return len(check_name(text)) <= _MAX_UNSCOPED
     except Refusal:

@@ -139,9 +139,11 @@ class Sandboxes:
             self._follow(table, entry, found)
         table.sandboxes.put(id_, _record(id_, members))
         if removed := had - {each.address for each in found}:
-            self._cut(members, removed)
+            self._context.loop.call_later(0, partial(self._cut, id_, removed))  # no fork while the table is open
 
-    def _cut(self, members: list[Entry], removed: set[str]) -> None:
+    def _cut(self, id_: int, removed: set[str]) -> None:
+        if not (members := self._members(id_)):
+            return
         work = partial(disconnect.cut, View(self._context.run_dir, 0, [], 0, 0, members), set(map(pack, removed)))
         try:
             self._context.forks.spawn("appswitch-cut", work, [entry.diags.queries for entry in members])
