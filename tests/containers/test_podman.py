@@ -51,9 +51,9 @@ def test_an_exec_has_nothing_of_what_was_lent(machine: Machine, run: str) -> Non
 def test_privileged(machine: Machine, run: str) -> None:
     """Here, because Docker 20.10 runs no such container on a machine whose root lacks a capability."""
     plain = machine.sh(f"{run} --runtime runc --rm --privileged {BOX} probe rights 0")
-    ours = machine.sh(f"{run} --rm --privileged {BOX} probe rights 0")
+    ours = machine.sh(f"{run} --rm --privileged {BOX} probe rights 0 2>/dev/null")
     assert ours == plain
-    assert machine.sh(f"{run} --rm --privileged {GROUP}=1 {BOX} wget -qO- http://web/") == "hello"
+    assert machine.sh(f"{run} --rm --privileged {GROUP}=1 {BOX} wget -qO- http://web/ 2>/dev/null") == "hello"
 
 
 def test_preserved_descriptors_keep_their_numbers(machine: Machine, run: str) -> None:
