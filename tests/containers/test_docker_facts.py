@@ -14,7 +14,7 @@ SOURCES = ("api", "database")
 @pytest.fixture(scope="module")
 def docker(machine: Machine) -> Machine:
     """`many` is on four networks. One was internal in an earlier life."""
-    dockerd.set_up(machine, {"icc": False})
+    dockerd.set_up(machine, {"icc": False, "bip": "10.6.0.1/24", "fixed-cidr": "10.6.0.128/25"})
     machine.sh(
         "docker network create --internal --subnet 10.9.0.0/24 again; docker network rm again; "
         "docker network create --subnet 10.9.0.0/24 again; "
@@ -76,4 +76,4 @@ def test_networks_are_known_while_dockerd_starts_containers_and_serves_no_api(do
     dockerd.stop(docker)
     docker.wait_service("early", 0)
     dockerd.start(docker)
-    assert "engine.network=again" in docker.wait_service("early")[0]["tags"]
+    assert "engine.network=again" in docker.wait_service("early")[0]["engine_tags"]

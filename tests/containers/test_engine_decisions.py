@@ -126,7 +126,7 @@ def test_a_damaged_database_is_an_error(tmp_path: Path, data: bytes) -> None:
 
 
 def network(name: str = "a", driver: str = "bridge", **options: str) -> Network:
-    return Network("id", name, driver, ["10.1.0.0/24"], False, options)
+    return Network("id", name, driver, [ADDRESS.subnet], False, options)
 
 
 @pytest.mark.parametrize(

@@ -98,7 +98,7 @@ def test_docker(machine: Machine) -> None:
 
 def test_docker_in_bridge_mode(machine: Machine) -> None:
     run(machine, "blog")
-    [row] = machine.wait_service("blog")
-    assert "engine.network=nomad" in row["tags"]
     assert machine.until("appswitch run -- curl -sf http://blog/") == "blog"
     assert machine.until(f"curl -sf http://{HOST}:8081/") == "blog"
+    [row] = [row for row in machine.ask("ps") if row["name"] == "blog"]
+    assert "engine.network=nomad" in row["engine_tags"]

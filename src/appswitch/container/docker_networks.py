@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 import json
 import socket
 from collections.abc import Mapping
@@ -22,7 +23,7 @@ class Network(NamedTuple):
     id: str
     name: str
     driver: str
-    subnets: list[str]
+    subnets: list[ipaddress.IPv4Network | ipaddress.IPv6Network]
     internal: bool
     options: Mapping[str, str]
 
@@ -65,13 +66,14 @@ def _get(path: str) -> Any:
 
 
 def _from_api(network: Any) -> Network:
-    subnets = [each.get("Subnet", "") for each in network["IPAM"].get("Config") or ()]
+    pools = filter(None, (each.get("Subnet") for each in network["IPAM"].get("Config") or ()))
+    subnets = [ipaddress.ip_network(pool, strict=False) for pool in pools]  # that of --bip may have host bits
     options = network.get("Options") or {}
     return Network(network["Id"], network["Name"], network["Driver"], subnets, network["Internal"], options)
 
 
 def _from_database(record: Any) -> Network:
     pools = [each for key in ("ipamV4Info", "ipamV6Info") for each in json.loads(record.get(key) or "[]")]
-    subnets = [json.loads(each["IPAMData"])["Pool"] for each in pools]
+    subnets = [ipaddress.ip_network(json.loads(each["IPAMData"])["Pool"], strict=False) for each in pools]
     options = (record.get("generic") or {}).get("com.docker.network.generic") or {}
     return Network(record["id"], record["name"], record["networkType"], subnets, record["internal"], options)

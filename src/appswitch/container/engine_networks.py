@@ -25,7 +25,7 @@ def describe(facts: Facts, pid: int, found: Sequence[Attachment]) -> list[Attach
         if not networks:
             return list(found)
         # Otherwise someone else has connected it, as Nomad does.
-        if any(str(each.subnet) in network.subnets for each in found for network in networks):
+        if any(each.subnet.overlaps(subnet) for each in found for network in networks for subnet in network.subnets):
             return [on_docker(each, networks) for each in found]
     try:
         ports = bridges.ports(pid)
@@ -36,7 +36,7 @@ def describe(facts: Facts, pid: int, found: Sequence[Attachment]) -> list[Attach
 
 
 def on_docker(attachment: Attachment, networks: Sequence[docker_networks.Network]) -> Attachment:
-    matches = [network for network in networks if str(attachment.subnet) in network.subnets]
+    matches = [network for network in networks if attachment.subnet in network.subnets]
     if len(matches) != 1:
         return attachment._replace(internal=any(network.internal for network in matches))
     (network,) = matches
