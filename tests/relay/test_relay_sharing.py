@@ -36,6 +36,10 @@ class Standing:
     def __init__(self, name: str, route: socket.socket) -> None:
         self.name, self.route = name, route
         self.identity, self.diag, self.id = SimpleNamespace(vip=VIP), object(), name
+        self.sandbox, self.engine_addresses, self.engine_first = 0, (), False
+
+    def shares(self, other: object, destination: bytes) -> bool:
+        return True
 
 
 def program(sockets: ExitStack, name: str) -> Program:

@@ -111,6 +111,12 @@ class BoundPorts:
         if program in self._named:
             self._read(program)
 
+    def catch_up(self, program: Program) -> None:
+        """Take note of its latest bind(2) now."""
+        self._on_message(0)
+        if program in self._due:
+            self._read(program)
+
     def close(self) -> None:
         """Take no more messages; the rows stay, for the relay after this one."""
         self._poller.forget(self._socket.fileno())

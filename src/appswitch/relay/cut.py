@@ -6,8 +6,10 @@ import select
 
 from appswitch.dns.forward import Poller
 from appswitch.model.access import Access
+from appswitch.model.engine_tags import separation
 from appswitch.model.identity import Tags
 from appswitch.model.party import Party
+from appswitch.model.sandbox import Sandbox
 from appswitch.model.service import UDP
 from appswitch.relay.flows import Flow, Flows
 from appswitch.relay.host_socket import OtherHost
@@ -45,7 +47,26 @@ class Cuts:
             if not away.row or (row := self._table.service(away.row)) is None:
                 return judged_elsewhere
             server = access.party(row)
-        return access.verdict(_party(access, client), _party(access, server), port, UDP).allowed
+        ends = self._party(access, client), self._party(access, server)
+        return access.verdict(*ends, port, UDP, routed=flow.routed).allowed
+
+    def _party(self, access: Access, side: Program | Sandbox | Party) -> Party:
+        if isinstance(side, Sandbox):
+            side = self._table.sandboxes.get(side.id, side.host) or side
+        return _party(access, side)
+
+    def separate(self, program: Program) -> None:
+        """Its engine's networks have changed: forget the conversations at virtual IPs that they no longer allow."""
+        access = self._table.policy.access()
+        for flow in {hop.flow for hop in self._flows.hops(program.id).values() if not hop.flow.routed}:
+            if flow.allowed is None:  # only the server's host knows both sides; the next datagram asks it again
+                apart = isinstance(flow.peer, OtherHost) and bool(flow.peer.host)
+            else:
+                client, server = (_party(access, side) for side in flow.allowed[:2])
+                applies = not (client.outside or server.outside or client.address == server.address)
+                apart = applies and separation(client.tags, server.tags) is not None
+            if apart:
+                self._flows.drop(flow)
 
 
 def retag(flows: Flows, program: Program, tags: Tags) -> None:
@@ -55,7 +76,9 @@ def retag(flows: Flows, program: Program, tags: Tags) -> None:
             away.tags, away.party, away.retagged = tags, away.party._replace(tags=tags), True
 
 
-def _party(access: Access, side: Program | Party) -> Party:
+def _party(access: Access, side: Program | Sandbox | Party) -> Party:
+    if isinstance(side, Sandbox):
+        return side.party(access)
     if isinstance(side, Party):
         return side
     assert side.identity is not None

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from appswitch.dns.forward import Poller, Stats
 from appswitch.header.datagram import ANSWER, DATA, Datagram
 from appswitch.linux.routes import is_routed
-from appswitch.model import balance
+from appswitch.model import balance, engine_tags
 from appswitch.model.address import is_any, is_link_local, is_loopback, is_multicast
 from appswitch.model.affinity import must_leave, undrained
 from appswitch.model.egress import OUTSIDE, Nobody, Outside, Virtual, leave
@@ -24,6 +24,7 @@ from appswitch.model.identity import Tags, behind
 from appswitch.model.node import Node
 from appswitch.model.party import outsider
 from appswitch.model.resolve import Audited, Decision, Deny, Egress, Reach, Refuse, resolve, where
+from appswitch.model.sandbox import way_out
 from appswitch.model.service import UDP, Place, Service
 from appswitch.relay import packets
 from appswitch.relay.affinity import Affinity
@@ -45,6 +46,7 @@ from appswitch.relay.program import Program, Write
 from appswitch.relay.readdress import complaint, readdressed
 from appswitch.relay.recording import Recording
 from appswitch.relay.remote_conversations import ASKED, DENIED, RemoteConversations
+from appswitch.relay.sandbox_conversations import SandboxConversations
 from appswitch.relay.who_listens import ABOUT_TCP, ListenerQuestions
 from appswitch.relay.who_takes import Question, TakerQuestions
 from appswitch.table.outcomes import Outcomes
@@ -87,7 +89,10 @@ class Datagrams:
         self._listening = ListenerQuestions(self._hosts, table, stats)
         self._cuts = Cuts(poller, table, self._flows)
         self._loopback = Loopback(run_dir)
-        self._engine_ports = EnginePorts(poller, self._outcomes, self._flows, write, self._is_virtual)
+        self._virtual = Virtual(virtual_range, is_routed)
+        self._engine_ports = EnginePorts(
+            poller, table, self._outcomes, self._flows, write, self._virtual, self._egress.release
+        )
         self._bound = BoundPorts(
             poller,
             table,
@@ -102,12 +107,14 @@ class Datagrams:
         self._health = HealthWatch(poller, table, self._flows, self._offload, self._programs)
         self._under: dict[bytes, list[Program]] = {}
         self._bursts: dict[int, Burst] = {}
-        self._virtual = Virtual(virtual_range, is_routed)
         self.neighbours = Neighbours(table, self._virtual, self._outcomes)
         self._hosts.renewed = self._place
         self._turns: dict[tuple[bytes, int], int] = {}
         self._random = random.Random()
         self._local = Local(self._flows, self._loopback, self._offload, stats, self._random)
+        self._sandboxes = SandboxConversations(
+            poller, table, self._flows, self._local, self._loopback, self._outcomes, self._recording, self._directly
+        )
         self._remote = RemoteConversations(
             self._flows,
             self._hosts,
@@ -140,9 +147,6 @@ class Datagrams:
                 if self.gateways.is_stale(program.id, flow.peer.destination, flow.peer.life):
                     self._flows.drop(flow)
 
-    def _is_virtual(self, address: bytes) -> bool:
-        return address in self._virtual or self._table.lookup(address, 0, UDP)[1]
-
     def _told(self, said: Datagram, now: float) -> None:
         if len(said.payload) == ABOUT_TCP + 1:
             self._listening.told(said)
@@ -167,6 +171,7 @@ class Datagrams:
             self._bursts[program.id] = Burst(
                 program, self._flows.hops(program.id), self._remote, self._stats, self._offload.noted
             )
+            self._sandboxes.attach(program)
             self._loopback.attach(program)
             self._bound.attach(program)
             self._offload.attach(program)
@@ -174,15 +179,19 @@ class Datagrams:
 
     def retag(self, program: Program, tags: Tags) -> None:
         if program.identity is not None:
+            changed = {key for key, _ in set(tags) ^ set(program.identity.tags)}
             program.identity = replace(program.identity, tags=tags)
             self._bound.renew(program)
             retag(self._flows, program, tags)
+            if changed & {engine_tags.NETWORK, engine_tags.ACCESS}:
+                self._cuts.separate(program)
 
     def detach(self, program: Program) -> None:
         """It has ended: nobody is held to it. Before its descriptors are closed."""
         self._bound.detach(program)
         self._engine_ports.follow(program, ())
         self._loopback.detach(program)
+        self._sandboxes.detach(program)
         self._asking.leave(program)
         self._bursts.pop(program.id, None)
         self._programs.pop(program.id, None)
@@ -200,6 +209,7 @@ class Datagrams:
         """Close the host's sockets."""
         self._egress.close()
         self._cuts.close()
+        self._sandboxes.close()
         self._health.close()
         self._bound.close()
         self._hosts.close()
@@ -356,10 +366,17 @@ class Datagrams:
                 self.affinity.pin(hop.flow, program, key, row.host, row.instance)
                 return hop
         outcome: Decision | Outside | Nobody = decision
+        by_engine = False
         if isinstance(decision, Egress):
-            access = self._table.policy.access()
+            sandbox = self._table.sandboxes.of(program.container)
+            if (target := self._table.sandboxes.at(destination, sandbox)) is not None:
+                found = self._sandboxes.begin(program, packet, key, sandbox, target, now)
+                return self._deny(program, packet, key, found, now) if isinstance(found, Deny) else found
+            access, virtual = self._table.policy.access(), destination in self._virtual
+            by_engine = way_out(program.container, sandbox, destination, egress=program.egress, virtual=virtual)
             verdict = access.verdict(access.party(who), outsider(destination), port, UDP)
-            outcome = leave(destination, self._virtual, denied=not program.may_leave, verdict=verdict)
+            denied = not (program.may_leave or by_engine)
+            outcome = leave(destination, () if by_engine else self._virtual, denied=denied, verdict=verdict)
         if isinstance(outcome, Deny):
             return self._deny(program, packet, key, outcome, now)
         if isinstance(outcome, Refuse) and vip != who.vip:
@@ -369,7 +386,9 @@ class Datagrams:
         here = is_loopback(destination) or is_any(destination) or is_multicast(destination)
         if isinstance(outcome, Outside) and not here:
             self._outcomes.audit(verdict, access.party(who), program.id, OUTSIDE, (destination, port))
-            hop = (self._by_gateway if program.by_gateway else self._egress.begin)(program, packet, key, now)
+            hop = (self._by_gateway if program.by_gateway and not by_engine else self._directly)(
+                program, packet, key, now
+            )
             if hop is not None:
                 hop.flow.allowed = program, outsider(destination), port
                 if not isinstance(hop.to, _Refused):
@@ -392,6 +411,15 @@ class Datagrams:
                     self._open(client, question, back, now)
                     return self._flows.find(server.id, key, now)
         return None
+
+    def _directly(self, program: Program, packet: Packet, key: bytes, now: float) -> Hop | None:
+        """By the host's network, or by a container's engine's: there from the very port that it has bound."""
+        if program.sandbox:
+            self._bound.catch_up(program)
+            if (hop := self._engine_ports.begin(program, packet, key, now)) is not None:
+                self._stats.add("egress")
+                return hop
+        return self._egress.begin(program, packet, key, now)
 
     def _by_gateway(self, program: Program, packet: Packet, key: bytes, now: float) -> Hop:
         who, destination = program.identity, packets.stored(packet.destination)
@@ -416,9 +444,16 @@ class Datagrams:
         here = [
             other.row(port, shown)
             for other in self._under.get(vip, ())[:ASKED]
-            if other.takes(source, source_port, other.local(shown), port)
+            if (vip != who.vip or program.shares(other, shown))
+            and other.takes(source, source_port, other.local(shown), port)
         ]
         rows, known = self._table.lookup(vip, port, UDP, client=who, more=here)
+        if vip == who.vip:
+            rows = [
+                row
+                for row in rows
+                if not row.remote or self._table.sandboxes.visible(who, program.container, [row], shown)
+            ]
         return [row for row in rows if not row.cookie and (not row.remote or (row.epoch and row.real[0]))], known
 
     def _program(self, row: Service) -> Program | None:

@@ -125,6 +125,12 @@ class EgressConversations:
         for flow in _flows(outlet):
             self._flows.drop(flow)
 
+    def release(self, sandbox: int, port: int) -> None:
+        """Close the sockets that have this port in a sandbox's namespace."""
+        for outlet in self._egress_sockets.all():
+            if sandbox and outlet.program.sandbox == sandbox and outlet.sock.getsockname()[1] == port:
+                self._silent(outlet)
+
     def close(self) -> None:
         """Close all of the host's sockets."""
         for outlet in self._egress_sockets.all():

@@ -84,6 +84,9 @@ class EgressSockets:
         assert program.identity is not None
         with program.outer_network():
             sock = _socket(len(source) == 4, program.identity.uid)
+        if program.sandbox:
+            with suppress(OSError):  # peers see the container's own port, unless the engine's namespace uses it
+                sock.bind(("", port))
         outlet = self._of[program.id][source, port] = EgressSocket(sock, program, source, port)
         self._open[outlet] = outlet.used
         self._poller.watch(sock.fileno(), select.EPOLLIN, lambda events: self._ready(outlet, events))

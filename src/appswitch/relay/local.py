@@ -45,11 +45,14 @@ class Local:
         flow = self._flows.begin(program.id, now)
         flow.allowed = program, server, asked
         there = self._flows.hops(server.id)
+        # A container's socket on 0.0.0.0 may answer from another address than the one that was asked.
+        usual = server.answers_from(destination) if own is None and server.engine_addresses else ()
+        others = [each for each in usual if each != destination]
 
         # Another program of the same virtual IP may talk to this one from this very port: as in a translator.
         def taken(shown: int) -> bool:
-            back = _back(Change(source, shown, destination, port))
-            return back in there or (server is program and back == key)
+            backs = (_back(Change(source, shown, each, port)) for each in (destination, *others))
+            return any(back in there or (server is program and back == key) for back in backs)
 
         if own is not None and server is not program:
             shown_port = self._loopback.shown(program, source_port, server, source, taken)
@@ -57,7 +60,10 @@ class Local:
             shown_port = free_port(source_port, taken, self._random)
         change = Change(source, shown_port, destination, port)
         hop = self._lead(flow, program, packet, key, server, change, answers=True)
-        if own is not None:
+        for each in others:
+            reverse = Change(packet.destination, asked, packet.source, source_port)
+            self._flows.lead(flow, server.id, _back(change._replace(destination=each)), program, reverse, answers=True)
+        if own is not None or others:
             flow.due = 0
         return hop
 
@@ -67,7 +73,7 @@ class Local:
         client: Program = beside.to
         seen = beside.change or Change(packet.source, source_port, packet.destination, asked)
         flow = self._flows.begin(program.id, now)
-        flow.allowed = beside.flow.allowed
+        flow.allowed, flow.routed = beside.flow.allowed, beside.flow.routed
         there = self._flows.hops(client.id)
 
         def change(shown: int) -> Change:

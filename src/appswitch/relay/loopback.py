@@ -3,6 +3,8 @@
 `loopback_rules` decides, this acts. Rules are set when a program comes or goes, and when ports are bound or given up; a
 program that is alone has none. A worker announces a bind(2), so that they stand before it returns. What they lead out
 comes here as any other datagram; more than should (a rule that is not gone yet) is given back.
+
+A container's loopback belongs to its sandbox: see `Program.shares`.
 """
 
 from __future__ import annotations
@@ -169,18 +171,41 @@ class Loopback:
         assert program.identity is not None
         vip = program.identity.vip
         announced = (Socket(ANY, port, True) for port in self._announced.get(program, ()))
-        found = loopback_rules.places(vip, (*self._sockets[program], *announced))
+        sockets = (*self._sockets[program], *announced)
+        found = loopback_rules.places(vip, sockets, _engine_addresses(program), dns=program.engine_first)
         if found != self._taken[vip][program]:
             self._taken[vip][program] = found
             self._renew(vip)
 
     def _renew(self, vip: bytes) -> None:
         """Set what has changed. Where that cannot be done, the program is left out, and the others' are set anew."""
-        while failed := self._set(loopback_rules.plan(vip, self._taken.get(vip, {}))):
+        while failed := self._set(self._plan(vip)):
             for program, error in failed:
                 rules = self._rules[program]
                 self._leave(program)
                 self._put_off(program, rules, error)
+
+    def _plan(self, vip: bytes) -> dict[Program, frozenset[Rule]]:
+        """Each sandbox is planned by itself, with one stand-in for whatever it reaches of the others."""
+        taken = self._taken.get(vip, {})
+        sandboxes: defaultdict[int, dict[Program | None, frozenset[Place]]] = defaultdict(dict)
+        for program, places in taken.items():
+            sandboxes[program.sandbox][program] = places
+        found: dict[Program, frozenset[Rule]] = {}
+        for id_, members in sandboxes.items():
+            first = next(iter(members))
+            assert first is not None
+            if len(sandboxes) > 1:
+                members[None] = frozenset(
+                    place
+                    for other, places in taken.items()
+                    if other.sandbox != id_
+                    for place in places
+                    if place.destination in loopback_rules.meant(vip) and first.shares(other, place.destination)
+                )
+            planned = loopback_rules.plan(vip, members, _engine_addresses(first))
+            found |= {program: rules for program, rules in planned.items() if program is not None}
+        return found
 
     def _put_off(self, program: Program, rules: Rules, error: OSError) -> None:
         """What it has been left out for may pass, if it is not its owner's doing."""
@@ -276,12 +301,12 @@ class Loopback:
         vip, source = program.identity.vip, packets.packed(shown)
 
         def takes(other: Program) -> bool:
-            return other.takes(source, source_port, other.local(shown), port)
+            return program.shares(other, shown) and other.takes(source, source_port, other.local(shown), port)
 
         if takes(program):
             return [program.row(port, shown)], port
         place = Place(shown, port)
-        asked = [other for other, taken in self._taken[vip].items() if place in taken]
+        asked = [other for other, taken in self._taken[vip].items() if place in taken and program.shares(other, shown)]
         client = self._shown[vip].client(port) if vip in self._shown else None
         if not asked and client is not None:
             asked, port = [client[0]], client[1]
@@ -300,3 +325,7 @@ class Loopback:
             return port
         bound = {place.port for found in self._taken[vip].values() for place in found if place.port in SHOWN}
         return self._shown[vip].port(program, port, bound)
+
+
+def _engine_addresses(program: Program) -> list[bytes]:
+    return [packets.stored(address) for address in program.engine_addresses]

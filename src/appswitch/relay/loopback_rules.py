@@ -42,18 +42,23 @@ class Place(NamedTuple):
     port: int
 
 
-def meant(vip: bytes) -> tuple[bytes, bytes]:
-    """The addresses that mean the programs of a virtual IP. Not ::1: the kernel lets it pass no device."""
-    return LOOPBACK4, vip
+def meant(vip: bytes, more: Iterable[bytes] = ()) -> tuple[bytes, ...]:
+    """The addresses that mean the programs of a virtual IP. Not ::1: the kernel lets it pass no device.
+
+    `more`: a container's addresses on its engine's networks.
+    """
+    return LOOPBACK4, vip, *more
 
 
-def places(vip: bytes, sockets: Iterable[Socket]) -> frozenset[Place]:
-    """Where a program with these sockets takes datagrams: at `PORTS` at most, the lowest."""
+def places(
+    vip: bytes, sockets: Iterable[Socket], more: Collection[bytes] = (), *, dns: bool = False
+) -> frozenset[Place]:
+    """Where a program with these sockets takes datagrams: at `PORTS` at most, the lowest. `dns`: also at port 53."""
     found = {
         Place(destination, sock.port)
         for sock in sockets
-        if sock.port != _DNS_PORT
-        for destination in meant(vip)
+        if dns or sock.port != _DNS_PORT
+        for destination in meant(vip, more)
         if _takes(sock, destination)
     }
     if len(found) > PORTS:
@@ -71,7 +76,9 @@ def _takes(sock: Socket, destination: bytes) -> bool:
     return sock.dual or is_v4(sock.address) == is_v4(destination)
 
 
-def plan(vip: bytes, taken: Mapping[Owner, Collection[Place]]) -> dict[Owner, frozenset[Rule]]:
+def plan(
+    vip: bytes, taken: Mapping[Owner, Collection[Place]], more: Iterable[bytes] = ()
+) -> dict[Owner, frozenset[Rule]]:
     """The rules of each program of a virtual IP, by where each takes datagrams. None for one that is alone.
 
     As many as there may be: those of low ports come first.
@@ -79,7 +86,7 @@ def plan(vip: bytes, taken: Mapping[Owner, Collection[Place]]) -> dict[Owner, fr
     everywhere = frozenset().union(*taken.values())
     if len(taken) < 2 or not everywhere:
         return dict.fromkeys(taken, frozenset())
-    answers = [Rule(packets.packed(destination), SHOWN.start, SHOWN.stop - 1) for destination in meant(vip)]
+    answers = [Rule(packets.packed(destination), SHOWN.start, SHOWN.stop - 1) for destination in meant(vip, more)]
     most = MOST - len(answers)
     # Of more than its own and as many as there may be of the others', nobody needs any.
     needed = heapq.nsmallest(most + max(map(len, taken.values())), everywhere, key=_low_ports_first)

@@ -59,7 +59,7 @@ class Neighbours:
             verdict = access.verdict(access.party(who), server, port, protocol, routed=True)
             return address if verdict.allowed else Deny(verdict.rule, server.label, verdict.line)
         verdict = access.verdict(access.party(who), outsider(address), port, protocol)
-        if own is not None and program.engine_first and any(each.is_on_link(address) for each in own.attachments):
+        if sandbox.way_out(program.container, own, address, egress=program.egress, virtual=address in virtual):
             return address if verdict.allowed else Deny(verdict.rule, OUTSIDE, verdict.line)
         outcome = leave(address, virtual, denied=not program.may_leave, verdict=verdict)
         if isinstance(outcome, Outside | Nobody):

@@ -228,6 +228,11 @@ def udp(
     return _ip(source, destination, UDP, header[:6] + check.to_bytes(2, "big") + payload, traffic_class)
 
 
+def icmp(source: bytes, destination: bytes, message: bytes) -> bytes:
+    """The IPv4 packet with this ICMP message."""
+    return _ip(source, destination, ICMP, message)
+
+
 def halves(packet: bytes, identification: int) -> list[bytes]:
     """An IPv6 packet without extension headers as two fragments (RFC 8200, 4.5)."""
     body = packet[40:]

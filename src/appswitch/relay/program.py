@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import sys
+from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Protocol
 
@@ -14,8 +15,10 @@ from appswitch.linux.sockopt import SO_COOKIE
 from appswitch.linux.udp_diag import UdpDiag
 from appswitch.linux.vnet import FINISHED, Unfinished
 from appswitch.model.address import LOOPBACK4, is_v4
+from appswitch.model.container import Attachment
+from appswitch.model.engine_tags import separation
 from appswitch.model.service import UDP, Service, instance_number
-from appswitch.relay.packets import Whole
+from appswitch.relay.packets import Whole, packed, stored
 
 #: Source of IPv6 packets of a program without an IPv6 address, in its namespace alone (launch.namespace_setup).
 LINK_LOCAL = b"\xfe\x80" + bytes(13) + b"\1"
@@ -34,8 +37,10 @@ class Program:
         self.fd, self.kind = message.device, message.kind
         self.identity, self.container = message.identity, message.container
         self.engine_first = self.container is not None and self.container.engine_first
+        self.sandbox = 0 if self.container is None else self.container.sandbox
         self.expected = dict(message.expected)
         self.may_leave, self.by_gateway = message.egress != "deny", message.egress == "gateway"
+        self.egress = message.egress
         self.balance, self.weight, self.since = message.balance, message.weight, message.since
         #: Hops of datagrams whose first fragment has been seen, by addresses and identification; and what there is of
         #: them, for a hop to another host.
@@ -61,6 +66,7 @@ class Program:
             raise
         if self.identity is not None:
             self.addresses.add(self.identity.source4[12:])  # of an IPv6 identity: it is on the device, too
+        self.set_attachments(() if self.container is None else self.container.attachments)
         self.sockets = [sockets[fd] for fd in message.dns]
         self.dns_cookies = {
             int.from_bytes(sock.getsockopt(socket.SOL_SOCKET, SO_COOKIE, 8), sys.byteorder) for sock in self.sockets
@@ -69,6 +75,12 @@ class Program:
         self.engine = sockets.get(message.engine)
         self.route = sockets.get(message.route)
         self.diag = None if message.diag is None else UdpDiag(sockets[message.diag])
+
+    def set_attachments(self, attachments: Sequence[Attachment]) -> None:
+        """What a container's engine has given it now. Its sockets may still be bound to former addresses."""
+        self.attachments = tuple(attachments)
+        self.engine_addresses = tuple(_packed(each.address) for each in attachments)
+        self.addresses.update(self.engine_addresses)
 
     def close_netlink(self) -> None:
         """Close `diag`, `route` and `engine`."""
@@ -100,15 +112,47 @@ class Program:
         assert self.identity is not None
         if is_v4(address):
             return address[12:]
-        return LINK_LOCAL if is_v4(self.identity.vip) else address
+        return LINK_LOCAL if is_v4(self.identity.vip) and address not in self.engine_addresses else address
 
     def answers_from(self, address: bytes) -> tuple[bytes, ...]:
         """The sources of answers to datagrams for this (packed) address of its own, the usual one first.
 
-        Without an IPv4 virtual IP, its sockets on 0.0.0.0 send from 127.0.0.1 (launch.namespace_setup).
+        Without an IPv4 virtual IP, its sockets on 0.0.0.0 send from 127.0.0.1 (launch.namespace_setup). In a container
+        they send from the engine's address or from the virtual IP, whichever of them was asked.
         """
         assert self.identity is not None
-        return (LOOPBACK4[12:], address) if len(address) == 4 and not is_v4(self.identity.vip) else (address,)
+        if self.engine_first:
+            usual = [own for own in self.engine_addresses if len(own) == len(address)]
+            return tuple(dict.fromkeys([*usual, address]))
+        if len(address) == 4 and not is_v4(self.identity.vip):
+            return LOOPBACK4[12:], address
+        return (self._virtual_like(address), address) if address in self.engine_addresses else (address,)
+
+    def _virtual_like(self, address: bytes) -> bytes:
+        assert self.identity is not None
+        return self.local(self.identity.source_for(stored(address)))
+
+    def receives_at(self, source: bytes, source_port: int, asked: bytes, port: int) -> bytes:
+        """Where a datagram for an address of its engine's finds a socket: there, at its virtual IP, or nowhere."""
+        places = [asked] * (asked in self.engine_addresses) + [self._virtual_like(asked)]
+        return next((place for place in places if self.takes(source, source_port, place, port)), b"")
+
+    def shares(self, other: Program, destination: bytes) -> bool:
+        """Whether an address of its own (as the table keeps it) also means another program of its virtual IP.
+
+        As `Sandboxes.visible` has it for TCP.
+        """
+        assert self.identity is not None
+        assert other.identity is not None
+        ours, theirs = self.container, other.container
+        if self.sandbox == other.sandbox:
+            return True
+        if destination != self.identity.vip:
+            private = (ours is not None and ours.private) or (theirs is not None and theirs.private)
+            return not private and packed(destination) not in self.engine_addresses
+        if ours is None or not ours.private:
+            return True
+        return not ours.exclusive and separation(self.identity.tags, other.identity.tags) is None
 
     def takes(self, source: bytes, source_port: int, destination: bytes, port: int) -> bool:
         """Has it a socket for such a datagram (packed addresses)? Where that cannot be asked: yes, and it will tell."""

@@ -7,6 +7,7 @@ from appswitch.model.address import unpack
 from appswitch.model.flow import NO_LISTENER, NO_OWNER, Flow, reached
 from appswitch.model.policy import Verdict
 from appswitch.model.resolve import Deny, Reach, where
+from appswitch.model.sandbox import Routed
 from appswitch.model.service import UDP, Service
 from appswitch.relay.packets import Packet, Reason, stored
 from appswitch.relay.program import Program
@@ -28,6 +29,10 @@ class Recording:
     def left(self, program: Program, packet: Packet, verdict: Verdict) -> None:
         transport = "gateway" if program.by_gateway else "egress"
         self._recorder.add(self._flow(program, packet).judged(verdict, transport), self._began)
+
+    def routed(self, program: Program, packet: Packet, routed: Routed) -> None:
+        flow = self._flow(program, packet)._replace(service=routed.service)
+        self._recorder.add(flow.judged(routed.verdict, "egress"), self._began)
 
     def found(self, program: Program, packet: Packet, host: str, instance: int) -> None:
         """Another host was asked who takes it."""

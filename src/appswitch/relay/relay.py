@@ -30,6 +30,7 @@ from appswitch.model.address import pack
 from appswitch.relay import batches, packets, streams
 from appswitch.relay.datagrams import Datagrams
 from appswitch.relay.dns_queries import Deliver, DnsQueries
+from appswitch.relay.pings import Pings
 from appswitch.relay.program import Program
 from appswitch.relay.refusals import Refusals
 from appswitch.relay.resolver_file import ResolverFile
@@ -112,6 +113,7 @@ class Relay:
         gateways = self._datagrams.gateways if self._datagrams is not None and upstreams is None else None
         route = None if self._datagrams is None else self._datagrams.neighbours.route
         self._resolvers = Resolvers(self._loop, stats, of_host, gateways, route)
+        self._pings = None if route is None else Pings(self._loop, route, self._write)
         answer = partial(decide, domain=domain, virtual_range=virtual_range)
         self._queries = DnsQueries(self._loop, directory, table, self._resolvers, stats, answer)
         self._expiry = Timer(self._loop, self._expire)
@@ -207,6 +209,8 @@ class Relay:
         self._programs.pop(program.id, None)
         if self._datagrams is not None:
             self._datagrams.detach(program)
+        if self._pings is not None:
+            self._pings.detach(program)
         self._refusals.forget(program.id)
         self._drop_device(program)
         for sock in program.sockets:
@@ -261,7 +265,7 @@ class Relay:
         if not program.may_send_from(packet.source):
             self._stats.add("spoofed")
             return False
-        if packet.port == DNS_PORT and packet.protocol == packets.UDP:
+        if packet.port == DNS_PORT and packet.protocol == packets.UDP and not _is_own_server(program, packet):
             server, reply = packets.stored(packet.destination), partial(self._reply, program, packet)
             for query in packet.payloads:
                 self._queries.resolve(query, program.id, program, server, False, reply)
@@ -270,6 +274,8 @@ class Relay:
         elif self._datagrams is not None and program.identity is not None:
             if packet.protocol == packets.UDP:
                 return self._datagrams.carry(program, packet)
+            if self._pings is not None and self._pings.carry(program, packet):
+                return True
             if packet.protocol in (packets.ICMP, packets.ICMPV6):
                 self._datagrams.complain(program, packet)
         self._refuse(program, packet)
@@ -341,6 +347,11 @@ class Relay:
 
     def _resolve_stream(self, query: bytes, program: int, server: bytes | None, deliver: Deliver) -> None:
         self._queries.resolve(query, program, self._programs.get(program), server, True, deliver)
+
+
+def _is_own_server(program: Program, packet: packets.Packet) -> bool:
+    """A container with its engine's resolv.conf may serve DNS to its own execs."""
+    return program.engine_first and program.may_send_from(packet.destination)
 
 
 def _packet(kind: str, frame: bytes) -> packets.Packet | None:
