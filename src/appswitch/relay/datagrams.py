@@ -375,8 +375,7 @@ class Datagrams:
             access, virtual = self._table.policy.access(), destination in self._virtual
             by_engine = way_out(program.container, sandbox, destination, egress=program.egress, virtual=virtual)
             verdict = access.verdict(access.party(who), outsider(destination), port, UDP)
-            denied = not (program.may_leave or by_engine)
-            outcome = leave(destination, () if by_engine else self._virtual, denied=denied, verdict=verdict)
+            outcome = leave(destination, self._virtual, denied=not program.may_leave, verdict=verdict, engine=by_engine)
         if isinstance(outcome, Deny):
             return self._deny(program, packet, key, outcome, now)
         if isinstance(outcome, Refuse) and vip != who.vip:

@@ -6,7 +6,7 @@ import time
 
 from appswitch.model import sandbox
 from appswitch.model.address import is_loopback, is_v4, pack
-from appswitch.model.egress import OUTSIDE, Nobody, Outside, Virtual, leave
+from appswitch.model.egress import OUTSIDE, Outside, Virtual, leave
 from appswitch.model.party import outsider
 from appswitch.model.resolve import Deny
 from appswitch.relay.program import Program
@@ -59,9 +59,8 @@ class Neighbours:
             verdict = access.verdict(access.party(who), server, port, protocol, routed=True)
             return address if verdict.allowed else Deny(verdict.rule, server.label, verdict.line)
         verdict = access.verdict(access.party(who), outsider(address), port, protocol)
-        if sandbox.way_out(program.container, own, address, egress=program.egress, virtual=address in virtual):
-            return address if verdict.allowed else Deny(verdict.rule, OUTSIDE, verdict.line)
-        outcome = leave(address, virtual, denied=not program.may_leave, verdict=verdict)
-        if isinstance(outcome, Outside | Nobody):
-            return address if isinstance(outcome, Outside) and not program.by_gateway else None
-        return outcome
+        engine = sandbox.way_out(program.container, own, address, egress=program.egress, virtual=address in virtual)
+        outcome = leave(address, virtual, denied=not program.may_leave, verdict=verdict, engine=engine)
+        if isinstance(outcome, Deny):
+            return outcome
+        return address if isinstance(outcome, Outside) and (engine or not program.by_gateway) else None

@@ -8,6 +8,7 @@ import os
 import select
 import socket
 import sys
+import time
 
 
 def serve(port, address="0.0.0.0"):
@@ -43,6 +44,56 @@ def send_from(source, host, port):
     with socket.socket(type=socket.SOCK_DGRAM) as sock:
         sock.bind((source, 0))
         sock.sendto(source.encode(), (host, int(port)))
+
+
+def mirror(port, address="0.0.0.0"):
+    """Tell clients of UDP their address and port."""
+    with socket.socket(type=socket.SOCK_DGRAM) as sock:
+        sock.bind((address, int(port)))
+        while True:
+            peer = sock.recvfrom(100)[1]
+            sock.sendto(f"{peer[0]}:{peer[1]}".encode(), peer)
+
+
+def gossip(own_port, host, port):
+    """Ask from a bound socket that is not connected. Print the answer, and where it came from."""
+    with socket.socket(type=socket.SOCK_DGRAM) as sock:
+        sock.bind(("", int(own_port)))
+        sock.sendto(b"asked", (host, int(port)))
+        said, peer = sock.recvfrom(100)
+        print(said.decode(), peer[0])
+
+
+def converse(host, port):
+    """Keep one UDP conversation going, and print each change of its outcome."""
+    with socket.socket(type=socket.SOCK_DGRAM) as sock:
+        sock.settimeout(1)
+        sock.connect((host, int(port)))
+        last = None
+        while True:
+            try:
+                sock.send(b"asked")
+                outcome = sock.recv(100) and "answered"
+            except OSError as error:
+                outcome = errno.errorcode.get(error.errno, "silent")
+            if outcome != last:
+                print(last := outcome, flush=True)
+            time.sleep(0.05)
+
+
+def dig(name, server="127.0.0.11", protocol="udp"):
+    """Print the sorted addresses of a name, or `unknown`."""
+    labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
+    query = bytes.fromhex("1234 0100 0001 0000 0000 0000") + labels + bytes.fromhex("00 0001 0001")
+    with socket.socket(type=socket.SOCK_DGRAM if protocol == "udp" else socket.SOCK_STREAM) as sock:
+        sock.connect((server, 53))
+        sock.send(query if protocol == "udp" else len(query).to_bytes(2, "big") + query)
+        answer = sock.recv(4096)[0 if protocol == "udp" else 2 :]
+    found, at = [], len(query)
+    for _ in range(answer[7]):
+        at = at + 16 if answer[at] >= 0xC0 else answer.index(0, at) + 15
+        found.append(socket.inet_ntoa(answer[at - 4 : at]))
+    print(",".join(sorted(found)) or ("refused" if answer[3] & 15 == 5 else "unknown"))
 
 
 def low_port():
