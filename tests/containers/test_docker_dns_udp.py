@@ -62,7 +62,7 @@ def vip(docker: Machine, name: str) -> str:
 
 @contextmanager
 def denying(docker: Machine, client: str, server: str, more: str = "") -> Iterator[None]:
-    rule = f'[[rule]]\nfrom = {{ name = "{client}" }}\nto = {{ name = "{server}" }}\naction = "deny"\n{more}'
+    rule = f'[[rule]]\nfrom = {{ name = "{client}" }}\nto = {{ name = "{server}"{more} }}\naction = "deny"\n'
     (docker.folder / "deny.toml").write_text(rule)
     (docker.folder / "none.toml").write_text('default = "group"\n')
     docker.sh("appswitch policy apply --cut deny.toml")
@@ -155,5 +155,5 @@ def test_ping(docker: Machine) -> None:
     assert docker.sh(f"docker exec client sh -ec '{script}'").count("1 packets received") == 4
     with denying(docker, "client", "api"):
         docker.refusal(f"docker exec client ping -c1 -W1 {API}")
-    with denying(docker, "client", "api", "ports = [7]\n"):
+    with denying(docker, "client", "api", ", port = 7"):
         docker.sh(f"docker exec client ping -c1 -W60 {API}")

@@ -41,7 +41,7 @@ class Flow:
     `owner`: who began it; `keys`: under which it is found, by whose datagrams these are, the first one's first. `peer`:
     whatever the caller wants to know of its other end. `due`: datagrams until `offload` is told of it, 0 for never.
     `allowed`: the client, server and port that policy was asked about (`cut`). `pin`: see `affinity`. `checked`: the
-    table's version as of which its failing instance had no healthy replacement. `routed`: it goes to an engine's address.
+    table's version as of which its failing instance had no healthy replacement. `routed`: to an engine's address.
     """
 
     __slots__ = ("allowed", "checked", "due", "ends", "keys", "owner", "peer", "pin", "routed", "seen")
