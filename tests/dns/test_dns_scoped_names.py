@@ -10,7 +10,7 @@ from appswitch.model import engine_tags
 from appswitch.model.address import pack
 from appswitch.model.container import Attachment, Container
 from appswitch.model.identity import Claim, Identity, Tags
-from appswitch.model.sandbox import Sandbox, network_tags
+from appswitch.model.sandbox import Sandbox
 from appswitch.table import names
 from appswitch.table.store import Table
 
@@ -31,7 +31,7 @@ def start(table: Table, name: str, network: str, more: Tags = (), *, pod: bool =
     number = next(_numbers)
     alias, _, project = name.partition(".")
     vip, places = pack(f"100.64.1.{number}"), (Attachment(f"172.18.0.{number}", 16, network),)
-    tags = ((engine_tags.ACCESS, engine_tags.MEMBERS), *network_tags(places), *more)
+    tags = ((engine_tags.ACCESS, engine_tags.MEMBERS), (engine_tags.NETWORK, network), *more)
     tags += ((engine_tags.PROJECT, project),) if project and not pod else ()
     table.set_claims(vip, [Claim(name, vip, 0)])
     table.sandboxes.put(number, Sandbox(number, name, vip, tags, places, (), (alias,), plain=not more, pod=pod))

@@ -8,7 +8,7 @@ from appswitch.model import engine_tags
 from appswitch.model.container import Container
 from appswitch.model.identity import Identity, Tags
 from appswitch.model.policy import check
-from appswitch.model.sandbox import Sandbox, network_tags
+from appswitch.model.sandbox import Sandbox
 from appswitch.model.service import TCP
 from appswitch.table.store import Table
 
@@ -49,17 +49,20 @@ def overrides_engine(table: Table, name: str, client: Identity, container: Conta
     own = table.sandboxes.of(container)
     if found is None or own is None:
         return False
-    networks = set(network_tags(own.attachments))
     neighbours = [
         each
         for each in table.sandboxes.under(found.vip)
         if not (each.host or each.pod)
-        and networks.intersection(network_tags(each.attachments))
+        and _networks(own) & _networks(each)
         and engine_tags.separation(client.tags, each.tags) is None
     ]
     return bool(neighbours) and (
         not all(each.plain for each in neighbours) or any(claim.host for claim in table.claims(found.vip))
     )
+
+
+def _networks(sandbox: Sandbox) -> set[str]:
+    return {each.network for each in sandbox.attachments if each.network and not each.isolated}
 
 
 def _exact(table: Table, name: str, client: Identity, container: Container | None) -> Match | None:
