@@ -18,7 +18,8 @@ GROUP = "-l appswitch.tag.group=1"
 
 def service(name: str, alias: str, address: str, project: str = "shop") -> str:
     """The options that Compose would give."""
-    labels = f"-l com.docker.compose.project={project} -l com.docker.compose.service={alias}"
+    facts = f"project={project}", f"service={alias}", "config-hash=1"
+    labels = " ".join(f"-l com.docker.compose.{fact}" for fact in facts)
     return f"-d --name {name} {labels} --network {project} --network-alias {alias} --ip {address}"
 
 
