@@ -55,10 +55,10 @@ def mirror(port, address="0.0.0.0"):
             sock.sendto(f"{peer[0]}:{peer[1]}".encode(), peer)
 
 
-def gossip(own_port, host, port):
+def gossip(own_port, host, port, source=""):
     """Ask from a bound socket that is not connected. Print the answer, and where it came from."""
     with socket.socket(type=socket.SOCK_DGRAM) as sock:
-        sock.bind(("", int(own_port)))
+        sock.bind((source, int(own_port)))
         sock.sendto(b"asked", (host, int(port)))
         said, peer = sock.recvfrom(100)
         print(said.decode(), peer[0])
@@ -114,6 +114,24 @@ def resolver(address):
             question = query[12 : query.index(0, 12) + 5]
             record = bytes.fromhex("c00c 0001 0001 00000000 0004") + socket.inet_aton(peer[0])
             sock.sendto(query[:2] + bytes.fromhex("8180 0001 0001 0000 0000") + question + record, peer)
+
+
+def empty_resolver(address):
+    """A DNS server that knows no name, and does not answer for `silent`."""
+    with socket.socket(type=socket.SOCK_DGRAM) as sock:
+        sock.bind((address, 53))
+        while True:
+            query, peer = sock.recvfrom(512)
+            if b"silent" not in query:
+                sock.sendto(query[:2] + bytes.fromhex("8183") + query[4:], peer)
+
+
+def ping(host):
+    """Print who answers."""
+    with socket.socket(type=socket.SOCK_DGRAM, proto=socket.IPPROTO_ICMP) as sock:
+        sock.connect((host, 0))
+        sock.send(bytes.fromhex("0800 0000 0000 0001") + b"asked")
+        print(sock.recvfrom(100)[1][0])
 
 
 def look_up(name):
