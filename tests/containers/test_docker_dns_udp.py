@@ -107,10 +107,13 @@ def test_the_table_answers_what_the_engine_does_not_know_or_cannot_balance(docke
 
 
 def test_the_engines_answers_are_not_cached(docker: Machine) -> None:
-    assert probe(docker, "client", "dig runc") == [RUNC]
+    script = "probe dig runc; until test -e /tmp/again; do sleep 0.1; done; probe dig runc; echo end"
+    docker.sh(f"docker exec client sh -c '{script}' &>dig.out &")
+    docker.until("test -s dig.out")
     docker.sh(f"{PLAIN} {service('runc-2', 'runc', '10.91.0.99')} {BOX}")
     try:
-        assert probe(docker, "client", "dig runc") == [f"{RUNC},10.91.0.99"]
+        docker.sh("docker exec client touch /tmp/again")
+        assert docker.until("grep -B2 end dig.out").split() == [RUNC, f"{RUNC},10.91.0.99", "end"]
     finally:
         docker.sh("docker rm -f runc-2")
 
