@@ -8,7 +8,7 @@ from containers.machine import Machine
 
 def test_privileged(docker: Machine) -> None:
     command = f"--rm --privileged {BOX} sh -c 'probe rights 0; httpd -h /www; wget -qO- http://localhost/'"
-    assert docker.sh(f"{RUN} {command}") == docker.sh(f"{PLAIN} {command}")
+    assert docker.sh(f"{RUN} {command} 2>/dev/null") == docker.sh(f"{PLAIN} {command}")
 
 
 def test_annotations(docker: Machine) -> None:

@@ -1,4 +1,6 @@
-"""Docker with crun behind the runtime."""
+"""Docker with crun behind the runtime. Not for `make test-new-docker`: Debian 12's crun refuses newer OCI versions."""
+
+import pytest
 
 from containers import crun, dockerd
 from containers.dockerd import HTTPD, RUN
@@ -6,6 +8,7 @@ from containers.images import BOX
 from containers.machine import Machine
 
 
+@pytest.mark.slow
 def test_create_start_exec_and_kill(machine: Machine) -> None:
     dockerd.set_up(machine)
     crun.install(machine, "docker")
