@@ -75,7 +75,8 @@ def docker(hosts: Hosts) -> Iterator[Machine]:
             f"{RUN} -d --network front {service('shop', 'proxy')} {BOX}; "
             f"{RUN} -d --network back {service('shop', 'db')} --network-alias store {SERVE}; "
             f"{RUN.replace('run', 'create', 1)} --network front {service('shop', 'app')} {SERVE_AND_ECHO}; "
-            "docker network connect --alias app back shop-app-1; docker start shop-app-1; docker cp shop-app-1:/bin/probe ."
+            "docker network connect --alias app back shop-app-1; docker start shop-app-1; "
+            "docker cp shop-app-1:/bin/probe ."
         )
         machine.wait_service("db.shop", 2)
         machine.wait_service("app.shop", 3)
