@@ -1,12 +1,28 @@
 """The calls that a kubelet makes to containerd. Fields go by their numbers in the CRI's api.proto (runtime.v1)."""
 
+import json
+import shlex
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import Any, NamedTuple
 
+from containers import images
 from containers.images import BOX
 from containers.machine import Machine
+from support.program import wait_until
 
 Fields = dict[int, Any]
+
+_SETTINGS = """
+version = 2
+root = "/run/containerd-data"
+disabled_plugins = ["io.containerd.internal.v1.opt"]
+grpc = {{ address = "{folder}/cri.sock" }}
+[plugins."io.containerd.grpc.v1.cri"]
+sandbox_image = "{image}"
+restrict_oom_score_adj = true
+cni = {{ bin_dir = "/usr/lib/cni", conf_dir = "{folder}" }}
+"""
 
 
 def _varint(number: int) -> bytes:
@@ -76,11 +92,32 @@ class Kubelet:
         return Pod(id_, config, _decode(status[5])[1].decode())
 
     def start(self, pod: Pod, name: str, command: str = "sleep inf") -> str:
-        config = {1: {1: name}, 2: {1: BOX}, 3: command.split()}
+        config = {1: {1: name}, 2: {1: BOX}, 3: shlex.split(command), 7: {1: "/usr", 2: "/usr"}}
         id_ = self._call("CreateContainer", {1: pod.id, 2: config, 3: pod.config})[1].decode()
         self._call("StartContainer", {1: id_})
         return id_
 
     def exec(self, container: str, command: str) -> str:
-        said = self._call("ExecSync", {1: container, 2: command.split()})
+        said = self._call("ExecSync", {1: container, 2: shlex.split(command)})
         return (said.get(1, b"") + said.get(2, b"")).decode().strip()
+
+
+def set_up(machine: Machine, subnets: tuple[str, ...] = ("10.99.0.0/24",)) -> Kubelet:
+    """Start containerd with the runtime. Each pod gets an address of each subnet."""
+    folder = machine.folder
+    ranges = [[{"subnet": subnet}] for subnet in subnets]
+    bridge = {"type": "bridge", "isDefaultGateway": True, "ipam": {"type": "host-local", "ranges": ranges}}
+    (folder / "config.toml").write_text(_SETTINGS.format(folder=folder, image=BOX))
+    (folder / "pods.conflist").write_text(json.dumps({"cniVersion": "0.4.0", "name": "pods", "plugins": [bridge]}))
+    machine.install("containerd", "--config config.toml")
+    machine.sh("containerd -l warn -c config.toml &>containerd.log &")
+    machine.until("test -S cri.sock")
+    machine.sh(f"ctr -a cri.sock -n k8s.io images import {images.write(folder)}")
+    made = Kubelet(machine)
+    wait_until(made.has_image, machine.logs)
+    return made
+
+
+def endpoint(arguments: str) -> str:
+    """The command that runs src/endpoint.py in a container with the host's /usr."""
+    return f"python3 -IS -c {shlex.quote((Path(__file__).parent / 'src/endpoint.py').read_text())} {arguments}"

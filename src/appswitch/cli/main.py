@@ -42,6 +42,7 @@ COMMANDS = {
     "members": "the hosts of the cluster",
     "leave": "take the switch out of its cluster",
     "container": "add the runtime to Docker, Podman or containerd",
+    "kubernetes": "the node agent and the installer of the DaemonSet",
     "config": "settings, and where each comes from",
     "doctor": "what is wrong here, and how to mend it",
     "daemon": "run the switch as a unit of systemd",

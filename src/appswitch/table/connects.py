@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from appswitch.model import sandbox
+from appswitch.model import cluster_ip, sandbox
 from appswitch.model.access import Access
 from appswitch.model.container import Container
 from appswitch.model.identity import Identity
@@ -35,5 +35,10 @@ def decide(
             for row in filter(is_live, table.lookup(target.vip, port, client=client)[0])
             if sandboxes.owns(target, row)
         ]
-        return sandbox.resolve(client, own, target, (destination, port), TCP, rows, access), (vip, target.vip)
+        found = sandbox.resolve(client, own, target, (destination, port), TCP, rows, access)
+        if isinstance(found, sandbox.Routed) and sandbox.direct_source(client, own, target, destination):
+            found = cluster_ip.NoListener(found.service, found.verdict)
+        return found, (vip, target.vip)
+    elif not known and cluster_ip.applies_to(own) and (service := table.cluster_ips.get(destination, port)):
+        return service, (vip,)
     return resolve(client, destination, port, rows, known=known, access=access), (vip,)

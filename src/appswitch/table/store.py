@@ -25,6 +25,7 @@ from appswitch.model.service import TCP, Place, Service
 from appswitch.table import changes as watchers
 from appswitch.table import events, gateways
 from appswitch.table.claims import Claims, allowed, one_of_each_host
+from appswitch.table.cluster_ips import ClusterIps
 from appswitch.table.codec import (
     OWN,
     decode_service,
@@ -114,6 +115,7 @@ class Table:
             self._env, self._writer, self._generations, self.records, self._claims.own_name, make=make
         )
         self.sandboxes = Sandboxes(self._env, self._writer, self._generations, self.records, self.program, make=make)
+        self.cluster_ips = ClusterIps(self._env, self._writer, self._generations, make=make)
 
     def close(self) -> None:
         self._env.close()
@@ -177,6 +179,7 @@ class Table:
                 self._generations.database,
                 self.records.database,
                 self.sandboxes.database,
+                self.cluster_ips.database,
             )
             stats = [txn.stat(database) for database in (*own, *parts)]
         if sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats) >= last:

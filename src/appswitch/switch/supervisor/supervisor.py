@@ -52,6 +52,7 @@ from appswitch.switch.supervisor.gateway import GatewayLink
 from appswitch.switch.supervisor.host_files_watch import HostFiles
 from appswitch.switch.supervisor.isolation import Isolation
 from appswitch.switch.supervisor.keeper_link import KeeperLink
+from appswitch.switch.supervisor.node_agent import NodeAgent
 from appswitch.switch.supervisor.orphans import await_orphans
 from appswitch.switch.supervisor.policy import PolicyUpdates
 from appswitch.switch.supervisor.programs import Programs
@@ -104,6 +105,7 @@ class Supervisor:
         self._isolation = Isolation(self._workers, self._add_worker, self._registry, self._children)
         self._programs = Programs(context, self._cluster, self._isolation, self._shutdown)
         self._serve_runtime = partial(containers.serve_runtime, context, self._programs.sandboxes)
+        self._node_agent = NodeAgent(context, self._programs.sandboxes.set_pods)
         self._watchdog = Watchdog(self._loop, self._children, self._pending_of, self._programs.held_up)
         self._host_files = HostFiles(self._run_dir, self._registry, self._loop, self._forks)
         self._queries = QueryProcesses(self._control, self._view, self._forks)
@@ -176,6 +178,7 @@ class Supervisor:
         for child in (*filter(self._isolation.wanted, self._workers), self._relay):
             self._children.start(child)
         self._programs.enter_all()
+        self._node_agent.resume()
         self._start_gateway()
         self._draining.attend()
         self._control.open(socket.socket(fileno=kept["control"].fds[0]))
@@ -281,6 +284,8 @@ class Supervisor:
             self._control.reply(client, {"ok": True, "result": result})
         elif operation == "container":
             self._serve_runtime(client, message)
+        elif operation == "kubernetes":
+            self._node_agent.handle(client, message)
         elif operation == "drain":
             self._draining.handle(client, message)
         elif operation == "policy":

@@ -11,6 +11,7 @@ import errno
 import fcntl
 import json
 import os
+import random
 import socket
 from collections.abc import Sequence
 from functools import partial
@@ -19,13 +20,14 @@ from socket import AF_INET, AF_INET6, IPPROTO_TCP, SOL_SOCKET
 from appswitch.linux import sock_diag, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_ERROR
+from appswitch.model import cluster_ip
 from appswitch.model.address import is_loopback, is_v4, pack, unpack
 from appswitch.model.container import DOCKER_DNS
 from appswitch.model.egress import OUTSIDE, Nobody, Outside, leave
 from appswitch.model.flow import NO_OWNER, Flow
 from appswitch.model.gateway import ALL_DRAINED, NO_WAY_OUT
 from appswitch.model.party import outsider
-from appswitch.model.resolve import Audited, Deny, Reach, Refuse
+from appswitch.model.resolve import Audited, Decision, Deny, Reach, Refuse
 from appswitch.model.sandbox import Routed, way_out
 from appswitch.model.service import Service
 from appswitch.model.states import STALLED
@@ -222,6 +224,17 @@ def _go(attempt: Attempt, destination: bytes, port: int) -> None:
         _ask_switch(attempt, destination, port)
         return
     decision = attempt.worker.decide(attempt.program, destination, port)
+    if not isinstance(decision, cluster_ip.ClusterIp):
+        _carry_out(attempt, destination, port, decision)
+    elif decision.endpoints:
+        first, decide = random.randrange(len(decision.endpoints)), partial(attempt.worker.decide, attempt.program)
+        attempt.cluster_ip, attempt.fallbacks = (destination, port), cluster_ip.choices(decision, first, decide)
+        _carry_out(attempt, *next(attempt.fallbacks))
+    else:
+        _refuse(attempt, destination, port, decision.name)
+
+
+def _carry_out(attempt: Attempt, destination: bytes, port: int, decision: Decision) -> None:
     if isinstance(decision, Audited):
         attempt.worker.flows.audit_reach(decision, attempt.program.number, port)
     if isinstance(decision, Reach):
@@ -290,6 +303,7 @@ def _leave(attempt: Attempt, destination: bytes, port: int) -> None:
 
 
 def _by_gateway(attempt: Attempt, destination: bytes, port: int, flow: Flow) -> None:
+    attempt.cluster_ip = None  # the gateway is asked for the address that the program sees
     if gateways := attempt.worker.gateways_for(attempt.program, destination):
         GatewayConnect(_in_background(attempt, destination, port), gateways, flow, attempt.began).start()
     elif attempt.worker.egress_gateways.all():
@@ -312,9 +326,10 @@ def _refuse_unless_new(attempt: Attempt, destination: bytes, port: int) -> None:
         _refuse(attempt, destination, port)
 
 
-def _refuse(attempt: Attempt, destination: bytes, port: int) -> None:
+def _refuse(attempt: Attempt, destination: bytes, port: int, service: str = "") -> None:
     attempt.worker.counters.add("refused")
-    attempt.record(attempt.flow(destination, port).refused())
+    flow = attempt.flow(destination, port).refused()
+    attempt.record(flow._replace(service=service) if service else flow)
     nobody = inside(attempt.family, _NOBODY_PORT, v4=is_v4(destination))
     code = attempt.connect_native(nobody) if attempt.is_native else errno.ECONNREFUSED
     if code == errno.EINPROGRESS:
@@ -376,6 +391,9 @@ def try_instances(attempt: Attempt, reach: Reach, ordered: Sequence[Service], no
         full_queue.wait(
             attempt, full, note, lambda: worker.handle(partial(connect, began=attempt.began), program, call)
         )
+    elif (fallback := next(attempt.fallbacks, None)) is not None:
+        attempt.row, attempt.to = None, 0
+        _carry_out(attempt, *fallback)
     elif code == errno.ECONNREFUSED:
         rest = worker.decide(attempt.program, reach.destination, port)
         # A listener that was closed a moment ago may have been nearer than another one of its program.

@@ -8,7 +8,7 @@ import errno
 import fcntl
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from socket import IPPROTO_TCP, SOL_SOCKET, TCP_INFO
 
@@ -18,6 +18,7 @@ from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_PROTOCOL
 from appswitch.linux.view import release, view
 from appswitch.model.address import LOOPBACK4, LOOPBACK6, is_any, is_loopback, pack, unpack
+from appswitch.model.cluster_ip import Address, Choice
 from appswitch.model.flow import Flow
 from appswitch.model.resolve import Reach, where
 from appswitch.model.service import Service
@@ -54,10 +55,13 @@ class Attempt:
     by IPv4. `to`: its program. `window`: the SO_RCVBUF that was set on its listener, as getsockopt() tells it, if that
     is known here. `flags` are known after `describe`, `registered` after `find_registrations`.
     `reach`: the decision, when it goes to a service. `row`: the instance on this host that it goes to.
+    `cluster_ip`: what the program connects to, if the attempt goes to an endpoint instead. `fallbacks`: the other ones.
     """
 
     reach: Reach
     row: Service | None = None
+    cluster_ip: Address | None = None
+    fallbacks: Iterator[Choice] = iter(())
 
     def __init__(self, worker: Worker, program: Program, call: Call, sock: Borrowed) -> None:
         self.began = clock.now()
@@ -174,7 +178,7 @@ class Attempt:
             self.family,
             False,
             (note.client, note.client_port),
-            (note.server, note.server_port),
+            self.cluster_ip or (note.server, note.server_port),
             in_progress,
             options=options,
             to=self.to,

@@ -13,10 +13,12 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
+from itertools import chain, islice
 from socket import IPPROTO_TCP, SOCK_STREAM
 
 from appswitch.linux.seccomp import Call
 from appswitch.linux.timers import Timer
+from appswitch.model.party import Party
 from appswitch.model.resolve import Reach
 from appswitch.model.service import Service
 from appswitch.peer.dialer import CONNECT_TIMEOUT, State
@@ -25,7 +27,7 @@ from appswitch.peer.tcp import has_failed, is_under_way
 from appswitch.table.ends import REMOTE, End
 from appswitch.trap.holder import Holder
 from appswitch.trap.program import Borrowed, Failure, Program, cookie_of
-from appswitch.trap.remote_connect import RemoteConnect
+from appswitch.trap.remote_connect import Address, RemoteConnect
 from appswitch.trap.sockets import carry
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.background import BackgroundConnect
@@ -36,6 +38,8 @@ from appswitch.trap.worker import Worker
 _FASTOPEN_NO_COOKIE = 34
 #: Seconds that getsockopt(SO_ERROR) may wait for the next instance. That covers a LAN, and stalls no event loop.
 FAILOVER_GRACE = 0.005
+#: Further endpoints of a ClusterIP that one socket may fail over to.
+MAX_FALLBACKS = 3
 
 
 def join(attempt: Attempt, rows: Sequence[Service], note: Note) -> None:
@@ -43,7 +47,11 @@ def join(attempt: Attempt, rows: Sequence[Service], note: Note) -> None:
     worker, program, call = attempt.worker, attempt.program, attempt.call
     client, server = (note.client, note.client_port), (note.server, note.server_port)
     party = worker.table.policy.access().party(program.identity)
-    trial = RemoteConnect(worker.hosts, worker.counters, attempt.family, rows, client, server, party.tags, party)
+    if attempt.cluster_ip is None:
+        trial = RemoteConnect(worker.hosts, worker.counters, attempt.family, rows, client, server, party.tags, party)
+    else:
+        targets = dict.fromkeys(rows, server) | _fallback_targets(attempt)
+        trial = _EndpointsConnect(worker, attempt.family, targets, client, party)
     trial.recorder = attempt.recorder("remote")
     begun, attempt.begun = attempt.begun, None
     with closing(begun[0] if begun else _socket.socket(trial.family, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)) as new:
@@ -67,6 +75,33 @@ def join(attempt: Attempt, rows: Sequence[Service], note: Note) -> None:
             return
         end = _give(attempt, trial, new, note, nonblocking)
         follow(worker, program, call, trial, new, end, nonblocking=nonblocking)
+
+
+def _fallback_targets(attempt: Attempt) -> dict[Service, Address]:
+    """The instances of a ClusterIP's next endpoints that can be reached directly, each with its endpoint."""
+    upcoming = list(islice(attempt.fallbacks, MAX_FALLBACKS))
+    attempt.fallbacks = chain(upcoming, attempt.fallbacks)
+    return {
+        row: (address, port)
+        for address, port, decision in upcoming
+        if type(decision) is Reach and decision.source == attempt.reach.source  # not Audited: none would be recorded
+        for row in decision.instances
+    }
+
+
+class _EndpointsConnect(RemoteConnect):
+    """For a ClusterIP, whose instances each have an address of their own."""
+
+    def __init__(
+        self, worker: Worker, family: int, targets: dict[Service, Address], client: Address, party: Party
+    ) -> None:
+        rows = list(targets)
+        super().__init__(worker.hosts, worker.counters, family, rows, client, targets[rows[0]], party.tags, party)
+        self._targets = targets
+
+    def _open(self) -> bool:
+        self.target = self._targets[self.row]
+        return super()._open()
 
 
 def dial(connect: BackgroundConnect, reach: Reach, rows: Sequence[Service], began: int) -> None:

@@ -1,0 +1,113 @@
+"""Installs the image's release on the node: its files, the switch, and containerd's runtime.
+
+A release is a directory with its own Python and libraries. It has the same path in the image and on the host, and its
+name ends with a digest of its contents. Every step does nothing if it is done already.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import NoReturn
+
+from appswitch.kubernetes import host
+from appswitch.linux import storage
+from appswitch.switch import client, paths
+from appswitch.switch.paths import RunDir, SwitchError
+
+HOME = Path("/opt/appswitch")
+RELEASES = HOME / "releases"
+#: A link to the release that was last installed in full.
+CURRENT = HOME / "current"
+#: Where a release has the unit of `packaging/systemd`.
+UNIT_TEMPLATE = "share/appswitch.service"
+_UNIT = Path("/etc/systemd/system/appswitch.service")
+#: containerd's settings as it has read them. Exists only from before a change until after the restart.
+_LOADED_CONFIG = HOME / "containerd-loaded.toml"
+_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+
+
+def own_release() -> Path:
+    """Raises SwitchError if this is not the image's AppSwitch."""
+    release = Path(sys.executable).parents[1]
+    if release.parent != RELEASES:
+        raise SwitchError("only the DaemonSet's image can install a node: see docs/kubernetes.md")
+    return release
+
+
+def move_to_host(arguments: list[str], settings: Mapping[str, str]) -> NoReturn:
+    """Copy the release to the host, and become its command there. `settings`: the variables that it keeps."""
+    release = own_release()
+    if os.path.samefile("/", host.ROOT) and os.getpid() == 1:
+        raise SwitchError("the installer cannot see the node: its pod needs `hostPID: true`")
+    container = os.open(release, os.O_RDONLY | os.O_DIRECTORY)
+    host.enter()
+    if not release.exists():
+        os.fchdir(container)
+        partial = release.with_name(f".{release.name}")
+        shutil.rmtree(partial, ignore_errors=True)
+        shutil.copytree(".", partial, symlinks=True)
+        os.sync()
+        partial.rename(release)
+        os.chdir("/")
+    command = str(release / "bin/appswitch")
+    os.execve(command, [command, *arguments], {"PATH": _PATH, "LANG": "C.UTF-8", **settings})
+
+
+def set_up(containerd_socket: str, settings: Mapping[str, str]) -> None:
+    """On the host. The switch comes first, so that the runtime never lacks it. Raises SwitchError or OSError."""
+    release, previous = own_release(), CURRENT.resolve()
+    containerd = host.Containerd.find(containerd_socket)
+    os.environ["PATH"] = f"{containerd.environment.get('PATH', _PATH)}:{_PATH}"  # for its runc
+    _start_switch(release, settings, upgrade=previous != release)
+    _add_runtime(release, containerd)
+    if previous != release:
+        link = CURRENT.with_name(".current")
+        link.unlink(missing_ok=True)
+        link.symlink_to(release)
+        link.replace(CURRENT)
+        for old in set(RELEASES.iterdir()) - {release, previous}:  # a former gateway may still run the previous one
+            shutil.rmtree(old)
+
+
+def _start_switch(release: Path, settings: Mapping[str, str], *, upgrade: bool) -> None:
+    command = release / "bin/appswitch"
+    run_dir = RunDir(settings.get(paths.ENVIRONMENT, paths.ROOTS))
+    if (connection := client.connect(run_dir, uid=0)) is not None:
+        connection.close()
+    if host.has_systemd():
+        text = unit((release / UNIT_TEMPLATE).read_text(), command, settings)
+        if upgrade or connection is None or not _UNIT.exists() or _UNIT.read_text() != text:
+            storage.write_atomically(str(_UNIT), text.encode())
+            host.run("systemctl", "daemon-reload")
+            host.run("systemctl", "enable", _UNIT.name)
+            host.run("systemctl", "restart", _UNIT.name)  # upgrades a running switch in place
+    elif connection is None:
+        host.run(command, "up")
+    elif upgrade:
+        host.run(command, "up", "--upgrade", "--keep-settings")
+
+
+def unit(template: str, command: Path, settings: Mapping[str, str]) -> str:
+    """The packaged unit, for this command and with these variables. Pure."""
+    lines = ["[Service]"]
+    for name, value in sorted(settings.items()):
+        quoted = f"{name}={value}".replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n").replace("%", "%%")
+        lines.append(f'Environment="{quoted}"')
+    text = re.sub(r"(?m)^(Exec\w+=)appswitch ", lambda found: f"{found[1]}{command} ", template)
+    return text.replace("[Service]", "\n".join(lines))
+
+
+def _add_runtime(release: Path, containerd: host.Containerd) -> None:
+    config = containerd.config
+    if not _LOADED_CONFIG.exists():
+        storage.write_atomically(str(_LOADED_CONFIG), config.read_bytes() if config.exists() else b"")
+    host.run(release / "bin/appswitch", "container", "install", "containerd", "--config", config)
+    if config.read_bytes() != _LOADED_CONFIG.read_bytes():
+        print("Restarting containerd, because its settings have changed.", flush=True)
+        containerd.restart()
+    _LOADED_CONFIG.unlink()

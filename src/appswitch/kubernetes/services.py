@@ -1,0 +1,97 @@
+"""Which endpoints each ClusterIP leads to, by kube-proxy's rules. Pure: objects come in as the API's JSON."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Any, NamedTuple
+
+from appswitch.model import cluster_ip
+
+Object = Mapping[str, Any]
+#: By "ADDRESS PORT": the Service's name, and its endpoints in the same form. See `cluster_ip.parse`.
+Entries = dict[str, tuple[str, tuple[str, ...]]]
+
+_SERVICE_NAME, _OTHER_PROXY = "kubernetes.io/service-name", "service.kubernetes.io/service-proxy-name"
+
+
+class Service(NamedTuple):
+    """`addresses`: empty if it has none, or is left to another proxy. `ports`: the TCP ones, by name."""
+
+    name: str
+    addresses: tuple[str, ...]
+    ports: dict[str, int]
+    node_local: bool
+
+
+class Endpoint(NamedTuple):
+    """`draining`: it is terminating, but still serves. `hinted`: topology-aware routing applies to it."""
+
+    address: str
+    node: str
+    ready: bool
+    draining: bool
+    hinted: bool
+
+
+class Slice(NamedTuple):
+    """`service`: NAMESPACE/NAME. `family`: IPv4, IPv6 or FQDN."""
+
+    service: str
+    family: str
+    ports: dict[str, int]
+    endpoints: tuple[Endpoint, ...]
+
+
+def read_service(item: Object) -> Service:
+    meta, spec = item["metadata"], item.get("spec") or {}
+    addresses = tuple(each for each in spec.get("clusterIPs") or () if each != "None")
+    if spec.get("sessionAffinity", "None") != "None" or _OTHER_PROXY in (meta.get("labels") or {}):
+        addresses = ()
+    name = f"{meta['name']}.{meta['namespace']}.svc"
+    return Service(name, addresses, _tcp_ports(spec), spec.get("internalTrafficPolicy") == "Local")
+
+
+def read_slice(item: Object) -> Slice:
+    meta = item["metadata"]
+    service = f"{meta['namespace']}/{(meta.get('labels') or {}).get(_SERVICE_NAME, '')}"
+    endpoints = tuple(_endpoint(each) for each in item.get("endpoints") or () if each.get("addresses"))
+    return Slice(service, item["addressType"], _tcp_ports(item), endpoints)
+
+
+def _tcp_ports(owner: Object) -> dict[str, int]:
+    ports = (each for each in owner.get("ports") or () if each.get("protocol", "TCP") == "TCP" and each.get("port"))
+    return {each.get("name") or "": each["port"] for each in ports}
+
+
+def _endpoint(item: Object) -> Endpoint:
+    """For a Service with publishNotReadyAddresses, the control plane reports every endpoint as ready."""
+    conditions = item.get("conditions") or {}
+    ready, serving = (conditions.get(name) is not False for name in ("ready", "serving"))
+    draining = serving and bool(conditions.get("terminating"))
+    return Endpoint(item["addresses"][0], item.get("nodeName") or "", ready, draining, bool(item.get("hints")))
+
+
+def entries(service: Service, slices: Collection[Slice], node: str) -> Entries:
+    """What the switch on this node handles itself. Whatever is missing here stays with kube-proxy."""
+    found: Entries = {}
+    for address in service.addresses:
+        family = "IPv6" if ":" in address else "IPv4"
+        for name, port in service.ports.items():
+            candidates = [
+                (f"{endpoint.address} {each.ports[name]}", endpoint)
+                for each in slices
+                if each.family == family and name in each.ports
+                for endpoint in each.endpoints
+                if not service.node_local or endpoint.node == node
+            ]
+            ready = {text for text, endpoint in candidates if endpoint.ready}
+            usable = ready or {text for text, endpoint in candidates if endpoint.draining}
+            if any(endpoint.hinted for _, endpoint in candidates) or (service.node_local and not usable):
+                continue
+            key, entry = f"{address} {port}", (service.name, tuple(sorted(usable)))
+            try:
+                cluster_ip.parse(key, entry)
+            except ValueError:
+                continue
+            found[key] = entry
+    return found

@@ -1,0 +1,137 @@
+"""What the agent knows of the cluster, and the messages that bring a switch up to date with it. Pure."""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+from appswitch.kubernetes import pods, services
+from appswitch.kubernetes.services import Entries, Object
+from appswitch.model.cluster_ip import MAX_LEASE
+
+PODS, SERVICES, SLICES, POLICIES, GROUPS = "pods", "services", "endpointslices", "networkpolicies", "API groups"
+READERS: dict[str, Callable[[Object], Any]] = {
+    PODS: pods.read_pod,
+    SERVICES: services.read_service,
+    SLICES: services.read_slice,
+    POLICIES: pods.read_policy,
+}
+#: Seconds for which knowledge is used after the API server last confirmed it.
+MAX_AGE = 10.0
+#: Bytes after which a message is sent. This keeps the supervisor's work for one message short, too.
+MESSAGE_SIZE = 32 << 10
+
+#: The sections of the `kubernetes` request, "services" and "pods", each with its entries.
+Report = dict[str, dict[str, Any]]
+
+
+class Update(NamedTuple):
+    """`objects`: by NAMESPACE/NAME, as READERS return them; None is a deleted one. `complete`: there are no others.
+
+    `confirmed`: when the API server showed that no change of this kind is missing; 0 if it did not.
+    """
+
+    kind: str
+    objects: Mapping[str, Any]
+    complete: bool = False
+    confirmed: float = 0.0
+
+
+class State:
+    def __init__(self, node: str, *, ignore_other_policies: bool = False) -> None:
+        self._node, self._ignore_other_policies = node, ignore_other_policies
+        self._objects: dict[str, dict[str, Any]] = {kind: {} for kind in (*READERS, GROUPS)}
+        self._confirmed: dict[str, float] = {}
+        self._slices: dict[str, dict[str, services.Slice]] = defaultdict(dict)
+        self._entries: dict[str, Entries] = {}
+        self._outdated: set[str] = set()
+        self._report: Report = {}
+
+    def apply(self, update: Update) -> None:
+        known = self._objects[update.kind]
+        deleted = dict.fromkeys(known.keys() - update.objects.keys()) if update.complete else {}
+        for key, new in {**deleted, **update.objects}.items():
+            old = known.pop(key, None)
+            if new is not None:
+                known[key] = new
+            if new != old:
+                self._changed(update.kind, key, old, new)
+        if update.confirmed:
+            self._confirmed[update.kind] = update.confirmed
+
+    def _changed(self, kind: str, key: str, old: Any, new: Any) -> None:
+        self._report.pop("services" if kind in (SERVICES, SLICES) else "pods", None)
+        if kind == SERVICES:
+            self._outdated.add(key)
+        elif kind == SLICES:
+            if old is not None:
+                del self._slices[old.service][key]
+                self._outdated.add(old.service)
+            if new is not None:
+                self._slices[new.service][key] = new
+                self._outdated.add(new.service)
+
+    def lease(self, now: float) -> float:
+        """Seconds for which the switch may use the report; 0 before all is listed, and when any of it is too old."""
+        if self._confirmed.keys() != self._objects.keys():
+            return 0.0
+        return max(0.0, min(MAX_LEASE, *(self._confirmed[kind] + MAX_AGE - now for kind in READERS)))
+
+    def report(self) -> Report:
+        """A section that has not changed is the same object as before."""
+        if "services" not in self._report:
+            self._report["services"] = self._services()
+        if "pods" not in self._report:
+            policies, unknown = self._objects[POLICIES].values(), self._other_policies()
+            self._report["pods"] = {
+                key: (pod.tags, pods.is_selected(pod, policies) or (None if unknown else False), pod.uid)
+                for key, pod in self._objects[PODS].items()
+            }
+        return dict(self._report)
+
+    def _services(self) -> Entries:
+        while self._outdated:
+            key = self._outdated.pop()
+            self._entries.pop(key, None)
+            if service := self._objects[SERVICES].get(key):
+                self._entries[key] = services.entries(service, self._slices[key].values(), self._node)
+            if not self._slices[key]:
+                del self._slices[key]
+        return {key: entry for entries in self._entries.values() for key, entry in entries.items()}
+
+    def _other_policies(self) -> list[str]:
+        return [] if self._ignore_other_policies else sorted(pods.OTHER_POLICY_GROUPS & self._objects[GROUPS].keys())
+
+    def warnings(self) -> set[str]:
+        found = {
+            f"pod {key} has more labels than fit into its tags, so policy does not see {', '.join(pod.omitted)}: "
+            "use fewer or shorter labels"
+            for key, pod in self._objects[PODS].items()
+            if pod.omitted
+        }
+        if groups := self._other_policies():
+            found.add(
+                f"the cluster may have network policies of {', '.join(groups)}, which AppSwitch cannot evaluate, so "
+                "all pods stay on the pod network: if none applies to them, give the agent --ignore-other-policies"
+            )
+        return found
+
+
+def messages(sent: Report, report: Report, lease: float) -> Iterator[dict[str, Any]]:
+    """The requests that turn `sent` into `report`; at least one. The last has the lease."""
+    message: dict[str, Any] = {"op": "kubernetes"}
+    size = 0
+    for section, new in report.items():
+        old = sent.get(section, {})
+        if old is new:
+            continue
+        changed = {key: value for key, value in new.items() if old.get(key) != value}
+        for key, value in (dict.fromkeys(old.keys() - new.keys()) | changed).items():
+            if size > MESSAGE_SIZE:
+                yield message
+                message, size = {"op": "kubernetes"}, 0
+            message.setdefault(section, {})[key] = value
+            size += len(json.dumps([key, value]))
+    yield message | {"lease": lease}

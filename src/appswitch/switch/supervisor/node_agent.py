@@ -1,0 +1,129 @@
+"""The `kubernetes` request: what the node agent reports, and the lease on it.
+
+The first requests of a connection bring the whole state, and later ones the changes. A request with `lease` completes
+a report. When the lease expires, ClusterIPs go by kube-proxy and pods use the pod network; open connections stay.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable, Mapping
+from contextlib import closing
+
+from appswitch.linux.timers import Timer
+from appswitch.model import cluster_ip, engine_tags
+from appswitch.model.identity import Refusal, check_tags
+from appswitch.model.sandbox import PodFacts
+from appswitch.switch import wire
+from appswitch.switch.paths import SwitchError
+from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.control import Client
+from appswitch.table.store import Table
+
+log = logging.getLogger("appswitch.supervisor")
+
+_RETRY_INTERVAL = 1.0
+
+
+class NodeAgent:
+    def __init__(self, context: Context, set_pods: Callable[[Mapping[str, PodFacts]], None]) -> None:
+        self._control, self._table_path, self._set_pods = context.control, context.run_dir.table, set_pods
+        self._lease = Timer(context.loop, self._expire)
+        self._client: Client | None = None
+        self._pods: dict[str, PodFacts] = {}
+        self._pods_changed = False
+        #: Entries of an earlier connection that this one has not confirmed.
+        self._stale: set[cluster_ip.Address] = set()
+
+    def resume(self) -> None:
+        """An earlier supervisor may have left a lease. The agent gets its length to connect again."""
+        with closing(Table(self._table_path)) as table:
+            if table.cluster_ips.is_active():
+                self._lease.start(cluster_ip.MAX_LEASE)
+
+    def handle(self, client: Client, message: wire.Message) -> None:
+        """Raises SwitchError."""
+        if client.uid != 0 or os.geteuid() != 0:
+            raise SwitchError("only root may report Kubernetes' state, and only to root's switch")
+        try:
+            services = dict(cluster_ip.parse(*item) for item in _section(message, "services").items())
+            pods = {key: _pod(value) for key, value in _section(message, "pods").items()}
+            lease = _lease(message.get("lease", 0))
+        except (ValueError, Refusal) as error:
+            raise SwitchError(f"the agent's report is invalid ({error}): use the switch's version of it") from None
+        try:
+            self._apply(client, services, pods, lease)
+        except OSError as error:
+            raise SwitchError(f"the table has no room for the report ({error.strerror}): free some space") from None
+        self._control.renew(client)
+        self._control.reply(client, {"ok": True})
+
+    def _apply(
+        self,
+        client: Client,
+        services: Mapping[cluster_ip.Address, cluster_ip.ClusterIp | None],
+        pods: Mapping[str, PodFacts | None],
+        lease: float,
+    ) -> None:
+        if client is self._client and self._lease.pending and not (services or pods or self._pods_changed):
+            if lease:
+                self._lease.start(lease)
+            return
+        with closing(Table(self._table_path)) as table:
+            if client is not self._client:
+                if self._client is not None:
+                    self._control.refuse(self._client, "another agent has connected: run only one on a node")
+                self._client, self._stale = client, table.cluster_ips.addresses()
+                self._pods, self._pods_changed = {}, True
+            self._stale -= services.keys()
+            table.cluster_ips.update(services)
+            if pods:
+                self._pods = {key: facts for key, facts in {**self._pods, **pods}.items() if facts is not None}
+                self._pods_changed = True
+            if not lease:
+                return
+            table.cluster_ips.update(dict.fromkeys(self._stale))
+            self._stale.clear()
+            if not table.cluster_ips.is_active():
+                table.cluster_ips.set_active(True)
+                log.info("the node agent has synced")
+        self._lease.start(lease)
+        if self._pods_changed:
+            self._set_pods(self._pods)
+            self._pods_changed = False
+
+    def _expire(self) -> None:
+        log.warning("the node agent is gone or not synced: pods use the pod network and kube-proxy")
+        self._pods_changed = True
+        try:
+            with closing(Table(self._table_path)) as table:
+                table.cluster_ips.set_active(False)
+            self._set_pods({})
+        except OSError as error:
+            log.error("the node agent's report cannot be withdrawn: %s", error)
+            self._lease.start(_RETRY_INTERVAL)
+
+
+def _section(message: wire.Message, name: str) -> dict[str, object]:
+    found = message.get(name, {})
+    if not isinstance(found, dict):
+        raise ValueError(f"`{name}` is not an object")
+    return found
+
+
+def _pod(value: object) -> PodFacts | None:
+    match value:
+        case None:
+            return None
+        case [list(texts), (bool() | None) as selected, str(uid)]:
+            tags = check_tags(map(str, texts))
+            if all(key == engine_tags.SERVICE_ACCOUNT or key.startswith(engine_tags.LABEL) for key, _ in tags):
+                return PodFacts(tags, selected, uid)
+    raise ValueError("a pod is malformed, or has a tag that is neither a label nor its service account")
+
+
+def _lease(value: object) -> float:
+    if not isinstance(value, int | float) or not 0 <= value <= cluster_ip.MAX_LEASE:
+        raise ValueError(f"`lease` is not between 0 and {cluster_ip.MAX_LEASE:g} seconds")
+    return value

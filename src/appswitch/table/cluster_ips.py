@@ -1,0 +1,65 @@
+"""The ClusterIPs that this host's node agent has reported (`model.cluster_ip`). They are not sent to other hosts."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from appswitch.model.cluster_ip import Address, ClusterIp
+from appswitch.table.codec import pack, unpack
+from appswitch.table.generations import Generations
+from appswitch.table.writing import Writer
+
+#: Present while the agent's lease lasts. Every other key is an address and a port.
+_ACTIVE = b"active"
+_BATCH = 64
+
+
+class ClusterIps:
+    """On the environment of a `Table`."""
+
+    def __init__(self, env: Any, writer: Writer, generations: Generations, *, make: bool) -> None:
+        self._env, self._writer, self._generations = env, writer, generations
+        self.database = env.open_db(b"cluster-ips", create=make)
+
+    def get(self, address: bytes, port: int) -> ClusterIp | None:
+        """None if there is no such Service, or the lease has expired."""
+        with self._env.begin(db=self.database) as txn:
+            value = txn.get(_ACTIVE) and txn.get(_key((address, port)))
+        if not value:
+            return None
+        name, endpoints = unpack(value)
+        return ClusterIp(name, tuple(map(tuple, endpoints)))
+
+    def addresses(self) -> set[Address]:
+        with self._env.begin(db=self.database) as txn:
+            keys = txn.cursor().iternext(keys=True, values=False)
+            return {(key[:16], int.from_bytes(key[16:], "big")) for key in keys if key != _ACTIVE}
+
+    def update(self, changes: Mapping[Address, ClusterIp | None]) -> None:
+        """None deletes an entry. Raises OSError if there is no room."""
+        for batch in self._writer.batches(list(changes.items()), _BATCH):
+            with self._writer.transaction() as txn:
+                for address, service in batch:
+                    if service is None:
+                        txn.delete(_key(address), db=self.database)
+                    else:
+                        txn.put(_key(address), pack([service.name, service.endpoints]), db=self.database)
+                    self._generations.changed(address[0], txn)
+
+    def is_active(self) -> bool:
+        with self._env.begin(db=self.database) as txn:
+            return txn.get(_ACTIVE) is not None
+
+    def set_active(self, active: bool) -> None:
+        """Raises OSError if there is no room."""
+        with self._writer.transaction() as txn:
+            if active:
+                txn.put(_ACTIVE, b"1", db=self.database)
+            else:
+                txn.delete(_ACTIVE, db=self.database)
+            self._generations.all_changed(txn)
+
+
+def _key(address: Address) -> bytes:
+    return address[0] + address[1].to_bytes(2, "big")
