@@ -1,7 +1,7 @@
 # Every target works from a bare clone: it does its own set-up first.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help venv dev core lock another demo demo-cluster test test-slow test-all test-no-core oldest compat differential soak pictures suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway bench-policy bench-health bench-flows test-new-docker sim packages test-packages kernels pythons clean
+.PHONY: help venv dev core lock another demo demo-cluster test test-slow test-all test-no-core oldest compat differential soak pictures suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway bench-policy bench-health bench-flows test-new-docker image kubernetes-lab test-kubernetes bench-kubernetes sim packages test-packages kernels pythons clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -20,6 +20,8 @@ COMPAT_ARGS ?=
 KERNELS_ARGS ?=
 # What follows the version in the names of the deb and the rpm.
 RELEASE ?= 1
+# The name that `make image` gives the DaemonSet's image, also in the manifest.
+IMAGE ?= localhost/appswitch:latest
 PYTHONS ?= python3.11 python3.12 python3.13 python3.14
 # Programs that `make differential` draws, from which seed on; or one to be played again, as a failure tells it.
 DIFF_EXAMPLES ?= 10000
@@ -100,6 +102,28 @@ test-new-docker: dev ## Docker's tests with Debian 13's Docker 26, or with the p
 	@folder="$(DOCKER_DIR)" && folder="$${folder:-$$(tools/new-docker.sh build/new-docker)}" && \
 	  DOCKER_DIR="$$folder" $(VENV_PYTHON) -m pytest tests/containers/test_docker*.py tests/containers/new_docker.py $(PYTEST_ARGS)
 
+$(INSTALLED)-kubernetes: $(INSTALLED) | core
+	@$(VENV_PYTHON) -m pip install --quiet --disable-pip-version-check --constraint requirements-dev.txt --editable '.[kubernetes]'
+	@touch $@
+
+image: core $(INSTALLED)-kubernetes ## Build the DaemonSet's image and manifest into dist/ (IMAGE=NAME:TAG)
+	@left_out="$$(tools/debian-packages.sh patchelf)" && test -z "$$left_out"
+	@PYTHONPATH=tools $(VENV_PYTHON) -m packages.image dist "$(IMAGE)"
+
+build/kubernetes/bin/kubelet:
+	@command -v micromamba >/dev/null || { echo "Kubernetes is installed from conda-forge, which needs micromamba:" \
+	  "put it on the path (https://mamba.readthedocs.io), then try again." >&2; exit 1; }
+	@micromamba create --yes --quiet --prefix "$$PWD/build/kubernetes" --override-channels --channel conda-forge \
+	  kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 etcd coredns
+
+kubernetes-lab: core $(INSTALLED)-kubernetes build/kubernetes/bin/kubelet
+	@left_out="$$(tools/debian-packages.sh patchelf containerd runc containernetworking-plugins busybox-static iproute2 \
+	  iptables openssl curl procps debootstrap python3 nginx-light wrk)" && test -z "$$left_out"
+	@PYTHONPATH=tools $(VENV_PYTHON) -m packages.image build/image
+
+test-kubernetes: kubernetes-lab ## Real kubelets in namespaces, with AppSwitch installed by its manifest (as root)
+	@$(VENV_PYTHON) -m pytest tests/kubelets/check_*.py -o timeout=1800 -o faulthandler_timeout=0 $(PYTEST_ARGS)
+
 packages: core ## Build a deb, an rpm, a wheel and an sdist into dist/
 	@tools/debian-packages.sh rpm >/dev/null
 	@PYTHONPATH=tools $(VENV_PYTHON) -m packages "$(RELEASE)"
@@ -177,6 +201,9 @@ bench-containers: dev ## Measure Docker's bridge beside AppSwitch (as root); wri
 	@tools/debian-packages.sh docker.io busybox-static iproute2 iperf nginx-light wrk redis-server redis-tools gcc libc6-dev >/dev/null
 	@$(VENV_PYTHON) tools/build_runtime.py
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.containers $(BENCH_ARGS)
+
+bench-kubernetes: kubernetes-lab ## Measure a Service beside kube-proxy (as root); writes docs/kubernetes-benchmarks.md
+	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.kubernetes $(BENCH_ARGS)
 
 bench-gateway: core ## Measure a gateway beside HAProxy (as root); writes docs/gateway-benchmarks.md
 	@tools/debian-packages.sh haproxy iperf iproute2 iptables nginx-light wrk >/dev/null

@@ -1,0 +1,42 @@
+"""docs/kubernetes-benchmarks.md. Pure."""
+
+from __future__ import annotations
+
+from ..record import Run
+from ..stats import ratio
+from .tables import figure, gaps, made, reflow, spread, table
+
+NAME, REQUESTS = "kubernetes-benchmarks", "requests"
+KUBE_PROXY, APPSWITCH = VARIANTS = "kube-proxy", "AppSwitch"
+KEPT, NEW, REMOTE = CELLS = (
+    "one node, kept connections",
+    "one node, a connection for each",
+    "two nodes, kept connections",
+)
+#: For KEPT.
+TARGET = 1.3
+
+
+def files(run: Run) -> dict[str, str]:
+    results = run.results
+    times = {
+        cell: ratio(results.median(REQUESTS, cell, APPSWITCH), results.median(REQUESTS, cell, KUBE_PROXY))
+        for cell in CELLS
+    }
+    rows = [
+        [cell, *(spread(results.get(REQUESTS, cell, name)) for name in VARIANTS), figure(times[cell], 2)]
+        for cell in CELLS
+    ]
+    text = f"""
+# Kubernetes, measured
+wrk with 16 connections asks nginx through a ClusterIP Service. Pods under runc go through kube-proxy's iptables rules
+and a bridge. Pods with the RuntimeClass `appswitch` run in the same cluster. The nodes are namespaces of one machine.
+{made(run, "make bench-kubernetes", NAME)}
+{table(["1000 requests a second", *VARIANTS, "AppSwitch ÷ kube-proxy"], rows)}
+
+The target of {TARGET} times for kept connections on one node is {"met" if (times[KEPT] or 0) >= TARGET else "missed"}.
+Each new connection costs several trapped calls, and the compiled core leaves a connect to a ClusterIP to Python.
+
+{gaps(results)}
+"""
+    return {f"{NAME}.md": reflow(text)}
