@@ -93,14 +93,10 @@ def match(
 def _records(run_dir: RunDir) -> list[Row]:
     import lmdb  # here, for `appswitch run` need not wait for it
 
-    from appswitch.table.store import Table
+    from appswitch.table.store import read_programs
 
     try:
-        table = Table(run_dir.table, readonly=True)
-        try:
-            return [{key: record[key] for key in _KEPT} for record in table.programs().values()]
-        finally:
-            table.close()
+        return [{key: record[key] for key in _KEPT} for record in read_programs(run_dir.table)]
     except (lmdb.Error, KeyError, ValueError):
         return []
 

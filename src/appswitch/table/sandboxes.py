@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-import lmdb
-
 from appswitch.model import address as addresses
 from appswitch.model import engine_tags, sandbox
 from appswitch.model.container import Container
@@ -39,10 +37,7 @@ class Sandboxes:
     ) -> None:
         self._env, self._writer, self._generations = env, writer, generations
         self._records, self._program = records, program
-        try:
-            self.database = env.open_db(b"sandboxes", create=make)
-        except lmdb.NotFoundError:  # the table that a released version has left is being read
-            self.database = None
+        self.database = env.open_db(b"sandboxes", create=make)
         records.on_change[KIND] = self._changed
 
     def put(self, id_: int, found: Sandbox | None) -> None:
@@ -103,8 +98,6 @@ class Sandboxes:
                     self._changed(host, key, None, value, txn, replace=False)
 
     def _below(self, prefix: bytes) -> list[Sandbox]:
-        if self.database is None:
-            return []
         found = []
         with self._env.begin() as txn:
             cursor = txn.cursor(self.database)

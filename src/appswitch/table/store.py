@@ -70,6 +70,14 @@ def make(path: str) -> None:
     reserve(os.path.join(path, "data.mdb"), RESERVED)
 
 
+def read_programs(path: str) -> list[dict[str, Any]]:
+    """The programs' records in a table of any version, which may lack today's other parts. Raises lmdb.Error."""
+    with lmdb.open(path, max_dbs=1, readonly=True) as env:
+        programs = env.open_db(b"programs", create=False)
+        with env.begin(db=programs) as txn:
+            return [unpack(value) for _, value in txn.cursor()]
+
+
 class Table:
     """One process's handle on the table. Not to be carried over fork(): open another in the child."""
 
