@@ -156,12 +156,13 @@ def test_groups_hold_at_the_engines_address(docker: Machine) -> None:
     assert probe(docker, "client", f"ask udp {RIGHT} 7") == ["EHOSTUNREACH"]
     assert probe(docker, "runc", f"ask udp {RIGHT} 7") == ["ECONNREFUSED"]
     assert "right.shop" in docker.sh("appswitch denials")
+    assert "right.shop" in docker.sh("appswitch flows | grep denied")
 
 
 def test_a_datagram_over_the_engines_network_is_judged_by_its_senders_identity(docker: Machine) -> None:
-    send = f"{PLAIN} --rm --network container:client {BOX} probe send_from {CLIENT} {API} 7"
+    engine = docker.sh("docker inspect -f {{.NetworkSettings.SandboxKey}} client")
     with denying(docker, "client", "api"):
-        docker.sh(send)
+        docker.sh(f"nsenter --net={engine} ./probe send_from {CLIENT} {API} 7")
         docker.until("appswitch denials | grep client.shop | grep api.shop")
 
 
@@ -181,7 +182,7 @@ def test_connect_and_disconnect(docker: Machine, cluster: Hosts) -> None:
     for name, address in (("engine", added), ("virtual", vip(docker, "api.shop"))):
         docker.sh(f"docker exec blog-db probe converse {address} 7 &>{name}.out &")
         docker.until(f"tail -1 {name}.out | grep answered")
-    docker.sh(f"docker exec api probe converse {BLOG_DB} 7 &>back.out &")
+    docker.sh(f"docker exec api probe converse {BLOG_DB} 7 {API} &>back.out &")
     docker.until("tail -1 back.out | grep answered")
     docker.sh("docker network disconnect blog api")
     for name in ("engine", "virtual", "back"):

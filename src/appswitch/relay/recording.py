@@ -41,7 +41,10 @@ class Recording:
     def denied(self, program: Program, packet: Packet, denial: Deny) -> None:
         assert program.identity is not None
         to = stored(packet.destination), packet.port
-        self._recorder.denied(program.identity, denial.service, to, denial.rule, self._flow(program, packet))
+        flow = self._flow(program, packet)
+        if flow.service is None and self._table.sandboxes.at(to[0], None) is not None:
+            flow = flow._replace(service=denial.service)
+        self._recorder.denied(program.identity, denial.service, to, denial.rule, flow)
 
     def refused(self, program: Program, packet: Packet, reason: Reason) -> None:
         if reason is Reason.POLICY:

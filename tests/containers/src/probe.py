@@ -64,10 +64,11 @@ def gossip(own_port, host, port, source=""):
         print(said.decode(), peer[0])
 
 
-def converse(host, port):
+def converse(host, port, source=""):
     """Keep one UDP conversation going, and print each change of its outcome."""
     with socket.socket(type=socket.SOCK_DGRAM) as sock:
         sock.settimeout(1)
+        sock.bind((source, 0))
         sock.connect((host, int(port)))
         last = None
         while True:
