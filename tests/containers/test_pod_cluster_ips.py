@@ -26,11 +26,12 @@ BY_KUBE_PROXY = {"ECONNREFUSED"}
 
 class Node:
     def __init__(self, machine: Machine) -> None:
-        self.machine, self._kubelet = machine, kubelet.set_up(machine, ("10.99.0.0/24", "fd00:99::/64"))
+        self.machine, self.kubelet = machine, kubelet.set_up(machine, ("10.99.0.0/24", "fd00:99::/64"))
+        self.pods: dict[str, kubelet.Pod] = {}
         for name, annotations in PODS.items():
-            pod = self._kubelet.pod(name, annotations, "" if name == "plain" else "appswitch")
+            pod = self.pods[name] = self.kubelet.pod(name, annotations, "" if name == "plain" else "appswitch")
             command = "sleep inf" if name in ("client", "idle") else endpoint(f"serve {name} 8080")
-            container = self._kubelet.start(pod, "main", command)
+            container = self.kubelet.start(pod, "main", command)
             if name == "client":
                 self._client = container
         machine.sh(
@@ -45,7 +46,7 @@ class Node:
         self._report: Report | None = None
 
     def ask(self, times: int = 40, address: str = SERVICE, port: int = 80) -> set[str]:
-        return set(self._kubelet.exec(self._client, endpoint(f"ask {address} {port} {times}")).splitlines())
+        return set(self.kubelet.exec(self._client, endpoint(f"ask {address} {port} {times}")).splitlines())
 
     def report(self, *names: str, selected: str = "", **more: Any) -> None:
         services = {f"{SERVICE} 80": ("web.default.svc", [f"{ADDRESS[name]} 8080" for name in names]), **more}
@@ -130,6 +131,44 @@ def test_an_endpoint_that_refuses_or_is_denied_is_skipped(node: Node) -> None:
     assert node.flows(1)[0]["service"] == "web.default.svc"
 
 
+def test_a_connect_fails_over_from_a_listener_that_has_just_closed(node: Node) -> None:
+    node.kubelet.start(node.pods["idle"], "once", endpoint("serve idle 8080 1"))
+    node.machine.wait_service("idle.default.pod")
+    node.report("idle", "a")
+    assert node.ask() == answers("idle", "a")
+
+
+def test_resolve_explains_a_cluster_ip(node: Node) -> None:
+    for names, outcome in ((["secret", "a"], "allowed"), (["secret"], "denied"), ([], "refused")):
+        node.report(*names)
+        _, output = node.machine.attempt(f"appswitch resolve {SERVICE}:80 --as client.default.pod")
+        assert outcome in output
+        assert "web.default.svc" in output
+
+
+def test_a_cut_judges_a_connection_by_its_endpoint(node: Node) -> None:
+    services = {f"{SERVICE} {port}": ("echo", [f"{ADDRESS[name]} 7"]) for name, port in (("a", 81), ("b", 82))}
+    node.report(selected="b", **services)  # one connection is direct, and one is on the pod network
+    for name, port in (("a", 81), ("b", 82)):
+        node.kubelet.start(node.pods[name], "echo", "nc -ll -p 7 -e sleep inf")
+        node.machine.wait_service(f"{name}.default.pod", 2)
+        node.kubelet.start(node.pods["client"], name, f"sh -c 'sleep inf | nc {SERVICE} {port}'")
+    node.machine.until("test $(appswitch ps --connections | grep -c ':7 ') = 2")
+
+    def cut(port: int) -> str:
+        policy = f'default = "deny"\n[[rule]]\nto = {{ name = "*.pod", port = {port} }}\naction = "allow"\n'
+        (node.machine.folder / "policy.toml").write_text(policy)
+        return node.machine.sh("appswitch policy apply --cut policy.toml")
+
+    try:
+        assert "0 TCP connections cut" in (output := cut(7))
+        assert SERVICE not in output
+        assert "0 TCP connections cut" not in cut(81)
+        node.machine.until("! appswitch ps --connections | grep ':7 '")
+    finally:
+        node.machine.sh("appswitch policy rollback 0")
+
+
 def test_a_new_agent_replaces_all_that_the_last_one_said(node: Node) -> None:
     many = {f"10.96.{1 + number // 250}.{number % 250} 80": ("other", ["10.99.0.3 8080"]) for number in range(5000)}
     node.report("a", **many)
@@ -167,7 +206,7 @@ def test_without_the_agent_the_lease_expires_even_across_an_upgrade_and_tags_sta
     wait_until(lambda: node.ask(1) == BY_KUBE_PROXY, node.machine.logs)
     node.ask(1, ADDRESS["a"], 8080)
     assert node.transports(1) == {("a.default.pod", "routed")}
-    assert "k8s.label.app=a" in node.machine.wait_service("a.default.pod")[0]["tags"]
+    assert "k8s.label.app=secret" in node.machine.wait_service("secret.default.pod")[0]["tags"]
     node.report("a")
     assert node.ask(2) == answers("a")
     assert node.transports(2) == {("a.default.pod", "direct")}

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 from containers.kubelet import endpoint
@@ -31,6 +32,13 @@ def rule(node: Node, text: str) -> Iterator[None]:
         yield
     finally:
         node.sh(f"iptables -D {text}")
+
+
+def at_real_port(space: Namespace, pod: str) -> str:
+    """The start of a rule for direct connections to a pod on the second node."""
+    rows = json.loads(space.lab.nodes[1].sh("appswitch services -o json"))
+    [port] = [row["address"].rpartition(":")[2] for row in rows if row["name"] == f"{pod}.{space.name}.pod"]
+    return f"INPUT -p tcp --dport {port}"
 
 
 def await_answers(space: Namespace, pod: str, url: str, expected: set[str]) -> None:
@@ -73,10 +81,29 @@ def test_a_connect_fails_over_from_an_endpoint_on_another_node(lab: Lab, space: 
     address = space.service("web")
     space.ready()
     await_answers(space, "client", address, {"near", "far"})
-    rows = json.loads(lab.nodes[1].sh("appswitch services -o json"))
-    [port] = [row["address"].rpartition(":")[2] for row in rows if row["name"] == f"web-far.{space.name}.pod"]
-    with rule(lab.nodes[1], f"INPUT -p tcp --dport {port} -j REJECT --reject-with tcp-reset"):
+    with rule(lab.nodes[1], f"{at_real_port(space, 'web-far')} -j REJECT --reject-with tcp-reset"):
         assert space.answers("client", address, 40) == {"near"}
+
+
+def test_a_connect_in_the_background_survives_its_worker(lab: Lab, space: Namespace) -> None:
+    space.pod("web", container("serve web"), nodeName="n2")
+    space.pod("client")
+    address, node = space.service("web"), lab.nodes[0]
+    space.ready()
+    await_answers(space, "client", address, {"web"})
+    before = node.sh("sysctl -n net.ipv4.tcp_fastopen; sysctl -qw net.ipv4.tcp_fastopen=0")  # no header in the SYN
+    pool = ThreadPoolExecutor()
+    try:
+        with rule(lab.nodes[1], f"{at_real_port(space, 'web')} -j DROP"):
+            answer = pool.submit(space.sh, "client", f"curl -sS {address}")
+            dialing = "ss -Htnp state syn-sent dst 10.50.0.12 | grep -o 'pid=[0-9]*' | cut -c5- | grep"
+            worker = node.until(f"{dialing} .")
+            node.sh(f"kill -KILL {worker}")
+            node.until(f"{dialing} -vx {worker}")
+        assert answer.result() == "web"
+    finally:
+        node.sh(f"sysctl -qw net.ipv4.tcp_fastopen={before}")
+        pool.shutdown()
 
 
 def test_pods_that_a_network_policy_selects_use_the_pod_network(lab: Lab, space: Namespace) -> None:

@@ -38,7 +38,7 @@ class Namespace:
     """All of its pods have this RuntimeClass, unless they are given another."""
 
     def __init__(self, lab: Lab, runtime: str = "appswitch") -> None:
-        self.lab, self.runtime, self.name = lab, runtime, f"under-{runtime}-{next(_numbers)}"
+        self.lab, self.runtime, self.name = lab, runtime, f"{runtime}-{next(_numbers)}"
         account = {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "app", "namespace": self.name}}
         lab.apply({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": self.name}}, account)
 

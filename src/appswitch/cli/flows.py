@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from appswitch.cli import following
 from appswitch.cli.listing import Columns, Row
 from appswitch.cli.options import Command, Option, Values, either
@@ -25,7 +27,7 @@ def _instance(row: Row) -> str | None:
 
 
 def _name(given: str | None) -> str | None:
-    return given and given.strip().lower().replace(f".{DOMAIN}", "")
+    return given and re.sub(rf"\.{DOMAIN}(?=:|$)", "", given.strip().lower())
 
 
 def main(values: Values) -> int:

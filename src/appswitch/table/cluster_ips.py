@@ -31,6 +31,11 @@ class ClusterIps:
         name, endpoints = unpack(value)
         return ClusterIp(name, tuple(map(tuple, endpoints)))
 
+    def has(self, address: bytes, port: int) -> bool:
+        """Whether the last report had it, even if its lease has expired."""
+        with self._env.begin(db=self.database) as txn:
+            return txn.get(_key((address, port))) is not None
+
     def addresses(self) -> set[Address]:
         with self._env.begin(db=self.database) as txn:
             keys = txn.cursor().iternext(keys=True, values=False)

@@ -1,6 +1,7 @@
-"""endpoint.py serve NAME PORT | ask ADDRESS PORT TIMES: what both sides of a connection to a Service see."""
+"""endpoint.py serve NAME PORT [TIMES] | ask ADDRESS PORT TIMES: what both sides of a connection to a Service see."""
 
 import errno
+import signal
 import socket
 import sys
 
@@ -9,11 +10,15 @@ def _shown(address):
     return f"{address[0].removeprefix('::ffff:')}:{address[1]}"
 
 
-def serve(name, port):
+def serve(name, port, times=sys.maxsize):
+    """After so many connections it closes its listener, and keeps running."""
     listener = socket.create_server(("", int(port)), family=socket.AF_INET6, dualstack_ipv6=True)
-    while True:
+    for turn in range(1, int(times) + 1):
         with listener.accept()[0] as sock:
+            if turn == int(times):
+                listener.close()
             sock.sendall(f"{name} {_shown(sock.getsockname())} {_shown(sock.getpeername())}".encode())
+    signal.pause()
 
 
 def ask(address, port, times):

@@ -10,6 +10,7 @@ import glob
 import os
 import socket
 from collections.abc import Iterable
+from dataclasses import replace
 from functools import cache, partial
 from typing import NamedTuple
 
@@ -24,7 +25,7 @@ from appswitch.switch.policy.cut_verdict import outcomes
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Entry
 from appswitch.table import changes
-from appswitch.table.ends import OF_HOST, End, read_ends
+from appswitch.table.ends import EGRESS, OF_HOST, End, read_ends
 from appswitch.table.policy import CUT
 from appswitch.table.store import Table
 from appswitch.trap import queue_export
@@ -158,6 +159,10 @@ class _Sweep:
 
     def _judge(self, end: End, real: Address | None) -> tuple[bool | None, str]:
         """Whether it is allowed; or None, and why that is not known."""
+        if not end.server and self._table.cluster_ips.has(*end.peer):
+            if end.kind != EGRESS:
+                return True, ""  # only the server's end knows the endpoint, and its host judges that
+            end = replace(end, peer=real or end.peer)
         port = (end.local if end.server else end.peer)[1]
         if port == _DNS and not end.server:  # the switch itself answers
             return True, ""

@@ -10,13 +10,13 @@ from typing import Any
 
 from appswitch.linux.routes import is_routed
 from appswitch.linux.signals import dispositions
-from appswitch.model import balance
+from appswitch.model import balance, cluster_ip
 from appswitch.model.access import Access
-from appswitch.model.address import pack, unpack
+from appswitch.model.address import pack, show, unpack
 from appswitch.model.egress import Nobody, Virtual, leave
 from appswitch.model.identity import Identity, Refusal, behind, check_name, check_tags, link_local
 from appswitch.model.party import outsider
-from appswitch.model.resolve import Deny, Reach, Refuse, where
+from appswitch.model.resolve import Decision, Deny, Reach, Refuse, where
 from appswitch.model.sandbox import Routed, way_out
 from appswitch.model.service import TCP, Service
 from appswitch.peer.handoff import Buffers
@@ -141,15 +141,30 @@ def _at(
     vip, _ = where(client, destination)
     rows, _ = table.lookup(vip, port, client=client)
     access, container = _access(table), entry.container if entry else None
-    # what a worker learns at its first try: a listener that its program has closed is passed over
-    decision, _ = connects.decide(
-        table, client, container, destination, port, access=access, is_live=lambda row: row.remote or row.cookie in live
-    )
-    rows = [row for row in rows if row.remote or row.cookie in live]
+
+    def is_live(row: Service) -> bool:
+        """What a worker learns at its first try: a listener that its program has closed is passed over."""
+        return row.remote or row.cookie in live
+
+    def decide(address: bytes, at_port: int) -> Decision:
+        return connects.decide(table, client, container, address, at_port, access=access, is_live=is_live)[0]
+
+    decision, rows = decide(destination, port), list(filter(is_live, rows))
     found: Row = {"port": port, "decision": "", "rule": "", "error": None, "balance": None, "instances": []}
     found |= {"line": None, "audit": False}
     if port == _DNS:
         return found | {"decision": "switch", "rule": "DNS, which the switch answers"}
+    if isinstance(decision, cluster_ip.ClusterIp):
+        if not decision.endpoints:
+            rule = f"{decision.name} has no ready endpoint"
+            return found | {"decision": "refused", "rule": rule, "error": "ECONNREFUSED"}
+        name, (destination, at_port, decision) = decision.name, next(cluster_ip.choices(decision, 0, decide))
+        if not isinstance(decision, cluster_ip.ClusterIp):  # an endpoint that is a ClusterIP is not followed
+            found = _at(view, table, live, client, entry, destination, at_port)
+            return found | {
+                "port": port,
+                "rule": f"{name}, at its endpoint {show(destination, at_port)}: {found['rule']}",
+            }
     if isinstance(decision, Reach):
         chosen = balance.order(decision.instances, 0, Random(0), client=client.vip) or decision.instances
         verdict = decision.verdicts[decision.instances.index(chosen[0])]

@@ -6,8 +6,10 @@ import _socket
 import errno
 from collections.abc import Mapping
 from contextlib import closing, suppress
+from functools import partial
 
 from appswitch.linux import clock, namespace, placeholder, sock_diag
+from appswitch.model import cluster_ip
 from appswitch.model.address import pack
 from appswitch.model.egress import OUTSIDE
 from appswitch.model.party import outsider
@@ -38,12 +40,16 @@ def resolve(connect: BackgroundConnect, began: int) -> None:
     worker, program, (destination, port) = connect.worker, connect.program, connect.end.peer
     decision, flow = worker.decide(program, destination, port), flow_of(worker, program, destination, port)
     access = worker.table.policy.access()
+    if isinstance(decision, cluster_ip.ClusterIp):
+        choices = cluster_ip.choices(decision, 0, partial(worker.decide, program))
+        usable = (choice for choice in choices if isinstance(choice.decision, Reach | Deny))
+        destination, port, decision = next(usable, (destination, port, decision))
     if isinstance(decision, Audited):
         worker.flows.audit_reach(decision, program.number, port)
     if isinstance(decision, Reach):
         rows = worker.balancer.order(decision, program)
         worker.balancer.count(rows)
-        remote.dial(connect, decision, rows, began)
+        remote.dial(connect, decision, port, rows, began)
     elif isinstance(decision, Deny):
         worker.flows.denied(program.identity, decision.service, (destination, port), decision.rule, flow, began)
         connect.fail(errno.EACCES)

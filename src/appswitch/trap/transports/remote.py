@@ -104,11 +104,11 @@ class _EndpointsConnect(RemoteConnect):
         return super()._open()
 
 
-def dial(connect: BackgroundConnect, reach: Reach, rows: Sequence[Service], began: int) -> None:
+def dial(connect: BackgroundConnect, reach: Reach, port: int, rows: Sequence[Service], began: int) -> None:
     """As `join`, for a connect() that runs in the background already."""
-    worker, end = connect.worker, connect.end
+    worker, end, server = connect.worker, connect.end, (reach.destination, port)
     party = worker.table.policy.access().party(connect.program.identity)
-    trial = RemoteConnect(worker.hosts, worker.counters, end.family, rows, end.local, end.peer, party.tags, party)
+    trial = RemoteConnect(worker.hosts, worker.counters, end.family, rows, end.local, server, party.tags, party)
     trial.recorder = partial(worker.flows.ended, end.program, reach, "remote", began)
     try:
         sock = connect.new_socket(trial.family)
