@@ -128,3 +128,12 @@ def test_the_supervisor_is_killed(lab: Lab, shop: Namespace) -> None:
     wait_until(lambda: supervisor(node) != before, node.logs, TIMEOUT)
     with unnoticed(shop):
         pass
+
+
+def test_the_agent_finds_a_switch_that_was_taken_down_and_started_again(lab: Lab, shop: Namespace) -> None:
+    node = lab.nodes[1]
+    shop.kubectl("delete pod web-far")  # without programs, the run directory is removed
+    node.until("appswitch down")
+    node.sh("appswitch up")
+    node.until("grep 'the node agent has synced' /run/appswitch/switch.log")
+    lab.nodes[0].until("test $(appswitch members | grep -cw alive) = 2")

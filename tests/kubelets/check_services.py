@@ -81,8 +81,9 @@ def test_a_connect_fails_over_from_an_endpoint_on_another_node(lab: Lab, space: 
     address = space.service("web")
     space.ready()
     await_answers(space, "client", address, {"near", "far"})
-    with rule(lab.nodes[1], f"{at_real_port(space, 'web-far')} -j REJECT --reject-with tcp-reset"):
-        assert space.answers("client", address, 40) == {"near"}
+    for failure in ("DROP", "REJECT --reject-with tcp-reset"):
+        with rule(lab.nodes[1], f"{at_real_port(space, 'web-far')} -j {failure}"):
+            assert set(space.sh("client", f"get {address} 12").split()) == {"near"}
 
 
 def test_a_connect_in_the_background_survives_its_worker(lab: Lab, space: Namespace) -> None:

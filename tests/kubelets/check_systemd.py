@@ -61,3 +61,10 @@ def test_the_switch_becomes_a_unit_and_a_second_run_restarts_nothing(system: Sys
     assert containerd not in before.split()
     system(INSTALL)
     assert system(PROCESSES) == before
+
+
+def test_the_manual_uninstalls_it(system: System) -> None:
+    system(INSTALL)
+    section = (systems.CHECKOUT / "docs/kubernetes.md").read_text().partition("## Uninstall")[2]
+    system("\n".join(line for line in section.splitlines() if line.startswith("    ")))
+    assert system("containerd config dump | grep appswitch || ls /opt /run | grep appswitch", 1) == ""

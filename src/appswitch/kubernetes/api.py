@@ -42,7 +42,7 @@ class Api:
                 config.load_kube_config(kubeconfig, client_configuration=settings)
             else:
                 config.load_incluster_config(client_configuration=settings)
-        except (config.ConfigException, OSError) as error:
+        except Exception as error:  # a malformed file raises all kinds
             raise SwitchError(
                 f"there are no credentials for the API server ({error}): run the agent in a pod, or give --kubeconfig"
             ) from None
