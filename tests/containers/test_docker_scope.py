@@ -156,10 +156,15 @@ def test_policy_and_groups_hold_under_every_name(docker: Machine, policy: Callab
     try:
         assert ask(docker, "shop-app-1", "store") == ["EACCES"]
         assert docker.sh(f"appswitch run -- ./probe ask tcp {names[-1]} 7") == "EACCES"
+        for protocol in ("tcp", "udp"):
+            assert docker.sh(f"./probe ask {protocol} {names[-1]} 7") == "ECONNREFUSED"
         docker.sh("appswitch tag app group=secret")
         assert len(ask(docker, "shop-app-1", "store")) == 2
     finally:
         docker.sh("appswitch tag db group-; appswitch tag app group-")
+    for protocol in ("tcp", "udp"):
+        docker.until(f"./probe ask {protocol} {names[-1]} 7 | grep ^172")
+    assert "allowed" in docker.sh("appswitch policy test app db:7")
 
 
 def test_a_container_that_comes_over_the_engines_network_has_its_identity(
@@ -183,6 +188,9 @@ def hold(docker: Machine, container: str, host: str) -> None:
 
 def test_a_cut_judges_connections_to_engines_addresses(docker: Machine, policy: Callable[..., str]) -> None:
     hold(docker, "shop-proxy-1", "app")
+    front = docker.sh("docker inspect -f {{.NetworkSettings.Networks.front.IPAddress}} shop-app-1")
+    docker.sh(f"(echo x; sleep inf) | {in_sandbox(docker, 'shop-proxy-1')} busybox nc {front} 8 >routed &")
+    docker.until("grep x routed")
     allow = 'default = "deny"\nrule = [{ from = { name = "proxy" }, to = { name = "app" }, action = "allow" }]'
     policy(allow, "--cut")
     assert "that were cut: 0" in docker.sh("grep 'were cut' $APPSWITCH_RUN_DIR/switch.log")
@@ -218,6 +226,20 @@ def test_replicas_have_their_own_loopback_and_hostname(docker: Machine, hosts: H
     assert sorted(get(docker, f"{names}-web-2", vip, vip)) == ["1", "2"]
     assert docker.sh(f"appswitch run --name {name} -- ./probe ask tcp 127.0.0.1 81") == "ECONNREFUSED"
     docker.sh(f"docker rm -f {names}-web-1 {names}-web-2")
+
+
+def test_a_container_of_the_default_bridge_finds_the_aliases_of_a_network_that_it_joins(docker: Machine) -> None:
+    docker.sh(f"{RUN} -d --name late {BOX}; docker network connect back late")
+    wait_until(lambda: "engine.network=back" in tags(docker, "late"), docker.logs)
+    assert ask(docker, "late", "store")[1] == address(docker, "shop-db-1")
+
+
+def test_wait_for_holds_a_connect_to_a_service_of_the_project(docker: Machine) -> None:
+    waits = "-l appswitch.wait-for=queue -l appswitch.wait-timeout=80"
+    docker.sh(f"{RUN} -d --network back {service('shop', 'job')} {waits} {BOX}")
+    docker.sh("docker exec shop-job-1 probe ask tcp queue 7 >waited &")
+    docker.sh(f"{RUN} -d --network back {service('shop', 'queue')} {BOX} sh -c 'sleep 1; exec probe serve 7'")
+    assert len(docker.until("grep . waited").split()) == 2
 
 
 def test_an_explicit_address_shares_loopback(docker: Machine) -> None:
@@ -319,8 +341,8 @@ def test_policy_holds_at_the_addresses_of_containers_that_a_released_switch_has_
     docker.use(docker.folder / "old")
     docker.sh(f"APPSWITCH_WITHOUT=core {old} up")
     docker.install("docker", "--wait 80")
-    docker.sh(f"{RUN} -d --network front --name legacy --network-alias other {SERVE}")
-    docker.sh(f"{RUN} -d --network front --name caller {BOX}; appswitch up --upgrade")
+    docker.sh(f"{RUN} -d --network front --name caller {BOX}")
+    docker.sh(f"{RUN} -d --network front --name legacy --network-alias other {SERVE}; appswitch up --upgrade")
     docker.wait_service("legacy", 2)
     assert len(ask(docker, "caller", "other")) == 2
     policy('rule = [{ from = { name = "caller" }, to = { name = "legacy" }, action = "deny" }]')

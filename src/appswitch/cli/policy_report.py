@@ -73,7 +73,8 @@ class Inventory:
             address = pack(word.removeprefix(_OUTSIDE).strip("[]"))
         except ValueError:
             name = word.lower().removesuffix(".appswitch")
-            if found := [party for party in self.programs if name and party.name == name]:
+            exact = [party for party in self.programs if name and party.name == name]
+            if found := exact or [party for party in self.programs if name and name in party.names]:
                 return found
             hint = suggestion(word, [party.name for party in self.programs if party.name])
             raise SwitchError(f"no program {word!r} runs now{hint}: ask about others by a [[test]]") from None

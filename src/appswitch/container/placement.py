@@ -36,6 +36,7 @@ def place(wishes: Wishes, found: Container, running: Running) -> Placement:
         engine_first=wishes.engine_first,
         plain=wishes.plain,
         alias=wishes.alias,
+        group_ports=wishes.group_ports,
     )
     siblings = [pair for pair in running if pair[1].sandbox == found.sandbox]
     if siblings:

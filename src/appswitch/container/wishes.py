@@ -38,6 +38,7 @@ class Wishes(NamedTuple):
     engine_first: bool = False
     plain: bool = False
     alias: str = ""
+    group_ports: Sequence[str] | None = None
 
     def stops(self, sent: str) -> bool:
         """Is this signal meant to end the container? The kubelet sends no others."""
@@ -87,6 +88,7 @@ def decide(facts: Facts, *, scoped: bool = False) -> Wishes:
         engine_first=scoped and (facts.engine_dns or facts.owner.startswith(POD)),
         plain=not said,
         alias="" if "name" in said or name == facts.name else facts.name.lower(),
+        group_ports=None if "ports" in said else sorted(facts.published)[:_PORTS_MOST],
     )
 
 

@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from appswitch.model.address import is_loopback, pack, unpack
+from appswitch.model.identity import Tags
+from appswitch.model.policy import groups
 
 #: With whose rights a worker acts for a container: its root has fewer than the host's.
 NOBODY = 65534
@@ -14,6 +16,8 @@ NOBODY = 65534
 POD, PROJECT = "pod ", "project "
 #: Where containers find Docker's resolver.
 DOCKER_DNS = "127.0.0.11"
+#: The name of Docker's default network.
+DOCKER_BRIDGE = "bridge"
 
 
 class Attachment(NamedTuple):
@@ -73,6 +77,8 @@ class Container(NamedTuple):
     pod_uid: str = ""
     #: A NetworkPolicy selected its pod when that was last known.
     selected: bool = False
+    #: What replaces `ports` while it has a group that it got later; None if `appswitch.ports` was given.
+    group_ports: Sequence[str] | None = None
 
     @classmethod
     def of(cls, document: Sequence[Any]) -> Container:
@@ -90,5 +96,7 @@ class Container(NamedTuple):
         asks_loopback = any(is_loopback(pack(each.partition("%")[0])) and each != DOCKER_DNS for each in self.resolvers)
         return self.engine_first and (self.plain or not asks_loopback)
 
-    def opens(self, port: int, protocol: str) -> bool:
-        return self.ports is None or f"{port}/{protocol}" in self.ports
+    def opens(self, port: int, protocol: str, tags: Tags) -> bool:
+        """`tags`: those that it has now."""
+        ports = self.group_ports if self.ports is None and groups(tags) else self.ports
+        return ports is None or f"{port}/{protocol}" in ports

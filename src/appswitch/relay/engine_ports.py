@@ -70,9 +70,10 @@ class EnginePorts:
 
     def follow(self, program: Program, bound: Iterable[int]) -> None:
         """These ports are bound by the program now."""
-        if program.container is None or program.engine is None:
+        if program.container is None or program.engine is None or program.identity is None:
             return
-        wanted = sorted({port for port in bound if program.container.opens(port, "udp")})[:_MOST]
+        tags = program.identity.tags
+        wanted = sorted({port for port in bound if program.container.opens(port, "udp", tags)})[:_MOST]
         sockets = self._sockets.pop(program, {})
         for port in sockets.keys() - wanted:
             self._poller.forget(sockets[port].fileno())

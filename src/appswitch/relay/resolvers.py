@@ -12,6 +12,7 @@ from appswitch.dns.cache import Cache
 from appswitch.dns.forward import Answer, Attempt, Forwarder, Heard, Poller, Stats, by_socket
 from appswitch.dns.inquiries import Send
 from appswitch.model.address import unpack
+from appswitch.model.container import DOCKER_BRIDGE, DOCKER_DNS
 from appswitch.model.egress import OUTSIDE
 from appswitch.model.resolve import Deny
 from appswitch.model.service import TCP, UDP
@@ -37,7 +38,7 @@ class Resolvers:
         if gateways is not None:
             self._of_gateways = Forwarder(poller, stats, host=lambda: gateways.resolvers, attempt=gateways.ask)
         self._poller, self._stats, self._of_host = poller, stats, of_host
-        self._of_container: dict[int, Forwarder] = {}
+        self._of_container: dict[int, tuple[list[str], Forwarder]] = {}
         #: Those that may have questions in flight.
         self._busy: set[Forwarder] = set()
 
@@ -102,18 +103,21 @@ class Resolvers:
         return self._of_engine(program)
 
     def _of_engine(self, program: Program) -> Forwarder:
-        if program.id not in self._of_container:
-            assert program.container is not None
-            servers = resolv_conf.parse("".join(f"nameserver {server}\n" for server in program.container.resolvers))
-            self._of_container[program.id] = Forwarder(
-                self._poller,
-                self._stats,
-                host=lambda: servers,
-                attempt=partial(self._from_engine, program),
-                # Docker's answers claim to be valid for ten minutes, but change whenever a container starts.
-                cache=Cache(entries=0) if program.engine_first else None,
-            )
-        return self._of_container[program.id]
+        assert program.container is not None
+        resolvers = list(program.container.resolvers)
+        networks = {each.network for each in (*program.container.attachments, *program.attachments)}
+        # After `docker network connect`, Docker gives a container of its default bridge its own resolver.
+        if DOCKER_BRIDGE in networks and len(networks) > 1 and DOCKER_DNS not in resolvers:
+            resolvers.insert(0, DOCKER_DNS)
+        known = self._of_container.get(program.id)
+        if known is None or known[0] != resolvers:
+            servers = resolv_conf.parse("".join(f"nameserver {server}\n" for server in resolvers))
+            # Docker's answers claim to be valid for ten minutes, but change whenever a container starts.
+            cache = Cache(entries=0) if program.engine_first or DOCKER_DNS in resolvers else None
+            attempt = partial(self._from_engine, program)
+            forwarder = Forwarder(self._poller, self._stats, host=lambda: servers, attempt=attempt, cache=cache)
+            known = self._of_container[program.id] = resolvers, forwarder
+        return known[1]
 
     def _from_engine(self, program: Program, send: Send, heard: Heard) -> Attempt:
         with program.outer_network():

@@ -24,7 +24,7 @@ def places(container: Container, row: Service) -> list[Place]:
     """
     if row.state == DOWN or row.bound == OWN_LINK:
         return []
-    is_open = container.opens(row.port, "tcp") or container.in_pod
+    is_open = container.opens(row.port, "tcp", row.tags) or container.in_pod
     if is_loopback(row.bound):
         addresses = [unpack(row.bound)]
     elif not is_any(row.bound) and row.bound != row.vip:
@@ -43,7 +43,7 @@ def admit(
     address, sandboxes = client[0], worker.table.sandboxes
     known = None if is_loopback(address) else sandboxes.at(address, sandboxes.of(container))
     party = outsider(address) if known is None else known.party(worker.table.policy.access())
-    if container.opens(rows[0].port, "tcp") or is_loopback(address) or _is_nodes_root(sock, client):
+    if container.opens(rows[0].port, "tcp", rows[0].tags) or is_loopback(address) or _is_nodes_root(sock, client):
         return worker.flows.admit(party, rows)
     worker.flows.deny_at(party, rows[0], f"port {rows[0].port} is not among its appswitch.ports")
     return []

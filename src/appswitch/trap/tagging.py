@@ -21,3 +21,5 @@ def retag(worker: Worker, program: Program, tags: Tags) -> None:
                 worker.table.put_service(listener.row)
             except OSError as error:
                 worker.table_failed(error)
+            if program.engine is not None:  # a group closes ports at the engine's address
+                worker.listeners.changed(listener.row)
