@@ -51,6 +51,9 @@ metadata: {name: appswitch, namespace: appswitch}
 spec:
   selector:
     matchLabels: {app.kubernetes.io/name: appswitch}
+  # The old agent stays until the new one has synced, so connections stay direct.
+  updateStrategy:
+    rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   template:
     metadata:
       labels: {app.kubernetes.io/name: appswitch}

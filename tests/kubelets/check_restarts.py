@@ -112,8 +112,7 @@ def test_a_new_release_upgrades_the_switch(lab: Lab, shop: Namespace) -> None:
     node.sh("cd /opt/appswitch; mkdir releases/older releases/old; ln -sfn $PWD/releases/old current")
     node.sh("ln -s /opt/appswitch/releases/[0-9]*/bin /opt/appswitch/current/")
     with unnoticed(shop):
-        lab.kubectl("-n appswitch delete pods --field-selector spec.nodeName=n1")
-        node.until("readlink /opt/appswitch/current | grep -v /old")
+        lab.kubectl("-n appswitch rollout restart daemonset/appswitch")
         lab.await_agents()
     assert supervisor(node) != before
     assert node.sh("pidof containerd") == containerd

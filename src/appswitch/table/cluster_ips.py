@@ -6,11 +6,12 @@ from collections.abc import Mapping
 from typing import Any
 
 from appswitch.model.cluster_ip import Address, ClusterIp
+from appswitch.model.sandbox import PodFacts
 from appswitch.table.codec import pack, unpack
 from appswitch.table.generations import Generations
 from appswitch.table.writing import Writer
 
-#: Present while the agent's lease lasts. Every other key is an address and a port.
+#: Present while the agent's lease lasts, with what it said of pods. Every other key is an address and a port.
 _ACTIVE = b"active"
 _BATCH = 64
 
@@ -25,9 +26,9 @@ class ClusterIps:
     def get(self, address: bytes, port: int) -> ClusterIp | None:
         """None if there is no such Service, or the lease has expired."""
         with self._env.begin(db=self.database) as txn:
-            value = txn.get(_ACTIVE) and txn.get(_key((address, port)))
-        if not value:
-            return None
+            value = txn.get(_key((address, port)))
+            if value is None or not txn.cursor().set_key(_ACTIVE):
+                return None
         name, endpoints = unpack(value)
         return ClusterIp(name, tuple(map(tuple, endpoints)))
 
@@ -52,18 +53,24 @@ class ClusterIps:
                         txn.put(_key(address), pack([service.name, service.endpoints]), db=self.database)
                     self._generations.changed(address[0], txn)
 
-    def is_active(self) -> bool:
+    def leased_pods(self) -> dict[str, PodFacts] | None:
+        """For the next supervisor. None if there is no lease."""
         with self._env.begin(db=self.database) as txn:
-            return txn.get(_ACTIVE) is not None
+            value = txn.get(_ACTIVE)
+        if value is None:
+            return None
+        return {key: PodFacts(tuple(map(tuple, tags)), *rest) for key, (tags, *rest) in unpack(value).items()}
 
-    def set_active(self, active: bool) -> None:
-        """Raises OSError if there is no room."""
+    def set_lease(self, pods: Mapping[str, PodFacts] | None) -> None:
+        """Put the ClusterIPs into use; None ends that. Raises OSError if there is no room."""
         with self._writer.transaction() as txn:
-            if active:
-                txn.put(_ACTIVE, b"1", db=self.database)
+            if pods is None:
+                changed = txn.delete(_ACTIVE, db=self.database)
             else:
-                txn.delete(_ACTIVE, db=self.database)
-            self._generations.all_changed(txn)
+                value = pack({key: list(facts) for key, facts in pods.items()})
+                changed = txn.replace(_ACTIVE, value, db=self.database) is None
+            if changed:
+                self._generations.all_changed(txn)
 
 
 def _key(address: Address) -> bytes:

@@ -39,8 +39,10 @@ class NodeAgent:
     def resume(self) -> None:
         """An earlier supervisor may have left a lease. The agent gets its length to connect again."""
         with closing(Table(self._table_path)) as table:
-            if table.cluster_ips.is_active():
-                self._lease.start(cluster_ip.MAX_LEASE)
+            pods = table.cluster_ips.leased_pods()
+        if pods is not None:
+            self._lease.start(cluster_ip.MAX_LEASE)
+            self._set_pods(pods)
 
     def handle(self, client: Client, message: wire.Message) -> None:
         """Raises SwitchError."""
@@ -73,7 +75,7 @@ class NodeAgent:
         with closing(Table(self._table_path)) as table:
             if client is not self._client:
                 if self._client is not None:
-                    self._control.refuse(self._client, "another agent has connected: run only one on a node")
+                    self._control.refuse(self._client, "another agent has connected, as during a rollout")
                 self._client, self._stale = client, table.cluster_ips.addresses()
                 self._pods, self._pods_changed = {}, True
             self._stale -= services.keys()
@@ -85,9 +87,10 @@ class NodeAgent:
                 return
             table.cluster_ips.update(dict.fromkeys(self._stale))
             self._stale.clear()
-            if not table.cluster_ips.is_active():
-                table.cluster_ips.set_active(True)
-                log.info("the node agent has synced")
+            if self._pods_changed:
+                table.cluster_ips.set_lease(self._pods)
+        if not self._lease.pending:
+            log.info("the node agent has synced")
         self._lease.start(lease)
         if self._pods_changed:
             self._set_pods(self._pods)
@@ -98,7 +101,7 @@ class NodeAgent:
         self._pods_changed = True
         try:
             with closing(Table(self._table_path)) as table:
-                table.cluster_ips.set_active(False)
+                table.cluster_ips.set_lease(None)
             self._set_pods({})
         except OSError as error:
             log.error("the node agent's report cannot be withdrawn: %s", error)

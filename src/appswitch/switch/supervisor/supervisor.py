@@ -177,8 +177,8 @@ class Supervisor:
         self._cluster.resume()  # first: a worker that is told of its host at once can go on with the real ports
         for child in (*filter(self._isolation.wanted, self._workers), self._relay):
             self._children.start(child)
+        self._node_agent.resume()  # first, or pods would leave their network for a moment
         self._programs.enter_all()
-        self._node_agent.resume()
         self._start_gateway()
         self._draining.attend()
         self._control.open(socket.socket(fileno=kept["control"].fds[0]))
