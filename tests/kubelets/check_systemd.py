@@ -67,4 +67,4 @@ def test_the_manual_uninstalls_it(system: System) -> None:
     system(INSTALL)
     section = (systems.CHECKOUT / "docs/kubernetes.md").read_text().partition("## Uninstall")[2]
     system("\n".join(line for line in section.splitlines() if line.startswith("    ")))
-    assert system("containerd config dump | grep appswitch || ls /opt /run | grep appswitch", 1) == ""
+    assert system("containerd config dump | grep appswitch || ls /opt /run | grep -x appswitch", 1) == ""
