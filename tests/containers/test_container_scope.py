@@ -149,10 +149,10 @@ def test_neighbours_under_runc_are_reached_on_the_engines_network(address: str, 
     [
         7,
         [],
-        [1, "a", b"short", [], [], [], [], 1, 1, 1],
-        [1, "a", bytes(16), [7], [], [], [], 1, 1, 1],
-        [1, "a", bytes(16), [], [["nonsense", 8, "", 0, 0, 0]], [], [], 1, 1, 1],
-        [1, "a", bytes(16), [], [["10.0.0.1", 99, "", 0, 0, 0]], [], [], 1, 1, 1],
+        [1, "a", b"short", [], [], [], [], 1, 1, 1, ""],
+        [1, "a", bytes(16), [7], [], [], [], 1, 1, 1, ""],
+        [1, "a", bytes(16), [], [["nonsense", 8, "", 0, 0, 0]], [], [], 1, 1, 1, ""],
+        [1, "a", bytes(16), [], [["10.0.0.1", 99, "", 0, 0, 0]], [], [], 1, 1, 1, ""],
     ],
 )
 def test_a_malformed_record_of_another_host_is_ignored(tmp_path: Path, value: object) -> None:
@@ -184,3 +184,8 @@ def test_on_the_hosts_network_a_key_is_refused_and_not_dropped() -> None:
     assert native.decide(wishes.decide(Facts("a")), config, on_host=True, firewalled=False) == native.Mode(native=True)
     with pytest.raises(Refusal, match="host's network"):
         native.decide(wishes.decide(Facts("a", {"appswitch.tag.group": "1"})), config, on_host=True, firewalled=False)
+
+
+def test_a_pods_label_that_should_be_an_annotation_is_warned_of() -> None:
+    [warning] = engine_tags.misplaced_labels((("k8s.label.app", "web"), ("k8s.label.appswitch.tag.group", "1")))
+    assert "appswitch.tag.group has no effect" in warning

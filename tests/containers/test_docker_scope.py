@@ -242,6 +242,17 @@ def test_wait_for_holds_a_connect_to_a_service_of_the_project(docker: Machine) -
     assert len(docker.until("grep . waited").split()) == 2
 
 
+def test_flat_and_scoped_projects_do_not_get_each_others_names(docker: Machine) -> None:
+    docker.install("docker", "--wait 80 --names flat")
+    try:
+        docker.sh(f"{RUN} -d --network blog {service('old', 'mail')} {BOX}")
+    finally:
+        docker.install("docker", "--wait 80 --names scoped")
+    assert docker.sh("docker exec shop-proxy-1 probe look_up mail") == "unknown"
+    assert docker.sh("docker exec old-mail-1 probe look_up app") == "unknown"
+    assert docker.sh("docker exec old-mail-1 probe look_up app.shop").startswith("100.")
+
+
 def test_an_explicit_address_shares_loopback(docker: Machine) -> None:
     docker.sh(f"{RUN} -d --name one -l appswitch.ip=10.3.3.3 {serving('one', '127.0.0.1:80')}")
     docker.wait_service("one")

@@ -91,6 +91,22 @@ def test_a_pod_has_the_sysctls_of_its_sandbox_and_can_be_forwarded_to(machine: M
     assert [row["name"] for row in machine.ask("ps")].count("tuned.default.pod") == 1
 
 
+def test_probes_pass_a_drain_and_one_rule_admits_only_them(machine: Machine, kubelet: Kubelet) -> None:
+    pod = kubelet.pod("live", {})
+    kubelet.start(pod, "main", "httpd -f -h /www")
+    probe = f"busybox wget -qO- http://{pod.address}/"
+    machine.until(probe)
+    assert machine.sh(f"appswitch drain live.default.pod >/dev/null; {probe}") == "hello"
+    apply = "appswitch policy apply - >/dev/null 2>&1 <<<"
+    try:
+        machine.refusal(f"""{apply}'default = "deny"'; {probe}""")
+        rule = 'rule = [{ from = { outside = true, ip = "127.0.0.1" }, action = "allow" }]'
+        assert machine.sh(f"""{apply}'default = "deny"\n{rule}'; {probe}""") == "hello"
+        assert "hello" not in machine.refusal(f"setpriv --reuid 1000 {probe}")
+    finally:
+        machine.sh(f"""{apply}'default = "group"'""")
+
+
 def test_only_root_on_its_node_reaches_a_closed_port_of_a_pod(machine: Machine, kubelet: Kubelet) -> None:
     pod = kubelet.pod("probed", {"appswitch.tag.group": "1"})
     kubelet.start(pod, "main", "httpd -f -h /www")

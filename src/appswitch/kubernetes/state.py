@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from appswitch.kubernetes import pods, services
 from appswitch.kubernetes.services import Entries, Object
 from appswitch.model.cluster_ip import MAX_LEASE
+from appswitch.model.engine_tags import LABEL, misplaced_labels
 
 PODS, SERVICES, SLICES, POLICIES, GROUPS = "pods", "services", "endpointslices", "networkpolicies", "API groups"
 READERS: dict[str, Callable[[Object], Any]] = {
@@ -111,6 +112,10 @@ class State:
             for key, pod in self._objects[PODS].items()
             if pod.omitted
         }
+        for key, pod in self._objects[PODS].items():
+            found |= {
+                f"pod {key}: {text}" for text in misplaced_labels(tuple((LABEL + label, "") for label in pod.labels))
+            }
         if groups := self._other_policies():
             found.add(
                 f"the cluster may have network policies of {', '.join(groups)}, which AppSwitch cannot evaluate, so "

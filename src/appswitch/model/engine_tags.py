@@ -35,6 +35,12 @@ def is_reserved(key: str) -> bool:
     return key in (PROJECT, NAMESPACE, SERVICE_ACCOUNT, NETWORK, ACCESS) or key.startswith(LABEL)
 
 
+def misplaced_labels(tags: Tags) -> list[str]:
+    """A warning for each label of a pod that was probably meant to be an annotation."""
+    keys = (key.removeprefix(LABEL) for key, _ in tags if key.startswith(LABEL + "appswitch."))
+    return [f"the label {key} has no effect on a pod: make it an annotation" for key in keys]
+
+
 def values(tags: Tags, key: str) -> set[str]:
     return {value for its, value in tags if its == key}
 

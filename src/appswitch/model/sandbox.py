@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from appswitch.model import balance
 from appswitch.model.access import Access
 from appswitch.model.address import is_link_local, is_v4, pack
 from appswitch.model.container import Attachment, Container
@@ -28,8 +29,8 @@ PODS = "pods"
 class Sandbox(NamedTuple):
     """`id`: the cookie of its namespace. `name`, `vip`, `tags`: the identity of its first container.
 
-    `programs`: its containers, without their execs. `aliases`: their names without a scope. `private`, `plain`: see
-    `Container`. `host`: "" is this one.
+    `programs`: its containers, without their execs. `aliases`: their names without a scope. `private`, `plain`,
+    `owner`: see `Container`. `host`: "" is this one.
     """
 
     id: int
@@ -42,6 +43,7 @@ class Sandbox(NamedTuple):
     private: bool = True
     plain: bool = False
     pod: bool = False
+    owner: str = ""
     host: str = ""
 
     def value(self) -> list[Any]:
@@ -52,14 +54,14 @@ class Sandbox(NamedTuple):
     def of(cls, host: str, value: Any) -> Sandbox | None:
         """From any host's record; None if that is malformed."""
         try:
-            id_, name, vip, tags, places, programs, aliases, private, plain, pod, *_ = value
+            id_, name, vip, tags, places, programs, aliases, private, plain, pod, owner, *_ = value
             pairs = tuple((str(key), str(text)) for key, text in tags)
             lists = tuple(map(_attachment, places)), tuple(map(int, programs)), tuple(map(str, aliases))
         except (TypeError, ValueError, OverflowError):
             return None
         if not (isinstance(id_, int) and isinstance(name, str) and isinstance(vip, bytes) and len(vip) == 16):
             return None
-        return cls(id_, name, vip, pairs, *lists, bool(private), bool(plain), bool(pod), host)
+        return cls(id_, name, vip, pairs, *lists, bool(private), bool(plain), bool(pod), str(owner), host)
 
     def attachment(self, address: bytes) -> Attachment | None:
         return next((each for each in self.attachments if pack(each.address) == address), None)
@@ -163,6 +165,8 @@ def resolve(
         return Deny(verdict.rule, server.label, verdict.line)
     source = direct_source(client, own, target, address)
     rows = [row for row in rows if access.party(row) == server and (source == address or target.serves(row))]
+    if not balance.usable(rows):  # drained, so there is nothing to balance
+        rows = rows[:1]
     if source is None or not rows:
         return Routed(server.label, verdict)
     return (Audited if verdict.audit else Reach)(rows, address, source, party, [verdict] * len(rows))

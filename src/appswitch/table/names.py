@@ -38,6 +38,7 @@ def matches(table: Table, name: str, client: Identity, container: Container | No
         for each in table.sandboxes.called(name)
         # In Kubernetes a container's name is no address: it must not stand in for a missing Service.
         if not (each.pod and container is not None and container.in_pod and container.plain)
+        and not _is_strangers(container, each)
         and _may_reach(table, client, each)
     }
     return sorted(by_vip.values())
@@ -69,9 +70,26 @@ def _exact(table: Table, name: str, client: Identity, container: Container | Non
     projects = () if container is None else engine_tags.values(client.tags, engine_tags.PROJECT)
     for full in (*(f"{name}.{engine_tags.as_label(project)}" for project in projects), name):
         vip = table.vip_of(full)
-        if vip is not None and not (container is not None and container.plain and _is_separated(table, client, vip)):
+        if vip is not None and not (
+            container is not None and container.plain and _is_hidden(table, client, container, vip)
+        ):
             return Match(full, vip)
     return None
+
+
+def _is_hidden(table: Table, client: Identity, container: Container, vip: bytes) -> bool:
+    holders = table.sandboxes.under(vip)
+    strangers = bool(holders) and all(_is_strangers(container, each) for each in holders)
+    return strangers or _is_separated(table, client, vip)
+
+
+def _is_strangers(container: Container | None, target: Sandbox) -> bool:
+    """Whether it is another project's, and only one of the two has a scoped name. Then no network keeps them apart."""
+    if container is None or not (container.plain and target.plain and container.owner and target.owner):
+        return False
+    return container.owner != target.owner and bool(container.access) != bool(
+        engine_tags.values(target.tags, engine_tags.ACCESS)
+    )
 
 
 def _is_separated(table: Table, client: Identity, vip: bytes) -> bool:

@@ -6,10 +6,11 @@ import _socket
 from contextlib import suppress
 
 from appswitch.linux import sock_diag
-from appswitch.model.address import OWN_LINK, is_any, is_loopback, is_v4, pack, unpack
+from appswitch.model.address import LOOPBACK4, OWN_LINK, is_any, is_loopback, is_v4, pack, unpack
 from appswitch.model.container import Container
 from appswitch.model.exposure import ANY4, ANY6, Place, seen_as
-from appswitch.model.party import outsider
+from appswitch.model.party import Party, outsider
+from appswitch.model.rules import DENY
 from appswitch.model.service import Service
 from appswitch.model.states import DOWN
 from appswitch.trap.worker import Worker
@@ -43,10 +44,23 @@ def admit(
     address, sandboxes = client[0], worker.table.sandboxes
     known = None if is_loopback(address) else sandboxes.at(address, sandboxes.of(container))
     party = outsider(address) if known is None else known.party(worker.table.policy.access())
+    if container.in_pod and known is None and _falls_to_deny(worker, party, rows[0]) and _is_nodes_root(sock, client):
+        party = outsider(LOOPBACK4)  # its own address is also that of forwarded clients, so no rule could single it out
     if container.opens(rows[0].port, "tcp", rows[0].tags) or is_loopback(address) or _is_nodes_root(sock, client):
         return worker.flows.admit(party, rows)
     worker.flows.deny_at(party, rows[0], f"port {rows[0].port} is not among its appswitch.ports")
     return []
+
+
+def _falls_to_deny(worker: Worker, client: Party, row: Service) -> bool:
+    """Whether no rule matches, and the policy's default denies."""
+    access = worker.table.policy.access()
+    policy = access.policy
+    return (
+        policy is not None
+        and policy.default == DENY
+        and policy.rules.first(client, access.party(row), row.port, row.proto) is None
+    )
 
 
 def _is_nodes_root(sock: _socket.socket, client: tuple[bytes, int]) -> bool:

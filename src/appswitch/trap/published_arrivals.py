@@ -235,6 +235,8 @@ class PublishedPorts:
                 reset(sock)
                 return True
         ordered = worker.balancer.order_for(takers, client)
+        if container is not None and container.in_pod:
+            ordered = ordered or takers  # drained, but the kubelet would restart it if its probes failed
         worker.balancer.count(ordered)
         for row in ordered:
             if full is not None and row.state == STALLED != full.state:

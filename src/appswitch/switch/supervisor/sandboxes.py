@@ -18,7 +18,7 @@ from appswitch.linux import addresses, netlink, other_namespace
 from appswitch.model import sandbox_changes
 from appswitch.model.address import pack
 from appswitch.model.container import POD, Attachment, Container
-from appswitch.model.engine_tags import ISOLATED
+from appswitch.model.engine_tags import ISOLATED, misplaced_labels
 from appswitch.model.identity import Refusal
 from appswitch.model.sandbox import PodFacts, Sandbox
 from appswitch.switch.policy import disconnect
@@ -51,7 +51,7 @@ class Sandboxes:
             container = sandbox_changes.of_pod(container, container.attachments, self._pod(container))
         tags, dropped = sandbox_changes.tags(entry.identity.tags, container, self._pod(container))
         entry.container, entry.identity = container, replace(entry.identity, tags=tags)
-        return [] if container.is_exec else list(map(_does_not_fit, dropped))
+        return [] if container.is_exec else [*map(_does_not_fit, dropped), *misplaced_labels(tags)]
 
     def resume(self) -> None:
         """Find the sandboxes of containers that a released version has started. Their loopback stays shared."""
@@ -59,7 +59,9 @@ class Sandboxes:
             if not container.sandbox:
                 [engine] = entry.fds["engine"]
                 entry.container = container._replace(
-                    sandbox=network.sandbox_of(engine), attachments=network.attachments(engine)
+                    sandbox=network.sandbox_of(engine),
+                    attachments=network.attachments(engine),
+                    plain=entry.identity.derived and not entry.identity.tags,
                 )
 
     def enter(self, table: Table, entry: Entry) -> None:
@@ -201,6 +203,7 @@ def _record(id_: int, members: list[Entry]) -> Sandbox:
         first.private,
         first.plain,
         first.in_pod,
+        first.owner,
     )
 
 
