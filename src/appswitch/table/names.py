@@ -79,7 +79,7 @@ def _exact(table: Table, name: str, client: Identity, container: Container | Non
 
 def _is_hidden(table: Table, client: Identity, container: Container, vip: bytes) -> bool:
     holders = table.sandboxes.under(vip)
-    strangers = bool(holders) and all(_is_strangers(container, each) for each in holders)
+    strangers = bool(container.access and holders) and all(_is_strangers(container, each) for each in holders)
     return strangers or _is_separated(table, client, vip)
 
 
