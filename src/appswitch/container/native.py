@@ -20,6 +20,10 @@ _IGNORED = (
     "{cause}, but firewall rules and routes do not apply to its connections with other programs of AppSwitch, "
     "and those that it sets itself apply to no TCP connection: use a policy, or run it with runc"
 )
+_EXEC = (
+    "firewall rules and routes that this exec sets do not apply to the container: "
+    "use a policy, or create the container with CAP_NET_ADMIN"
+)
 
 
 class Mode(NamedTuple):
@@ -36,7 +40,7 @@ def decide(wishes: Wishes, config: Document, *, on_host: bool, firewalled: bool)
         if not wishes.plain:
             raise Refusal(HOST_NETWORK)
         return Mode(native=True)
-    if "CAP_NET_ADMIN" in ((config["process"].get("capabilities") or {}).get("bounding") or ()):
+    if _may_set_rules(config["process"]):
         cause = "this container may set firewall rules and routes (CAP_NET_ADMIN)"
     elif firewalled:
         cause = "this container shares a network namespace that has firewall rules of its own"
@@ -45,3 +49,12 @@ def decide(wishes: Wishes, config: Document, *, on_host: bool, firewalled: bool)
     if wishes.plain and wishes.engine_first:
         return Mode(True, True, _NATIVE.format(cause=cause))
     return Mode(warning=_IGNORED.format(cause=cause))
+
+
+def exec_warning(main: Document, process: Document) -> str:
+    """For an exec in a container under AppSwitch. A container with CAP_NET_ADMIN was warned when it started."""
+    return _EXEC if _may_set_rules(process) and not _may_set_rules(main) else ""
+
+
+def _may_set_rules(process: Document) -> bool:
+    return "CAP_NET_ADMIN" in ((process.get("capabilities") or {}).get("bounding") or ())

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from appswitch.launch import confine, namespace_setup
-from appswitch.linux import addresses, other_namespace, ports, sock_diag
+from appswitch.linux import addresses, other_namespace, ports, routes, sock_diag
 from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.sockopt import SO_NETNS_COOKIE
 from appswitch.model.container import Attachment
@@ -41,6 +41,23 @@ def attachments(engine: int) -> list[Attachment]:
     with other_namespace.of_socket(engine):
         found = addresses.assigned(tentative=True)
     return [Attachment(each.address, each.prefix) for each in found if each.interface != "lo" and not each.link_local]
+
+
+def gateway(engine: int) -> str:
+    """The IPv4 gateway in a socket's namespace, or "". Raises OSError."""
+    with other_namespace.of_socket(engine):
+        return routes.gateway()
+
+
+def ipv6_sysctls(engine: int) -> dict[str, str]:
+    """The setting that switches IPv6 off, if it is off in a socket's namespace.
+
+    Docker before 26 does that on IPv4 networks, so `localhost` means 127.0.0.1 even to a client that tries one address.
+    """
+    with other_namespace.of_socket(engine), suppress(FileNotFoundError):
+        if Path("/proc/sys/net/ipv6/conf/lo/disable_ipv6").read_text().strip() == "1":
+            return {"net.ipv6.conf.all.disable_ipv6": "1"}
+    return {}
 
 
 def hostname_of(pid: int) -> str:

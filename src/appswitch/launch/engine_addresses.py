@@ -26,6 +26,11 @@ def update(route: netlink.Route, index: int, before: Collection[Prefixed], now: 
         _ask(route, netlink.default_route_message(index, socket.AF_INET))
 
 
+def set_gateway(route: netlink.Route, index: int, gateway: str) -> None:
+    """Show the engine's gateway: scripts find the host by it, and the kernel picks the default source address by it."""
+    route.ask(netlink.gateway_message(index, gateway))
+
+
 def _ask(route: netlink.Route, message: netlink.Message) -> None:
     try:
         route.ask(message)

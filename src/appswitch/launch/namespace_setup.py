@@ -64,6 +64,8 @@ class Plan(NamedTuple):
     """The switch answers DNS only at Docker's address on its loopback."""
     as_engine: bool = False
     """Show the network as the engine does: the device is ENGINE_DEVICE, and lists only the engine's addresses."""
+    gateway: str = ""
+    """The engine's, of IPv4. It is shown with `as_engine`."""
 
 
 class ProgramNamespace(NamedTuple):
@@ -193,6 +195,8 @@ def _connect_device(route: netlink.Route, name: str, index: int, plan: Plan, *, 
         _write_sysctl(f"net/ipv4/conf/{name}/route_localnet", "1")
     if plan.as_engine:
         engine_addresses.update(route, index, (), engine)
+        if plan.gateway:
+            engine_addresses.set_gateway(route, index, plan.gateway)
     # A group is nobody's here: to send to one fails at once, ENETUNREACH, as on a host without a way for it.
     messages = [
         *(netlink.no_route_message(socket.AF_INET, *group) for group in _GROUPS4),

@@ -14,6 +14,7 @@ _IFA_ADDRESS, _IFA_LOCAL, _IFA_FLAGS = 1, 2, 8
 _IFA_F_TEMPORARY, _IFA_F_DADFAILED, _IFA_F_DEPRECATED, _IFA_F_TENTATIVE = 0x01, 0x08, 0x20, 0x40
 _MESSAGE = struct.Struct("=BBBBI")  # ifaddrmsg: family, prefix length, flags, scope, index
 _GROUPS = 0x10 | 0x100  # RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR
+_RTMGRP_IPV4_ROUTE = 0x40
 _SCOPE_LINK = 253
 
 
@@ -33,10 +34,13 @@ def assigned(*, tentative: bool = False) -> list[Assigned]:
     return [address for body in bodies for address in _read(body, tentative)]
 
 
-def watch() -> socket.socket:
-    """A non-blocking socket that becomes readable when addresses come or go; what it says need not be read closely."""
+def watch(*, routes: bool = False) -> socket.socket:
+    """A non-blocking socket that becomes readable when addresses come or go; what it says need not be read closely.
+
+    `routes`: also when IPv4 routes do.
+    """
     route = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
-    route.bind((0, _GROUPS))
+    route.bind((0, _GROUPS | _RTMGRP_IPV4_ROUTE * routes))
     route.setblocking(False)
     return route
 

@@ -23,7 +23,7 @@ _IFLA_GSO_MAX_SIZE, _IFLA_GRO_MAX_SIZE, _IFLA_GSO_IPV4_MAX_SIZE, _IFLA_GRO_IPV4_
 _IFLA_INFO_KIND, _IFLA_INFO_DATA, _VETH_INFO_PEER = 1, 2, 1
 _IFLA_INET6_ADDR_GEN_MODE, _ADDR_GEN_NONE = 8, 1
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_CACHEINFO, _IFA_F_NODAD, _FOREVER = 1, 2, 6, 0x02, 0xFFFFFFFF
-_RTA_DST, _RTA_OIF, _RTA_PREFSRC = 1, 4, 7
+_RTA_DST, _RTA_OIF, _RTA_GATEWAY, _RTA_PREFSRC, _RTNH_F_ONLINK = 1, 4, 5, 7, 4
 _RT_TABLE_MAIN, _RT_TABLE_LOCAL, _RTPROT_BOOT, _RT_SCOPE_LINK, _RT_SCOPE_HOST = 254, 255, 3, 253, 254
 _RTN_UNICAST, _RTN_LOCAL, _RTN_MULTICAST, _RTN_THROW = 1, 2, 5, 9
 _IFF_UP, _IFF_NOARP, _IFF_MULTICAST = 0x1, 0x80, 0x1000
@@ -136,6 +136,15 @@ def default_route_message(index: int, family: int, source: str = "") -> Message:
     if source:
         body += attribute(_RTA_PREFSRC, socket.inet_pton(family, source))
     return _RTM_NEWROUTE, CREATE, body
+
+
+def gateway_message(index: int, gateway: str) -> Message:
+    """Replace the default route of IPv4 by one through this gateway; "": through none."""
+    if not gateway:
+        return _RTM_NEWROUTE, frames.REPLACE, default_route_message(index, socket.AF_INET)[2]
+    fields = socket.AF_INET, 0, 0, 0, _RT_TABLE_MAIN, _RTPROT_BOOT, 0, _RTN_UNICAST, _RTNH_F_ONLINK
+    body = struct.pack("=BBBBBBBBI", *fields) + attribute(_RTA_OIF, struct.pack("=I", index))
+    return _RTM_NEWROUTE, frames.REPLACE, body + attribute(_RTA_GATEWAY, socket.inet_aton(gateway))
 
 
 def no_route_message(family: int, network: str, bits: int) -> Message:

@@ -9,6 +9,8 @@ from collections.abc import Iterator
 ERROR, DONE = 2, 3
 #: Request flags. Each includes NLM_F_REQUEST; CREATE also includes NLM_F_ACK and NLM_F_EXCL.
 REQUEST, ACK, DUMP, CREATE = 0x001, 0x005, 0x301, 0x605
+#: As CREATE, but what exists is replaced.
+REPLACE = 0x505
 
 _HEADER = struct.Struct("=IHHII")  # nlmsghdr: length, type, flags, sequence, port
 _ATTRIBUTE = struct.Struct("=HH")  # nlattr: length, type

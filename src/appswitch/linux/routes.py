@@ -12,7 +12,8 @@ from appswitch.linux import netlink
 from appswitch.linux import netlink_frames as frames
 
 _RTM_GETROUTE = 26
-_RTA_DST, _RTA_OIF = 1, 4
+_RTA_DST, _RTA_OIF, _RTA_GATEWAY = 1, 4, 5
+_RT_TABLE_MAIN = 254
 _RTN_UNICAST, _RTN_LOCAL = 1, 2
 _FIB_MATCH = 0x2000  # RTM_F_FIB_MATCH: tell the route, not what it comes to
 _MESSAGE = struct.Struct("=BBBBBBBBI")  # rtmsg: family, lengths of destination and source, …, type, flags
@@ -48,6 +49,15 @@ def is_routed(address: bytes) -> bool:
         return any(network.prefixlen >= _SHORTEST for _, network, _ in _ask(body, frames.REQUEST))
     except OSError:
         return False  # no route at all
+
+
+def gateway() -> str:
+    """That of the main table's first default route; "" if there is none. Raises OSError."""
+    for body in netlink.query(_RTM_GETROUTE, frames.DUMP, _MESSAGE.pack(socket.AF_INET, *[0] * 8)):
+        _, bits, _, _, table, *_ = _MESSAGE.unpack_from(body)
+        if not bits and table == _RT_TABLE_MAIN and (raw := frames.attributes(body, _MESSAGE.size).get(_RTA_GATEWAY)):
+            return socket.inet_ntoa(raw)
+    return ""
 
 
 def _ask(body: bytes, flags: int) -> Iterator[tuple[int, ipaddress.IPv4Network, int]]:

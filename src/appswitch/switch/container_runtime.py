@@ -240,8 +240,8 @@ class _Call:
     def _kill(self, wished: wishes.Wishes) -> None:
         """Drain it first if it is to end. The runtime sends the signal after the second reply."""
         wire.send(self._runtime, {"ok": True})
-        # Kubernetes takes a pod out of its Services by itself.
-        if not wished.stops(self._line.signal) or (wished.plain and wished.scoped and wished.owner.startswith(POD)):
+        # Clients that find it through its engine expect it to serve until it closes its listeners.
+        if not wished.stops(self._line.signal) or (wished.plain and wished.engine_first):
             return
         request = {"op": "drain", "programs": [entry.number for entry in self._programs()], "seconds": wished.drain}
         action, latest = draining.WITHDRAW, time.monotonic() + wished.drain + _LATE
@@ -265,7 +265,9 @@ class _Call:
         with socket.socket(fileno=os.dup(fds[1])) as to_init:
             self._run_runc(fds)
             request, [engine] = _request_like(same[-1]), same[-1].fds["engine"]
-            self._attach(to_init, config | {"process": process}, request, container._replace(is_exec=True), engine)
+            container = container._replace(is_exec=True)
+            ours = self._attach(to_init, config | {"process": process}, request, container, engine)
+            self._warn(ours["pid"], native.exec_warning(config["process"], process))
             init.release(to_init)
 
     def _switch(self) -> client.Connection:
@@ -277,7 +279,10 @@ class _Call:
     def _attach(
         self, to_init: socket.socket, config: Document, request: wire.Message, container: Container, engine: int
     ) -> wire.Message:
-        """Make the process at `to_init` a program of the switch; returns its registration. `engine`: see `Entry`."""
+        """Make the process at `to_init` a program of the switch; returns its registration and its pid.
+
+        `engine`: see `Entry`.
+        """
         pid, listener = init.confine(to_init, spec.capability_masks(config["process"]), self._runtime)
         argv = check_request({"argv": config["process"]["args"]}).argv
         with self._switch() as switch:
@@ -295,11 +300,13 @@ class _Call:
                 engine=places,
                 owns_port_53=container.owns_port_53,
                 as_engine=container.engine_first and container.private and ":" not in vip,
+                gateway=network.gateway(engine),
             )
-            made = network.furnish(pid, listener, engine, plan, config["linux"].get("sysctl") or {})
+            sysctls = network.ipv6_sysctls(engine) if plan.as_engine and container.plain else {}
+            made = network.furnish(pid, listener, engine, plan, sysctls | (config["linux"].get("sysctl") or {}))
             counts = made.counts | {"engine": 1}
             switch.request({"op": "attach", "device": made.device, "fds": counts}, [*made.fds, engine])
-        return ours
+        return ours | {"pid": pid}
 
 
 def _request_like(entry: Entry) -> wire.Message:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 import os
 import select
@@ -13,8 +14,8 @@ from functools import partial
 
 from appswitch.container import network
 from appswitch.launch import engine_addresses
-from appswitch.launch.namespace_setup import DEVICE
-from appswitch.linux import addresses, netlink, other_namespace
+from appswitch.launch.namespace_setup import DEVICE, ENGINE_DEVICE
+from appswitch.linux import addresses, netlink, other_namespace, routes
 from appswitch.model import sandbox_changes
 from appswitch.model.address import pack
 from appswitch.model.container import POD, Attachment, Container
@@ -39,7 +40,7 @@ class Sandboxes:
 
     def __init__(self, context: Context, tagging: Tagging, keep: Callable[[Entry], None]) -> None:
         self._context, self._tagging, self._keep = context, tagging, keep
-        #: By sandbox: the descriptor that reports changes of its addresses.
+        #: By sandbox: the descriptor that reports changes of its addresses and routes.
         self._watches: dict[int, int] = {}
         self._pods: Mapping[str, PodFacts] = {}
 
@@ -133,12 +134,12 @@ class Sandboxes:
         [engine] = members[0].fds["engine"]
         if id_ not in self._watches:
             with other_namespace.of_socket(engine):
-                self._watches[id_] = addresses.watch().detach()
+                self._watches[id_] = addresses.watch(routes=True).detach()
             self._context.loop.watch(self._watches[id_], select.EPOLLIN, partial(self._on_addresses, id_))
-        found = network.attachments(engine)
+        found, gateway = network.attachments(engine), network.gateway(engine)
         had = {each.address for entry in members if entry.container for each in entry.container.attachments}
         for entry in members:
-            self._follow(table, entry, found)
+            self._follow(table, entry, found, gateway)
         table.sandboxes.put(id_, _record(id_, members))
         if removed := had - {each.address for each in found}:
             self._context.loop.call_later(0, partial(self._cut, id_, removed))  # no fork while the table is open
@@ -152,7 +153,7 @@ class Sandboxes:
         except OSError as error:
             log.error("%s has left a network, but its connections stay open: %s", members[0].identity.label, error)
 
-    def _follow(self, table: Table, entry: Entry, found: list[Attachment]) -> None:
+    def _follow(self, table: Table, entry: Entry, found: list[Attachment], gateway: str) -> None:
         before = entry.container
         assert before is not None
         if before.in_pod:
@@ -174,17 +175,23 @@ class Sandboxes:
         elif container != before:
             entry.container = container
             self._keep(entry)
-        _update_device(entry, before, container)
+        _update_device(entry, before, container, gateway)
 
 
-def _update_device(entry: Entry, before: Container, now: Container) -> None:
+def _update_device(entry: Entry, before: Container, now: Container, gateway: str) -> None:
     old, new = ([(each.address, each.prefix) for each in which.attachments] for which in (before, now))
-    if old != new:
-        try:
-            with other_namespace.of_socket(entry.diags.queries), netlink.Route() as route:
-                engine_addresses.update(route, socket.if_nametoindex(DEVICE), old, new)
-        except OSError as error:
-            log.warning("%s cannot bind its new addresses: %s", entry.identity.label, error)
+    if old == new and not now.engine_first:
+        return
+    try:
+        with other_namespace.of_socket(entry.diags.queries), netlink.Route() as route:
+            index = socket.if_nametoindex(DEVICE)
+            if old != new:
+                engine_addresses.update(route, index, old, new)
+            if socket.if_indextoname(index) == ENGINE_DEVICE and routes.gateway() != gateway:
+                engine_addresses.set_gateway(route, index, gateway)
+    except OSError as error:
+        if error.errno != errno.ENODEV:  # the program has just ended
+            log.warning("%s does not see its engine's new addresses: %s", entry.identity.label, error)
 
 
 def _record(id_: int, members: list[Entry]) -> Sandbox:
