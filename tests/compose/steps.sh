@@ -25,7 +25,7 @@ address() { docker inspect -f '{{range .NetworkSettings.Networks}}{{.IPAddress}}
 
 health() { docker inspect -f '{{.State.Health.Status}}' "$P-$1"; }
 
-policy() { echo "$1" >policy.toml && appswitch policy apply policy.toml >/dev/null; }
+policy() { echo "$1" >policy.toml && appswitch policy apply policy.toml &>/dev/null; }
 
 # restart_docker LIVE-RESTORE
 restart_docker() {

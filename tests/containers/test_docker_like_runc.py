@@ -1,5 +1,7 @@
 """What a container without keys notices of its user-defined network. `make test-compose` compares much more."""
 
+import json
+
 import pytest
 
 from containers import dockerd
@@ -29,7 +31,12 @@ def test_ipv6_is_off_where_the_engine_has_it_off(docker: Machine) -> None:
 
 
 def test_a_privileged_exec_is_warned(docker: Machine) -> None:
-    assert docker.sh("docker exec --privileged web true").startswith("appswitch: warning: firewall rules")
+    """By the runtime, because `docker exec --privileged` fails on a host that lacks any capability."""
+    process = {"args": ["/bin/true"], "cwd": "/", "capabilities": {"bounding": ["CAP_NET_ADMIN"]}}
+    (docker.folder / "process.json").write_text(json.dumps(process))
+    runtime = "runtime/appswitch-runc --root /run/docker/runtime-runc/moby"
+    said = docker.sh(f"{runtime} exec --process process.json $(docker inspect -f {{{{.Id}}}} web)")
+    assert said.startswith("appswitch: warning: firewall rules")
 
 
 def test_it_serves_after_its_stop_signal(docker: Machine) -> None:
