@@ -1,7 +1,7 @@
 # Every target works from a bare clone: it does its own set-up first.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help venv dev core lock another demo demo-cluster test test-slow test-all test-no-core oldest compat differential soak pictures suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway bench-policy bench-health bench-flows test-new-docker test-nomad image kubernetes-lab test-kubernetes bench-kubernetes sim packages test-packages kernels pythons clean
+.PHONY: help venv dev core lock another demo demo-cluster test test-slow test-all test-no-core oldest compat differential soak pictures suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway bench-policy bench-health bench-flows test-new-docker test-compose test-nomad image kubernetes-lab test-kubernetes bench-kubernetes sim packages test-packages kernels pythons clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -123,6 +123,11 @@ kubernetes-lab: core $(INSTALLED)-kubernetes build/kubernetes/bin/kubelet
 
 test-kubernetes: kubernetes-lab ## Real kubelets in namespaces, with AppSwitch installed by its manifest (as root)
 	@$(VENV_PYTHON) -m pytest tests/kubelets/check_*.py -o timeout=1800 -o faulthandler_timeout=0 $(PYTEST_ARGS)
+
+test-compose: core ## Compose files with runc and with AppSwitch, side by side (as root)
+	@tools/debian-packages.sh --for-tests >/dev/null && tools/debian-packages.sh postgresql >/dev/null
+	@folder="$(COMPOSE_DIR)" && folder="$${folder:-$$(tools/compose.sh build/compose)}" && \
+	  COMPOSE_DIR="$$folder" $(VENV_PYTHON) -m pytest tests/compose/check_setups.py $(PYTEST_ARGS)
 
 test-nomad: core ## The jobs of docs/nomad.md under conda-forge's Nomad, or the one in NOMAD_DIR (as root)
 	@tools/debian-packages.sh docker.io containernetworking-plugins busybox-static curl iproute2 iptables gcc libc6-dev >/dev/null

@@ -133,7 +133,7 @@ def test_another_hosts_address_counts_only_on_a_network_that_spans_hosts() -> No
     ("address", "egress", "leaves"),
     [
         ("172.18.0.9", "deny", True),
-        ("172.19.0.9", "deny", True),
+        ("172.19.0.9", "deny", False),
         ("172.19.0.9", "gateway", True),
         ("192.0.2.1", "gateway", False),
     ],
@@ -189,20 +189,3 @@ def test_on_the_hosts_network_a_key_is_refused_and_not_dropped() -> None:
 def test_a_pods_label_that_should_be_an_annotation_is_warned_of() -> None:
     [warning] = engine_tags.misplaced_labels((("k8s.label.app", "web"), ("k8s.label.appswitch.tag.group", "1")))
     assert "appswitch.tag.group has no effect" in warning
-
-
-@pytest.mark.parametrize(
-    ("added", "plain", "leaves"),
-    [
-        ((), True, False),
-        ((FRONT,), True, True),
-        ((FRONT._replace(network="", internal=True),), True, True),
-        ((FRONT,), False, False),
-    ],
-)
-def test_an_internal_container_gets_out_by_a_network_that_is_added(
-    added: tuple[Attachment, ...], plain: bool, leaves: bool
-) -> None:
-    container = Container("id", "", "", None, engine_first=True, plain=plain)
-    own = Sandbox(1, "a", bytes(16), (), (BACK, *added))
-    assert sandbox.way_out(container, own, pack("192.0.2.1"), egress="deny", virtual=False) == leaves

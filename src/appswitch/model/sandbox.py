@@ -184,8 +184,7 @@ def way_out(container: Container | None, own: Sandbox | None, address: bytes, *,
     if container is None or own is None or not container.engine_first:
         return False
     on_link = [each for each in own.attachments if each.is_on_link(address)]
-    if egress == "deny":  # by default on internal networks; the engine may have connected it to another since
-        is_closed = all(each.internal and each.network for each in own.attachments)
-        return container.plain and (bool(on_link) or not (is_closed or virtual))
+    if egress == "deny":  # by default on internal networks
+        return container.plain and any(each.internal for each in on_link)
     # Clusters have services at link-local addresses, and some take their pods' addresses from our default range.
     return bool(on_link) or (virtual and (is_link_local(address) or container.in_pod))

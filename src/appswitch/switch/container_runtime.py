@@ -79,13 +79,13 @@ class Notes(NamedTuple):
         return cls(wishes.Wishes(*wished), first_fd, hosts, *more)
 
 
-def serve(fd: int, run_dir: RunDir, containers: list[Entry]) -> None:
-    """Answer the runtime at this connection. `containers`: the programs that run in containers."""
+def serve(fd: int, run_dir: RunDir, containers: list[Entry], egress: str) -> None:
+    """Answer the runtime at this connection. `containers`: the programs in containers. `egress`: the default."""
     runtime = socket.socket(fileno=fd)
     runtime.setblocking(True)
     problem, call = None, None
     try:
-        call = _Call(runtime, run_dir, containers)
+        call = _Call(runtime, run_dir, containers, egress)
         call.answer()
     except (Refusal, SwitchError, SetupError) as error:
         problem = wishes.reworded(str(error))
@@ -103,8 +103,8 @@ def serve(fd: int, run_dir: RunDir, containers: list[Entry]) -> None:
 class _Call:
     """One call of the runtime."""
 
-    def __init__(self, runtime: socket.socket, run_dir: RunDir, containers: list[Entry]) -> None:
-        self._runtime, self._run_dir, self._containers = runtime, run_dir, containers
+    def __init__(self, runtime: socket.socket, run_dir: RunDir, containers: list[Entry], egress: str) -> None:
+        self._runtime, self._run_dir, self._containers, self._egress = runtime, run_dir, containers, egress
         #: The container's, once it has been read.
         self.config: Document = {}
         self._pid, _ = wire.credentials(runtime)
@@ -218,6 +218,8 @@ class _Call:
         request, container = placement.place(notes.wishes, found, running)
         if not leads_outside:
             request["options"].setdefault("egress", "deny")
+        if container.plain and container.engine_first and self._egress == "allow" and "egress" in request["options"]:
+            request["options"]["egress"] = "allow"  # never by a gateway; its engine may connect it to a way out later
         with socket.socket(fileno=init.copy_from(pid, notes.first_fd + 1)) as to_init:
             self._run_runc([])
             ours = self._attach(to_init, config, request, container, engine)

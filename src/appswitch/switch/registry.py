@@ -166,7 +166,8 @@ class Registry:
         per_user: int = PER_USER,
         egress: str = trap_options.ALLOW,
     ) -> None:
-        self._egress = egress
+        #: The default of programs that choose none.
+        self.egress = egress
         self.network = network
         self._per_user = per_user
         self._unlimited = {0, os.geteuid()}
@@ -216,7 +217,7 @@ class Registry:
         entry = Entry(number, identity, replace(request.options, wait_for=waits), request.argv, pid)
         entry.hostname, entry.chose_egress = request.hostname, request.chose_egress
         if not request.chose_egress:
-            entry.options = replace(entry.options, egress=self._egress)
+            entry.options = replace(entry.options, egress=self.egress)
         if entry.options.publish:
             entry.options = replace(entry.options, publish=self._claim_ports(entry, hosts))
         self.entries[number] = entry

@@ -29,7 +29,7 @@ def serve_runtime(context: Context, sandboxes: Sandboxes, client: Client, messag
         entry for entry in context.registry.attached() if entry.container and not published_ports.has_ended(entry)
     ]
     fd = client.sock.fileno()
-    work = partial(container_runtime.serve, fd, context.run_dir, entries)
+    work = partial(container_runtime.serve, fd, context.run_dir, entries, context.registry.egress)
     try:
         context.forks.spawn("appswitch-oci", work, [fd, *(fd for entry in entries for fd in entry.fds["engine"])])
     except OSError as error:
