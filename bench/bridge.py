@@ -1,6 +1,6 @@
 """Network namespaces joined by veth pairs and a Linux bridge, as Docker's default network does it.
 
-The bridge lives in a namespace of its own, so nothing of the host is touched, and all have no name: each
+The bridge lives in its own namespace, so nothing of the host is touched, and all have no name: each
 belongs to one sleeping process and is gone with it, however the benchmark ends. An ordinary user gets them
 in a user namespace.
 """

@@ -105,7 +105,7 @@ def _native(lab: Lab, own: ExitStack) -> Measure:
 
 
 def _bridge(lab: Lab, own: ExitStack) -> Measure:
-    """Server, proxy and client each in a namespace of its own, as containers are."""
+    """Server, proxy and client each in its own namespace, as containers are."""
     bridge = Bridge(lab.procs, 3)
     hosts = [f"{address}:{PORT}" for address in ADDRESSES[:2]]
     for place, (name, upstream) in enumerate((("bridge", ""), ("bridge-proxy", hosts[0]))):

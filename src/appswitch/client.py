@@ -212,7 +212,7 @@ def _lines(response: HTTPResponse) -> Generator[Any, None, None]:
                 warnings.warn(row["warning"], GapWarning, stacklevel=2)
             else:
                 yield row
-    raise ApiError("the stream has ended, for the switch went down or was upgraded: ask again")
+    raise ApiError("the stream has ended, because the switch went down or was upgraded: try again")
 
 
 @contextmanager

@@ -106,7 +106,7 @@ def test_streams_bring_what_happens_from_now_on(shop: Shop) -> None:
 
 def test_a_stream_tells_what_it_lacks() -> None:
     found = {"flows": [1], "cursor": "", "lost": 3, "warnings": ["two is silent"]}
-    lost = {"warning": "3 flows came too fast and were lost"}
+    lost = {"warning": "3 flows arrived too fast and were lost"}
     batches = streams.follow(lambda _: found, {"op": "flows"})
     assert next(batches) == [{"warning": "two is silent"}, lost, 1]
     assert next(batches) == [lost, 1]

@@ -93,8 +93,8 @@ def test_the_server_ends_after_its_last_client(listener: socket.socket) -> None:
     [
         ("/v1/nothing", 404, "/openapi.json"),
         ("/v1/ports/http", 400, "from 1 to 65535"),
-        ("/v1/status?op=down", 400, "no parameter 'op'"),
-        ("/v1/keys?action=add", 400, "no parameter 'action'"),
+        ("/v1/status?op=down", 400, "unknown parameter 'op'"),
+        ("/v1/keys?action=add", 400, "unknown parameter 'action'"),
         ("/v1/traffic?all_hosts=perhaps", 400, "true or false"),
         ("/v1/traffic?seconds=1&seconds=2", 400, "twice"),
         ("/v1/flows?verdict=good", 400, "allowed"),

@@ -131,7 +131,7 @@ def test_any_file_is_taken_or_refused(tmp_path_factory: pytest.TempPathFactory, 
         (b"range = ", "is not TOML"),
         (b"a = " + b"[" * 100_000, "is not TOML"),
         (b"#" * (1 << 20) + b"\nworkers = 1", "larger than 1 MiB"),
-        (b"workerz = 2", "no setting 'workerz' for a file (did you mean workers?)"),
+        (b"workerz = 2", "unknown setting 'workerz' (did you mean workers?)"),
         (b'run-dir = "/x"', "give it as --run-dir"),
         (b"[switch]\nworkers = 2", "remove the line [switch]"),
         (b"workers = true", "workers takes a number from 1 to 64, not true"),
@@ -150,7 +150,7 @@ def test_what_is_wrong_with_a_file_is_said(tmp_path: Path, content: bytes, words
 
 
 def test_files_that_cannot_be_read(tmp_path: Path) -> None:
-    for name, words in (("", "needs the name of a file"), ("none", "there is no file"), (".", "Is a directory")):
+    for name, words in (("", "needs the name of a file"), ("none", "does not exist"), (".", "Is a directory")):
         with pytest.raises((SwitchError, UsageError), match=words):
             config.collect(options.Values({"--config": [name and str(tmp_path / name)]}, []), {}, 1000)
 
@@ -258,16 +258,16 @@ def test_numbers_are_ascii_digits_and_bounded(text: str) -> None:
 @pytest.mark.parametrize(
     ("argv", "words"),
     [
-        (["runn"], "there is no command 'runn' (did you mean run?)"),
+        (["runn"], "unknown command 'runn' (did you mean run?)"),
         (["Staus"], "(did you mean status?)"),
         (["start"], "(did you mean up?)"),
-        (["help", "strat"], "there is no command 'strat'"),
+        (["help", "strat"], "unknown command 'strat'"),
         (["--run-dir", "x", "ps"], "options come after the command, as in `appswitch ps --run-dir …`"),
-        (["\x1b[2J\n"], "there is no command '\\x1b[2J\\n'"),
-        ([""], "there is no command ''"),
-        (["run", "-p", "80:80", "true"], "there is no option -p; see"),
-        (["ps", "--conections"], "there is no option --conections (did you mean --connections?)"),
-        (["ps", "-\x07"], "there is no option -\\x07"),
+        (["\x1b[2J\n"], "unknown command '\\x1b[2J\\n'"),
+        ([""], "unknown command ''"),
+        (["run", "-p", "80:80", "true"], "unknown option -p; see"),
+        (["ps", "--conections"], "unknown option --conections (did you mean --connections?)"),
+        (["ps", "-\x07"], "unknown option -\\x07"),
         (["run", "--tag", "group=1,2", "true"], "give --tag several times"),
         (["status", "-o"], "-o needs a value"),
         (["run", "--name", "--", "true"], "--name needs a value"),

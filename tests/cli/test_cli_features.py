@@ -125,7 +125,7 @@ def test_without_what_is_needed_nothing_is_started(new_switch: NewSwitch, name: 
     [
         ("errno", "kcmp,pidfd_getfd", "refuses pidfd_getfd and kcmp: "),  # Docker's, without CAP_SYS_PTRACE
         ("kill", "process_vm_readv", "refuses process_vm_readv: "),
-        ("kill", "seccomp", "the process that tries is ended"),
+        ("kill", "seccomp", "the testing process is killed"),
     ],
 )
 def test_a_seccomp_profile_that_refuses_what_is_needed_is_told(
@@ -146,7 +146,7 @@ def test_a_seccomp_profile_that_refuses_what_is_needed_is_told(
 @pytest.mark.parametrize("mode", ORDINARY_MODES, ids=str)
 def test_without_user_namespaces_only_roots_programs_run(new_switch: NewSwitch) -> None:
     switch = new_switch(env={features.ENVIRONMENT: features.USER_NAMESPACES})
-    sentence = "cannot make a user namespace: this kernel has none (CONFIG_USER_NS); run appswitch as root"
+    sentence = "cannot create a user namespace: this kernel has none (CONFIG_USER_NS); run appswitch as root"
     if switch.mode.switch_owner.uid == 0:
         switch.up()
         assert told(switch)[features.USER_NAMESPACES].startswith("only root's programs can be run: ")
@@ -161,7 +161,7 @@ def test_without_any_kind_of_device_no_program_is_left(new_switch: NewSwitch) ->
     switch.up()
     done = switch.check(["true"], status=125)
     assert done.stderr.startswith("appswitch: cannot make a network device (no TUN device (")
-    assert done.stderr.endswith("see that this kernel has its tun or its veth module\n")
+    assert done.stderr.endswith("check that this kernel has the tun or veth module\n")
     assert len(done.stderr.splitlines()) == 1
     assert switch.cli("ps", "-o", "json") == []
 
@@ -178,6 +178,6 @@ def test_a_feature_that_there_is_none_of_is_told(new_switch: NewSwitch) -> None:
 def test_no_switch_inside_a_program(switch: Switch) -> None:
     command = switch.command_line([])[0]
     done = switch.check([command, "up", "--run-dir", str(switch.work / "inner")], status=1)
-    assert done.stderr.startswith("appswitch: a switch cannot be of use inside a program that is under AppSwitch")
+    assert done.stderr.startswith("appswitch: a switch cannot run inside a program that is under AppSwitch")
     assert len(done.stderr.splitlines()) == 1
     assert not (switch.work / "inner").exists()

@@ -1,9 +1,12 @@
 """Reading command lines."""
 
+import shlex
+
 import pytest
 
+from appswitch.cli import help
 from appswitch.cli import main as cli_main
-from appswitch.cli.options import HELP, Command, Option, UsageError, help_text, read
+from appswitch.cli.options import HELP, Command, Option, UsageError, read
 from appswitch.cli.run import COMMAND as RUN
 
 LIST = Command("list", "", "Lists.", (Option("--output", "FORMAT", "how", ("table", "json"), short="-o"),), lambda _: 0)
@@ -32,8 +35,8 @@ def test_an_empty_value_is_a_value() -> None:
 @pytest.mark.parametrize(
     ("argv", "words"),
     [
-        (["--nmae", "web"], "no option --nmae"),
-        (["-x"], "no option -x"),
+        (["--nmae", "web"], "unknown option --nmae"),
+        (["-x"], "unknown option -x"),
         (["--name"], "--name needs a value"),
         (["--name", "a", "--name", "b"], "given twice"),
         (["--transport", "pigeon"], "auto, tcp or unix"),
@@ -45,7 +48,7 @@ def test_a_wrong_command_line_is_told_in_words(argv: list[str], words: str) -> N
 
 
 def test_words_where_there_are_none() -> None:
-    with pytest.raises(UsageError, match="no place for 'x'"):
+    with pytest.raises(UsageError, match="unexpected argument 'x'"):
         read(LIST, ["x"])
 
 
@@ -66,10 +69,18 @@ def test_help_is_asked_for(word: str) -> None:
 @pytest.mark.parametrize("name", cli_main.COMMANDS)
 def test_every_command_explains_all_its_options(name: str) -> None:
     command = __import__(f"appswitch.cli.{name}", fromlist=["COMMAND"]).COMMAND
-    text = help_text(command)
+    text = help.help_text(command)
     assert text.startswith(f"Usage: appswitch {name}")
     assert all(option.name in text and option.help for option in (*command.options, HELP))
-    assert name in cli_main.overview()
+    assert max(map(len, text.splitlines())) <= 80
+    assert text.index("Examples:") < text.index("Options:")
+    for example in help.examples(command):
+        assert read(command, shlex.split(example)[2:]) is not None
+
+
+def test_the_overview_has_every_command_in_one_group_and_fits_a_terminal() -> None:
+    assert sorted(name for names in help.GROUPS.values() for name in names) == sorted(cli_main.COMMANDS)
+    assert max(map(len, help.overview(cli_main.COMMANDS).splitlines())) <= 80
 
 
 def test_help_of_a_command(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:

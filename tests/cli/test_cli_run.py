@@ -174,7 +174,7 @@ def test_help_is_for_everybody(new_switch: NewSwitch) -> None:
     for name in ("run", "up", "down", "status", "ps", "services", "denials", "version"):
         assert switch.cli(name, "--help").startswith(f"Usage: appswitch {name}")
     assert switch.cli("version").startswith("appswitch ")
-    assert "no command 'rnu'" in switch.control("rnu", status=2).stderr
+    assert "unknown command 'rnu'" in switch.control("rnu", status=2).stderr
     assert not switch.run_dir.exists()
 
 
@@ -206,7 +206,7 @@ def test_without_a_switch_one_is_started_by_any_number_of_runs(new_switch: NewSw
     switch = new_switch()
     if switch.mode.switch_owner != switch.mode.program_owner:
         done = switch.check(["true"], status=125)
-        assert "cannot make the run directory" in done.stderr
+        assert "cannot create the run directory" in done.stderr
         return
     started = [switch.run(["sh", "-c", "echo $$; exec sleep 600"], name=f"p{n}") for n in range(4)]
     for program in started:
@@ -234,7 +234,7 @@ def test_an_ordinary_user_is_told_when_roots_switch_does_not_admit_him(new_switc
     switch = new_switch()
     switch.control("up", "--socket-mode", "0600", status=0)
     done = switch.check(["true"], status=125)
-    assert f"does not admit user {ORDINARY.uid}" in done.stderr
+    assert f"denies access to user {ORDINARY.uid}" in done.stderr
     assert "--socket-mode" in done.stderr
 
 
@@ -304,7 +304,7 @@ def test_a_program_that_cannot_be_read_is_refused_by_a_users_own_switch(switch: 
     program.chmod(0o711)
     own = switch.mode.switch_owner.uid != 0
     done = switch.check([str(program)], status=125 if own else 0)
-    assert ("cannot be read by you" in done.stderr) == own
+    assert ("you cannot read" in done.stderr) == own
 
 
 def test_starting_a_program_imports_no_library() -> None:

@@ -139,7 +139,7 @@ def test_a_users_switch_is_started_by_systemd_or_its_first_run_says_what_it_depe
         assert first.errors() == ""
     else:
         [line] = first.errors().splitlines()
-        assert f"the switch was started within {service.name} and ends with it" in line
+        assert f"the switch was started within {service.name} and stops with it" in line
         assert "`appswitch up`" in line
     assert switch.check(["true"], env={"PATH": path}, status=0).stderr == "", "it is told once"
     switch.control("down", "--force", status=0)
@@ -151,7 +151,7 @@ def test_the_first_run_tells_that_a_log_out_removes_the_run_directory(new_switch
     env = {"XDG_RUNTIME_DIR": str(switch.base)}
     done = switch.check(["true"], env=env, status=0)
     [line] = done.stderr.splitlines()
-    assert f"{switch.run_dir} is removed at your last log-out" in line
+    assert f"{switch.run_dir} is removed when you log out" in line
     assert "`loginctl enable-linger`" in line
     assert switch.check(["true"], env=env, status=0).stderr == ""
 

@@ -83,7 +83,7 @@ def test_a_released_switch(
     file.write_text("per-user = 6\n")
     assert f"version {version}, which cannot confirm --per-user" in refusal(switch, "up")
     done = switch.control("up", "--upgrade", status=1)
-    assert "goes on with version" in done.stdout
+    assert "now runs version" in done.stdout
     assert "it has --per-user 5" in done.stderr
     switch.cli(*run)
     switch.cli("down", "--force")

@@ -56,7 +56,7 @@ def test_root_publishes_low_ports_for_a_user(switch: Switch) -> None:
     publish = ["--expose", "127.0.0.77:997:80"]
     switch.check(["true"], name="web", options=["--user", WHO, *publish], status=0)
     refused = switch.check(["true"], name="web", options=publish, user=ORDINARY, status=125)
-    assert "does not admit" in refused.stderr
+    assert "denies access" in refused.stderr
 
 
 @only("root")
@@ -99,7 +99,7 @@ def test_under_that_users_own_switch_too_but_no_others(switch: Switch) -> None:
     said = switch.check(["id", "-u"], user=MYSELF, options=["--user", WHO], status=0).stdout
     assert said == f"{ORDINARY.uid}\n"
     refused = switch.check(["true"], user=MYSELF, options=["--user", "daemon"], status=125)
-    assert "may not serve a program of user 1:" in refused.stderr
+    assert "cannot serve a program of user 1:" in refused.stderr
 
 
 @only("root")
@@ -121,7 +121,7 @@ def test_others_are_refused_and_so_is_nobody(new_switch: NewSwitch, python: str)
         "appswitch: only root can run a program as another user: leave --user out, or run this as root\n"
     )
     refused = switch.check(["true"], user=MYSELF, options=["--user", "no-such-user"], status=125)
-    assert refused.stderr.startswith("appswitch: --user: there is no user 'no-such-user': ")
+    assert refused.stderr.startswith("appswitch: --user: there is unknown user 'no-such-user': ")
     assert not switch.run_dir.exists(), "no switch was started for that"
 
 

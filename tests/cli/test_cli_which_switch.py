@@ -47,4 +47,4 @@ def test_a_user_is_told_of_the_other_switch_and_can_move(appswitch_command: Call
     assert "--switch system" in said["both"]
     assert said["chosen"] == ""
     assert " /run/appswitch\n" in said["moved"]
-    assert "exclude each other" in said["twice"]
+    assert "mutually exclusive" in said["twice"]

@@ -80,12 +80,12 @@ def test_right_sums_do_not_make_a_token(data):
         (token.encode(ONE)[:-1], "incomplete or mistyped"),
         (token.encode(ONE) + "a", "incomplete or mistyped"),
         ("as1-", "incomplete or mistyped"),
-        ("as1-aaaa!", "a character that no token has"),
+        ("as1-aaaa!", "an invalid character"),
         (sealed(b""), "incomplete or mistyped"),
-        (sealed(bytes(50)), "what no token does"),
-        (sealed(b"\x01a" + bytes(32) + b"\x00"), "what no token does"),
-        (sealed(b"\x01a" + bytes(32) + b"\x01\x05" + bytes(6)), "what no token does"),
-        (sealed(b"\x01A" + bytes(32) + b"\x01\x04" + bytes(6)), "what no token does"),
+        (sealed(bytes(50)), "is malformed"),
+        (sealed(b"\x01a" + bytes(32) + b"\x00"), "is malformed"),
+        (sealed(b"\x01a" + bytes(32) + b"\x01\x05" + bytes(6)), "is malformed"),
+        (sealed(b"\x01A" + bytes(32) + b"\x01\x04" + bytes(6)), "is malformed"),
     ],
 )
 def test_each_kind_has_its_sentence(text, words):

@@ -33,7 +33,7 @@ def test_tags_are_those_that_the_user_gave(facts: Facts, tags: list[str]) -> Non
         (Facts("a", {GROUP: "1"}, {GROUP: "2"}, {}), "give only one"),
         (Facts("a", {}, {GROUP: "1"}, None), "may be the image's"),
         (Facts("a", {}, {GROUP: "admin", "Appswitch.tag.group": "x"}, {"Appswitch.tag.group": "x"}), "lower case"),
-        (Facts("a", {"appswitch.group": "1"}), "not known"),
+        (Facts("a", {"appswitch.group": "1"}), "is unknown"),
         (Facts("a", {"appswitch.ports": "80/sctp"}), "takes all, none"),
     ],
 )

@@ -95,7 +95,7 @@ def test_what_hosts_do_not_answer(hosts, program_on, appswitch_command, public):
 
     assert "does not do this for another host" in ask({"op": "down", "force": True})
     (b.run_dir / "control.sock").chmod(0o600)
-    assert "does not admit user" in ask({"op": "ps"}, ORDINARY_ID)
+    assert "denies access to user" in ask({"op": "ps"}, ORDINARY_ID)
     (b.run_dir / "control.sock").chmod(0o666)
     assert ask({"op": "ps"}, ORDINARY_ID)[0]["name"] == "db"
     drain = {"op": "drain", "action": "drain", "name": "db", "seconds": 0.0, "on_behalf_of": 0}

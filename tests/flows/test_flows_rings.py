@@ -98,7 +98,7 @@ def test_without_room_recording_goes_on_and_the_listing_says_so(table, ask, monk
 
     monkeypatch.setattr(os, "posix_fallocate", full)
     flows.Recorder(table.directory).add(FLOW)
-    assert "had no room" in ask(history.flows)["warnings"][0]
+    assert "was full" in ask(history.flows)["warnings"][0]
 
 
 @pytest.mark.parametrize("jump", [86400, -86400])
@@ -119,7 +119,7 @@ def test_other_hosts_answers_are_checked_and_their_clocks_do_not_count(ask, monk
     found = ask(history.events, all_hosts=True)
     [shown] = found["events"]
     assert 3599 < time.time() - datetime.fromisoformat(shown["time"]).timestamp() < 4200
-    assert found["warnings"] == [f"host {host} is left out: its answer is not understood" for host in "abc"]
+    assert found["warnings"] == [f"host {host} is left out: its response is malformed" for host in "abc"]
     assert len(ask(traffic.traffic, all_hosts=True)["warnings"]) == 4
 
 

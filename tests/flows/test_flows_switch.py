@@ -120,11 +120,11 @@ def test_the_log_is_shown_followed_and_sent_to_the_journal(switch):
         with socket.socket(socket.AF_UNIX) as control:
             control.connect(str(switch.run_dir / "control.sock"))
             control.sendall(b"\0\0\0\1?")
-        while b"no request" not in (entry := journal.recv(9999)):
+        while b"malformed" not in (entry := journal.recv(9999)):
             pass
     head, _, rest = entry.partition(b"\nMESSAGE\n")
     assert (head.endswith(b"PRIORITY=4"), int.from_bytes(rest[:8], "little")) == (True, len(rest) - 9)
     switch.cli("down")
     assert (log.wait(), "the switch is down" in log.output()) == (0, True)
     [line] = switch.cli("logs", "--level", "WARNING", "-n", "1").splitlines()
-    assert "no request" in line
+    assert "malformed" in line

@@ -204,7 +204,7 @@ def test_with_one_gateway_left_and_with_none(edge, actor_on, publish):
     assert client("call('10.78.0.1', 443).recv(4).decode()") == "shop"
     assert client("outcome('10.77.0.1', 7942)") == "EACCES"
     assert client.errno("by_udp('10.78.0.1', 8)") not in (None, "ECONNREFUSED")
-    assert "gateway g1: a gateway does not lead to its own host" in str(edge.a.ask("denials"))
+    assert "gateway g1: a gateway does not connect to its own host" in str(edge.a.ask("denials"))
 
     # Each host asks its own policy: here the client's has not heard of it.
     policy = edge.g1.base / "policy.toml"

@@ -37,7 +37,7 @@ def test_an_unknown_compression_is_not_expanded() -> None:
 def test_what_is_shorter_than_a_seal_is_not_opened() -> None:
     keys = KeyRing([bytes(32)])
     for length in range(OVERHEAD):
-        with pytest.raises(Refused, match="not a sealed box"):
+        with pytest.raises(Refused, match="not an encrypted message"):
             keys.open(keys.seal(b"", b"")[:length], b"")
 
 

@@ -156,7 +156,7 @@ def test_serf_with_another_key_is_refused_and_refuses(tmp_path: Path, agents: li
         async with started(settings("a", ADDRESS, label="", versions=VERSIONS)) as [a]:
             stranger = Agent("stranger", tmp_path, f"-encrypt={base64.b64encode(bytes(32)).decode()}")
             agents.append(stranger)
-            with pytest.raises(GossipRefused, match="it has another key, or is of another cluster"):
+            with pytest.raises(GossipRefused, match="it has another key, or belongs to another cluster"):
                 await a.join([stranger.where])
             with pytest.raises(AssertionError, match="join"):
                 await asyncio.to_thread(stranger.command, "join", f"{ADDRESS}:{a.where[1]}")

@@ -151,5 +151,5 @@ def test_the_end_of_the_commands_runner_is_reported(shared: Switch, actor: Start
     site(actor("orphan", options=["--health", "cmd:echo $PPID >next; mv next its-runner", *QUICK]), "a")
     await_states(shared, "orphan", "up")
     os.kill(int((shared.work / "its-runner").read_text()), signal.SIGKILL)
-    reason = "the process that runs the command (appswitch-check) has ended: restart the program"
+    reason = "the process that runs the command (appswitch-check) has exited: restart the program"
     await_states(shared, "orphan", "unhealthy", reason=reason)

@@ -57,7 +57,7 @@ def test_a_rolling_replacement_loses_no_request(shared: Switch, actor: Start, ke
 
 def test_stop_says_what_is_left_and_undrain_brings_it_back(shared: Switch, actor: Start) -> None:
     site(actor("stubborn"), "a")("signal.signal(signal.SIGTERM, signal.SIG_IGN)")
-    assert "has not ended" in shared.control("stop", "stubborn", "--drain=0", "--timeout=0", status=1).stderr
+    assert "has not exited" in shared.control("stop", "stubborn", "--drain=0", "--timeout=0", status=1).stderr
     await_states(shared, "stubborn", "stopping", reason="it got SIGTERM")
     assert shared.cli("drain", "stubborn", "-o", "json")[0]["state"] == "stopping"
     shared.cli("undrain", "stubborn")
@@ -87,11 +87,11 @@ def test_no_process_of_the_switchs_own_namespace_is_stopped() -> None:
 
 def test_mistakes_get_one_sentence(shared: Switch) -> None:
     for words, status, said in (
-        ("stop", 2, "`appswitch down` ends the switch"),
+        ("stop", 2, "`appswitch down` stops the switch"),
         ("stop 7", 2, "--program 7"),
         ("stop web --drain soon", 2, "such as 500ms"),
         ("drain nobody", 1, "no such program"),
-        ("drain --host far", 1, "no member is called 'far'"),
+        ("drain --host far", 1, "unknown member 'far'"),
         ("run --health http://localhost/ true", 125, "such as http:8080:/ready"),
     ):
         [line] = shared.control(*words.split(), status=status).stderr.splitlines()

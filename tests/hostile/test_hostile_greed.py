@@ -53,14 +53,14 @@ def test_a_user_has_so_many_programs_and_listeners(new_switch: Callable[..., Swi
     assert first("1") == second("1") == 1
 
     done = switch.check(["/bin/true"], status=125)
-    assert "has 2 programs under this switch, which is as many as one user may" in done.stderr
+    assert "has 2 programs under this switch, which is the limit" in done.stderr
     switch.check(["/bin/true"], status=0, user=MODES[0].program_owner)
 
     first("held = [listen(1000 + n) for n in range(8)]")
     assert first.errno("listen(2000)") == "ENOBUFS"
     assert second.errno("listen(2000)") == "ENOBUFS"
     assert second.errno("s = socket(); s.listen()") == "ENOBUFS"
-    assert log(switch).count("user 64123 has 8 listeners, and gets no more (--per-user)") == 1
+    assert log(switch).count("user 64123 has 8 listeners, which is the limit (--per-user)") == 1
     # Another user's are another matter, and so are connections.
     other("more = [listen(3000 + n) for n in range(20)]")
     assert second(f"hear{SERVICE}") == "hello"
@@ -156,6 +156,6 @@ def test_a_worker_at_its_limit_of_descriptors(
     # a close is noticed within a second or so
     wait_until(lambda: greedy.errno("again = listen(2000)") is None, lambda: "room for another listener")
     text = log(switch)
-    assert text.count("no descriptor is left") == 1
+    assert text.count("out of file descriptors") == 1
     status = switch.cli("status", "-o", "json")
     assert (status["restarts"], status["counters"]["faults"]) == (0, 0)

@@ -93,15 +93,15 @@ def test_one_program_s_stalled_calls(
         stalling.end(switch)
     parked.end()
     assert [reason.partition(": ")[2] for reason in reasons] == [
-        "its memory does not answer",
-        "its memory does not answer",
-        "its sockets or epolls do not answer",
+        "reading its memory blocks",
+        "reading its memory blocks",
+        "its sockets or epolls block",
     ]
 
     # A user whose programs did that three times within ten minutes gets new programs fenced from the start.
     before = processes(switch)["worker-0"]
     stalling = Stalling(switch, hostile("stall"), "epoll")
-    assert stalling.fenced(switch) == "its user's programs have held workers up"
+    assert stalling.fenced(switch) == "its user's programs have stalled workers"
     assert acting(switch)(f"hear{SERVICE}") == "hello"
     assert client(f"hear{SERVICE}") == "hello"
     stalling.program.kill()
@@ -121,14 +121,14 @@ def test_who_is_connected_to_by_a_worker_that_is_held_up_goes_on(
     client = acting(switch)
     assert client(f"hear{SERVICE}") == "hello"
     stalling = Stalling(switch, hostile("stall"), "epoll")
-    assert stalling.fenced(switch) == "held worker-1 up: its sockets or epolls do not answer"
+    assert stalling.fenced(switch) == "held worker-1 up: its sockets or epolls block"
     assert client(f"hear{SERVICE}") == other(f"hear{SERVICE}") == "hello"
     assert status(switch)["restarts"] == 1
 
     # A supervisor that takes over knows of it.
     os.kill(processes(switch)["supervisor"], signal.SIGKILL)
     assert client(f"hear{SERVICE}") == other(f"hear{SERVICE}") == "hello"
-    assert stalling.fenced(switch) == "held worker-1 up: its sockets or epolls do not answer"
+    assert stalling.fenced(switch) == "held worker-1 up: its sockets or epolls block"
     assert "worker-2" in processes(switch)
     stalling.program.kill()
     wait_until(lambda: "worker-2" not in processes(switch), lambda: "its worker's end")

@@ -110,7 +110,7 @@ def test_one_string_is_all_that_a_host_needs(hosts: Make, mode: Mode) -> None:
     again = str(two.cli("token")).strip()
     three.control("leave", status=0)
     assert members(three) == []
-    assert str(three.cli("members")) == "This switch is in no cluster.\n"
+    assert str(three.cli("members")) == "This switch is not in a cluster.\n"
     wait_until(lambda: members(one, "left"), lambda: f"a member to have left: {members(one)}")
     three.control("join", again, "--timings", "local", status=0)
     await_members([one, two, three])
@@ -126,7 +126,10 @@ def test_a_switch_that_goes_down_comes_back_to_its_cluster_and_one_that_leaves_d
     await_members([one, two])
     assert [row["name"] for row in members(two) if row["own"]] == [name]
     two.control("down", status=0)
-    assert two.control("leave", status=0).stdout == "The cluster is forgotten: the next switch will be in none.\n"
+    assert (
+        two.control("leave", status=0).stdout
+        == "The saved membership was removed: the next switch will not join a cluster.\n"
+    )
     two.up()
     assert members(two) == []
 
@@ -157,9 +160,9 @@ def test_up_joins_only_when_it_says_so_and_says_why_not(hosts: Make) -> None:
     said = {
         "as1-junk": "the token is incomplete or mistyped",
         "swarm-junk": "a token begins with as1-",
-        tokens.encode(nobody): f"no member of the cluster can be reached at {three.address}:7942: see that",
-        tokens.encode(wrong_key): "it has another key, or is of another cluster",
-        tokens.encode(foreign): "it has another key, or is of another cluster",
+        tokens.encode(nobody): f"no member of the cluster can be reached at {three.address}:7942: check that",
+        tokens.encode(wrong_key): "it has another key, or belongs to another cluster",
+        tokens.encode(foreign): "it has another key, or belongs to another cluster",
     }
     for text, words in said.items():
         assert words in refusal(two, "up", "--join", text, "--timings", "local")
@@ -209,8 +212,8 @@ def test_settings_that_no_cluster_can_have(hosts: Make) -> None:
         assert sentence in refusal(one, "up", *words)
         nothing_is_left(one)
     two.up()
-    assert "this switch is in no cluster: begin one with" in refusal(two, "token")
-    assert "this switch is in no cluster" in refusal(two, "leave")
+    assert "this switch is not in a cluster: create one with" in refusal(two, "token")
+    assert "this switch is not in a cluster" in refusal(two, "leave")
     # A port that another switch has.
     one.up(*NODE)
     other = {"APPSWITCH_RUN_DIR": str(one.base / "other")}

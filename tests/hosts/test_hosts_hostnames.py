@@ -20,4 +20,4 @@ def test_a_hostname_is_known_on_all_hosts(hosts: Callable[..., Hosts], actor_on:
     )
     # Nor does it become another address's there.
     refused = two.check(["true"], name="other", options=["--hostname=many-1"], status=125)
-    assert "the hostname 'many-1' is a name of" in refused.stderr
+    assert "the hostname 'many-1' is already a name of" in refused.stderr

@@ -76,7 +76,7 @@ def test_a_key_is_changed_under_load_and_over_restarts(hosts: Callable[..., Host
         wait_until(lambda: len(got) > 20, lambda: "connections before")
         [_, row] = keys(two, "add", key)
         assert row == {"key": new, "primary": False, "worn": 0.0, "hosts": 3, "of": 3, "missing": []}
-        assert "the one that seals" in refused(three, "remove", old)
+        assert "the primary key" in refused(three, "remove", old)
         assert [row["key"] for row in keys(three, "use", new)] == [new, old]
         assert [primary(host) for host in lab] == [new] * 3
         [row] = keys(one, "remove", old)
@@ -190,7 +190,7 @@ def remembered(host: Host) -> dict[str, Any]:
 def test_who_may_and_what_is_said_otherwise(hosts: Callable[..., Hosts]) -> None:
     [one] = hosts(1)
     one.up()
-    assert "is in no cluster" in refused(one, "list")
+    assert "is not in a cluster" in refused(one, "list")
     one.control("down", status=0)
     one.up("--node-interface", "eth0")
     assert "a key is 16, 24 or 32 bytes in base64" in refused(one, "add", "secret")

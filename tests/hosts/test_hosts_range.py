@@ -69,7 +69,7 @@ def test_a_new_cluster_takes_another_range_and_all_hosts_have_it(hosts: Callable
     one, two = lab = hosts(2)
     with own_server(one):
         told = one.control("up", status=0).stdout
-        assert f"Names get addresses in {OTHER}, for this host has {OWN} (ts0) in {USUAL}." in told
+        assert f"Names get addresses in {OTHER}, because this host has {OWN} (ts0) in {USUAL}." in told
         udp_on(one, "alone")("greet(listen(80), 'alone')")
         assert vip(one, "alone") in OTHER
         # The cluster that the running switch begins has it, too, and those that join by its token, and later.

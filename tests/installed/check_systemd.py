@@ -61,7 +61,7 @@ def test_programs_notice_no_restart(system: System) -> None:
             assert pids(system)["supervisor"] != before["supervisor"]
         system(f"kill -9 {pids(system)['keeper']} $(systemctl show -P MainPID appswitch)")
         system.until("systemctl show -P NRestarts appswitch; systemctl is-active appswitch", "1\nactive")
-        system.until("journalctl -u appswitch -p err | grep -c 'the keeper .* started again'", "1")
+        system.until("journalctl -u appswitch -p err | grep -c 'the keeper .* restarting it'", "1")
         system("dpkg -i /mnt/*.deb; systemctl is-active appswitch")
     system("systemctl stop appswitch; test ! -e /run/appswitch")
     assert system("systemctl show -P Result appswitch") == "success"

@@ -832,7 +832,7 @@ def test_a_read_only_proc_matters_to_ordinary_users_alone(user: bool, child: Ins
     [
         ([RESOLVER], "resolv.conf", errno.EADDRINUSE, f"{RESOLVER} is the address of AppSwitch's resolver: "),
         ([V4, V4], "resolv.conf", errno.EEXIST, f"cannot use {V4} as the program's address (File exists): "),
-        ([V4], "none.conf", errno.ENOENT, "cannot cover the host's resolver by "),
+        ([V4], "none.conf", errno.ENOENT, "cannot mount "),
     ],
     ids=["the resolver's address", "an address twice", "no resolver file"],
 )
@@ -855,8 +855,8 @@ def test_user_namespaces_switched_off(child: Inside, folder: str) -> None:
     number, sentence = child.call(_refusal, plan_for(Case(True, ""), folder, [V4]))
     assert number == errno.ENOSPC
     assert sentence == (
-        "cannot make a user namespace: user.max_user_namespaces is 0 on this system; "
-        "have root run `sysctl -w user.max_user_namespaces=10000`, or run appswitch as root"
+        "cannot create a user namespace: user.max_user_namespaces is 0 on this system; "
+        "as root, run `sysctl -w user.max_user_namespaces=10000`, or run appswitch as root"
     )
 
 
@@ -872,7 +872,7 @@ def test_root_without_the_capability(child: Inside, folder: str) -> None:
     number, sentence = child.call(_refusal, plan_for(Case(False, ""), folder, [V4]))
     assert number == errno.EPERM
     assert sentence == (
-        "cannot make a network namespace: root lacks CAP_SYS_ADMIN here (a container?); "
+        "cannot create a network namespace: root lacks CAP_SYS_ADMIN here (a container?); "
         "give the container that capability or run as an ordinary user"
     )
 
@@ -905,7 +905,7 @@ FULL = {"user.max_user_namespaces": "5", "user.max_net_namespaces": "7"}
 @pytest.mark.parametrize(
     ("number", "user", "sysctls", "part"),
     [
-        (errno.EPERM, True, OFF, "have root run `sysctl -w kernel.unprivileged_userns_clone=1`"),
+        (errno.EPERM, True, OFF, "as root, run `sysctl -w kernel.unprivileged_userns_clone=1`"),
         (errno.EPERM, True, APPARMOR, "`sysctl -w kernel.apparmor_restrict_unprivileged_userns=0`"),
         (errno.EACCES, True, APPARMOR, "kernel.apparmor_restrict_unprivileged_userns is 1 on this system"),
         (errno.EPERM, True, {}, "a container's seccomp profile"),

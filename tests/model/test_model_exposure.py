@@ -117,7 +117,7 @@ def test_which_listener_a_place_is_for(row: Service, families: str) -> None:
 def test_a_published_port_at_which_nothing_can_answer_is_told_with_what_the_program_does_instead() -> None:
     web = [parse("8098:81")]
     there = "nothing answers at port 8098 of the host, published for its port 81: {}"
-    assert unanswered(web, []) == there.format("it listens nowhere")
+    assert unanswered(web, []) == there.format("it has no listener")
     other = [ROW, replace(ROW, port=443), replace(ROW, port=81, proto=UDP)]
     assert unanswered(web, other) == there.format("it listens on 443, 80")
     loopback = replace(ROW, port=81, bound=LOOPBACK4)

@@ -59,7 +59,7 @@ def test_a_live_name_keeps_the_address_it_was_given():
     vip = address.pack("10.1.2.3")
     live = {vip: [Claim("web", vip, 1000)]}
     assert assign(name="web", live=live).vip == vip
-    with pytest.raises(Refusal, match=r"already stands for 10\.1\.2\.3"):
+    with pytest.raises(Refusal, match=r"already resolves to 10\.1\.2\.3"):
         assign(name="web", ip=address.pack("10.9.9.9"), live=live)
 
 

@@ -90,7 +90,7 @@ def test_undumpable_suspended_and_half_closed(switch, actor_on):
             os.kill(program.pid, signal.SIGCONT)
     assert (result["cut"], db(OPEN), web(OPEN)) == (2, [False] * 2, [False] * 2)
     [line] = result["unjudged"]
-    assert "forbidden, but its socket is out of the switch's reach" in line["text"]
+    assert "denied, but its socket is out of the switch's reach" in line["text"]
 
 
 def test_retagged_instances_on_another_host_that_listen_no_more(hosts, udp_on):

@@ -103,7 +103,7 @@ def test_beside_the_released_version_policy_and_groups_must_both_allow(hosts, ud
         program(SERVE)
         other.wait_service(name, count=2)
 
-    assert "knows groups only" in apply(new, "default = 'allow'", status=3).stderr
+    assert "supports only groups" in apply(new, "default = 'allow'", status=3).stderr
     assert "groups only" in new.cli("members")
     assert outcome(ours, "theirs") == outcome(theirs, "ours") == outcome(stranger, "ours") == ALLOWED
     assert outcome(stranger, "theirs") == DENIED

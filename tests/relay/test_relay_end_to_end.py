@@ -165,7 +165,7 @@ def test_other_datagrams_are_refused_at_once(web: Any, relay: Any, family: int, 
     until(lambda: relay.count("datagrams_refused") == refused + 3)
     source = web.addresses[family == V6]
     to = f"[{address}]:123" if family == V6 else f"{address}:123"
-    line = f"datagram from {web.name} ({source}) to {to} refused: such are not carried"
+    line = f"datagram from {web.name} ({source}) to {to} refused: this protocol is not supported"
     assert sum(line in logged for logged in relay.log()) == 1
 
 

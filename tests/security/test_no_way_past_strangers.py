@@ -223,7 +223,7 @@ def test_a_client_with_another_file_for_its_device_is_refused(
     command = [str(appswitch_command(owner).with_name("python")), "-c", _OTHER_DEVICE, "run", "--", "true"]
     program = shared.start(command, "other-device", owner)
     assert program.wait() == 125
-    assert "descriptors are not as the switch knows them" in program.errors()
+    assert "descriptors are malformed" in program.errors()
 
 
 # What the other end of a connection can do ------------------------------------------------------------------

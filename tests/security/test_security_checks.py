@@ -91,7 +91,7 @@ def test_no_switch_is_trusted_where_others_can_write(run_dir: RunDir) -> None:
 def test_who_is_kept_out_is_told_so(run_dir: RunDir) -> None:
     os.chmod(run_dir.path, 0o700)
     for closed in (run_dir, RunDir(f"{run_dir}/below")):
-        with acting_as(ORDINARY.uid), pytest.raises(SwitchError, match="does not admit"):
+        with acting_as(ORDINARY.uid), pytest.raises(SwitchError, match="denies access"):
             client.connect(closed, uid=ORDINARY.uid)
 
 

@@ -82,7 +82,7 @@ def test_what_it_cannot_tell_it_says(switch: Switch, own_actor: Start) -> None:
         (["zzzzzz"], "appswitch services"),
         (["grocer:0x50"], "NAME:PORT"),
         (["no spaces"], "cannot be a name"),
-        (["192.0.2.1"], "give a port too"),
+        (["192.0.2.1"], "add a port"),
         (["grocer", "--as", "grover"], "did you mean 'grocer'?"),
         (["grocer", "--as", "zzzzzz"], "--tag"),
         (["grocer", "--tag", "group"], "not a tag"),
@@ -90,7 +90,7 @@ def test_what_it_cannot_tell_it_says(switch: Switch, own_actor: Start) -> None:
         done = switch.control("resolve", *words, status=1)
         assert said in done.stderr
         assert (done.stdout, done.stderr.count("\n")) == ("", 1)
-    assert "exclude each other" in switch.control("resolve", "grocer", "--as", "a", "--tag", "b=c", status=2).stderr
+    assert "mutually exclusive" in switch.control("resolve", "grocer", "--as", "a", "--tag", "b=c", status=2).stderr
     assert "takes one" in switch.control("resolve", status=2).stderr
     assert "did you mean 'grocer'?" in switch.control("inspect", "grover", status=1).stderr
     assert "takes one" in switch.control("inspect", "a", "b", status=2).stderr

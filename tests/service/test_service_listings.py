@@ -258,7 +258,7 @@ def test_who_listens_at_a_port_is_named_by_process_and_command(shared: Switch, a
 
 def test_a_port_that_is_none_is_refused(shared: Switch) -> None:
     assert "from 1 to 65535" in shared.control("ps", "--port", "0", status=2).stderr
-    assert "exclude each other" in shared.control("ps", "--port", "80", "--connections", status=2).stderr
+    assert "mutually exclusive" in shared.control("ps", "--port", "80", "--connections", status=2).stderr
 
 
 def test_a_program_is_listed_with_a_process_that_lives(shared: Switch) -> None:

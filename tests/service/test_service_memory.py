@@ -50,7 +50,7 @@ def test_without_memory_connects_are_refused_and_one_line_says_so(switch: Switch
     used.write_text(str(50 << 20))
     wait_until(lambda: client("outcome('web', 80)") == "web", lambda: "connections")
     [line] = [line for line in (switch.run_dir / "switch.log").read_text().splitlines() if "memory" in line]
-    assert "memory is short (5 of 100 MiB are left): new connections are refused" in line
+    assert "memory is low (5 of 100 MiB left): new connections are refused" in line
 
 
 def test_a_worker_is_followed_by_a_small_one_when_many_connections_are_closed(switch: Switch, own_actor: Start) -> None:
@@ -70,4 +70,4 @@ def test_a_worker_is_followed_by_a_small_one_when_many_connections_are_closed(sw
     assert client("story(one)") == story
     client("s = call('parked', 80)")
     parked.end()
-    assert (switch.run_dir / "switch.log").read_text().count("gives the memory of closed connections back") == 1
+    assert (switch.run_dir / "switch.log").read_text().count("to release the memory of closed connections") == 1

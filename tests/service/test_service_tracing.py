@@ -79,7 +79,7 @@ def test_what_a_client_sees_of_its_connects(switch: Switch, own_actor: Start) ->
         f'connect({fds[4]}, {vip["other"]}:80 "other") = -1 EACCES (Permission denied) '
         "<denied: client group 1 and service group 2 share no value>",
         f'connect({fds[5]}, {vip["web"]}:81 "web") = -1 ECONNREFUSED (Connection refused) <nothing listens there>',
-        f"connect({fds[6]}, 100.127.255.1:80) = -1 EHOSTUNREACH (No route to host) <nobody has this virtual IP>",
+        f"connect({fds[6]}, 100.127.255.1:80) = -1 EHOSTUNREACH (No route to host) <no program has this virtual IP>",
         f"connect({fds[7]}, [::1]:8080) = -1 ECONNREFUSED (Connection refused) <nothing listens there>",
     ]
 

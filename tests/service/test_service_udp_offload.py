@@ -19,7 +19,7 @@ from support.switch import Switch
 
 pytestmark = [
     pytest.mark.skipif(not kernel_has_tcx(), reason="UDP offload needs Linux 6.6"),
-    pytest.mark.skipif(os.geteuid() != 0, reason="ordinary users' datagrams all go by the relay"),
+    pytest.mark.skipif(os.geteuid() != 0, reason="ordinary users' all datagrams go through the relay"),
     pytest.mark.parametrize("mode", modes.possible()[:1], ids=str),
 ]
 

@@ -238,4 +238,4 @@ def test_a_program_begins_though_the_relay_hangs(switch: Switch, own_actor: Star
         os.kill(pid, signal.SIGCONT)
     for port in (5000, 40000):
         wait_until(lambda: first(f"ask('127.0.0.1', {port})") == "?!", lambda: "what was bound meanwhile")  # noqa: B023
-    assert f"the relay (process {pid}) has not taken program" in (switch.run_dir / "switch.log").read_text()
+    assert f"the relay (process {pid}) timed out on program" in (switch.run_dir / "switch.log").read_text()

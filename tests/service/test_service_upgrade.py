@@ -48,7 +48,7 @@ def test_programs_do_not_notice(new_switch: Callable[..., Switch], python: str, 
         before = roles(switch)
         place = install(public / f"upgrade-{switch.mode}", "97")
         done = up(switch, place)
-        assert done.output() == f"The switch in {switch.run_dir} goes on with version 97.\n", done
+        assert done.output() == f"The switch in {switch.run_dir} now runs version 97.\n", done
         assert done.returncode == 0
         assert status(switch)["version"] == "97"
         after = roles(switch)
@@ -70,7 +70,7 @@ def test_a_version_that_does_not_work_leaves_the_switch_as_it_is(switch: Switch,
             ("import", {"router/router": "import nothing_of_that_name"}, "version 98 does not work here"),
             ("format", {"kept": "FORMAT += 1"}, "cannot be taken over by version 98"),
             ("start", {"daemon": "def succeed(memory):\n    raise SystemExit(3)"}, "its keeper did not start"),
-            ("state", {"registry": "Registry.resume = None"}, "it does not understand the running switch"),
+            ("state", {"registry": "Registry.resume = None"}, "it cannot read the running switch's state"),
         ):
             failed = up(switch, install(public / f"broken-{name}", "98", **changes))
             assert failed.returncode == 1

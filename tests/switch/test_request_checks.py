@@ -35,14 +35,14 @@ def test_a_user_has_so_many_programs_and_root_any_number() -> None:
     registry = Registry(RANGE, per_user=1)
     for uid in (0, 0, MYSELF.uid + 1, MYSELF.uid + 2):
         claim(registry, uid)
-    with pytest.raises(Refusal, match="as many as one user may"):
+    with pytest.raises(Refusal, match="the limit"):
         claim(registry, MYSELF.uid + 1)
 
 
 def test_no_hostname_takes_another_programs_name() -> None:
     registry = Registry(RANGE)
     claim(registry, 0, name="web")
-    with pytest.raises(Refusal, match="the hostname 'web' is a name of"):
+    with pytest.raises(Refusal, match="the hostname 'web' is already a name of"):
         claim(registry, name="mine", hostname="web")
 
 

@@ -112,7 +112,7 @@ def test_a_programs_descriptors_are_refused_when_one_thing_is_wrong(switch: Swit
             (diag, socket.AF_NETLINK, socket.SOCK_DGRAM, 4),
         ):
             strangers.append((place, stack.enter_context(socket.socket(*kind)).fileno()))
-        wrong = "descriptors are not as the switch knows them"
+        wrong = "descriptors are malformed"
         for place, fd in strangers:
             assert wrong in refusal([*right[:place], fd, *right[place + 1 :]]), place
         assert wrong in refusal(right[:-1])
@@ -124,7 +124,7 @@ def test_a_programs_descriptors_are_refused_when_one_thing_is_wrong(switch: Swit
             assert wrong in refusal([right[0], no_packets, *right[2:]], device={"kind": "packet"})
         assert wrong in refusal(right, device={"kind": "packet" if "tun" in attach["device"]["kind"] else "tun"})
         for device in (None, {"kind": "wire"}):
-            assert "of no kind that this switch knows" in refusal(right, device=device)
+            assert "of an unknown kind" in refusal(right, device=device)
         assert refusal(right) == "None"
 
 
@@ -274,7 +274,7 @@ def test_arguments_may_be_any_bytes_and_any_number(switch: Switch) -> None:
 def test_a_request_that_is_too_long_is_not_even_sent(switch: Switch) -> None:
     options = [word for _ in range(12) for word in ("--tag", "t=" + "v" * 100_000)]
     refused = switch.check(["true"], options=options, status=125)
-    assert refused.stderr == ("appswitch: this is too much for one request: use fewer, or shorter, names and tags\n")
+    assert refused.stderr == ("appswitch: the request is too large: use fewer, or shorter, names and tags\n")
 
 
 @one_mode

@@ -182,7 +182,7 @@ def test_an_ordinary_users_switch_serves_nobody_else(switch: Switch) -> None:
     assert f"runs as user {ORDINARY.uid}" in refused.stderr
     with connect(switch) as sock:  # that was the command's own refusal
         wire.send(sock, {"op": "register"})
-        assert "may not serve a program of user 0" in wire.receive(sock)["error"]
+        assert "cannot serve a program of user 0" in wire.receive(sock)["error"]
 
 
 @one_mode
@@ -429,7 +429,7 @@ def test_descriptors_that_are_no_programs_are_refused_and_closed(switch: Switch)
             wire.send(sock, message, [null.fileno()] * 7)
             reply = wire.receive(sock)
             assert reply["ok"] is False
-            assert "descriptors are not as the switch knows them" in reply["error"]
+            assert "descriptors are malformed" in reply["error"]
     assert switch.cli("ps", "-o", "json") == []
     wait_until(lambda: len(list(fd_directory.iterdir())) <= before, lambda: "the descriptors to be closed")
 
@@ -441,7 +441,7 @@ def test_an_identity_that_no_program_takes_is_free_again(switch: Switch) -> None
         assert wire.receive(sock)["vip"] == "10.1.1.1"
         with connect(switch) as other:
             wire.send(other, {"op": "register", "ip": "10.1.1.2", "name": "a"})
-            assert "already stands for 10.1.1.1" in wire.receive(other)["error"]
+            assert "already resolves to 10.1.1.1" in wire.receive(other)["error"]
 
     def free() -> bool:
         with connect(switch) as other:

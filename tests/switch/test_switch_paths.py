@@ -139,7 +139,7 @@ def test_a_relative_path_in_a_directory_that_was_removed_is_told(
     gone.mkdir()
     monkeypatch.chdir(gone)
     gone.rmdir()
-    with pytest.raises(SwitchError, match="give its whole path"):
+    with pytest.raises(SwitchError, match="give its absolute path"):
         RunDir("relative")
     assert RunDir("/absolute").path == "/absolute"
 
@@ -151,12 +151,12 @@ def test_what_is_in_the_way_of_a_run_directory_is_said(tmp_path: Path) -> None:
     (tmp_path / "litter" / "switch.lock").touch()
     cases = {
         str(tmp_path / "file"): "is no directory: choose another",
-        str(tmp_path / "file" / "run"): r"cannot make the run directory .* \(Not a directory\)",
-        str(tmp_path / "none" / "run"): r"cannot make the run directory .* \(No such file or directory\)",
+        str(tmp_path / "file" / "run"): r"cannot create the run directory .* \(Not a directory\)",
+        str(tmp_path / "none" / "run"): r"cannot create the run directory .* \(No such file or directory\)",
         str(tmp_path / "loop"): "is a symbolic link",
-        str(tmp_path / "loop" / "run"): "cannot make the run directory",
+        str(tmp_path / "loop" / "run"): "cannot create the run directory",
         str(tmp_path / "litter"): "control.sock, which is in the way of a new switch, cannot be removed",
-        "/proc/appswitch": "cannot make the run directory",
+        "/proc/appswitch": "cannot create the run directory",
         os.fsdecode(bytes(tmp_path) + b"/\xff"): "is not UTF-8",
     }
     for path, words in cases.items():

@@ -22,8 +22,8 @@ def claim(registry: Registry, uid: int = 1000, **message: Any) -> Any:
 @pytest.mark.parametrize(
     ("message", "words"),
     [
-        ({"name": 5}, "not a text"),
-        ({"ip": []}, "not a text"),
+        ({"name": 5}, "not a string"),
+        ({"ip": []}, "not a string"),
         ({"tags": "group=1"}, "same version"),
         ({"tags": [1]}, "same version"),
         ({"argv": [None]}, "same version"),
@@ -136,7 +136,7 @@ def test_a_name_that_lives_on_another_host_has_its_address_there() -> None:
     for asked in ({"name": "web"}, {"ip": "10.1.2.3"}, {"ip": "10.1.2.3", "name": "app"}):
         with pytest.raises(Refusal, match="of user 1000 on host b"):
             registry.claim(check_request(asked), uid=1001, pid=1, hosts=elsewhere)
-    with pytest.raises(Refusal, match=r"already stands for 10\.1\.2\.3"):
+    with pytest.raises(Refusal, match=r"already resolves to 10\.1\.2\.3"):
         registry.claim(check_request({"name": "web", "ip": "10.9.9.9"}), uid=1000, pid=1, hosts=elsewhere)
 
 

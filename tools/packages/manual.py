@@ -1,12 +1,12 @@
 """Man pages, man(7), from the texts of `--help`."""
 
 import re
-import textwrap
+from collections.abc import Iterable
 from importlib import import_module
-from itertools import groupby
 
 from appswitch import __version__
-from appswitch.cli.main import COMMANDS, overview
+from appswitch.cli import help
+from appswitch.cli.main import COMMANDS
 from appswitch.cli.options import Command, option_rows
 
 _SPECIAL = {"\\": r"\e", "-": r"\-", "'": r"\(aq", "`": r"\(ga", "~": r"\(ti", "^": r"\(ha"}
@@ -19,14 +19,17 @@ def pages() -> dict[str, str]:
 
 
 def _overview() -> str:
-    usage, about = overview().partition("\nCommands:")[0].split("\n", 1)
+    groups = (
+        f".SS {title}\n" + _list([(f"appswitch-{name}(1)", COMMANDS[name]) for name in names])
+        for title, names in help.GROUPS.items()
+    )
     sections = {
-        "SYNOPSIS": _line(usage.removeprefix("Usage: ")),
-        "DESCRIPTION": _paragraphs(about),
-        "COMMANDS": _list([(f"appswitch-{name}(1)", what) for name, what in COMMANDS.items()]),
+        "SYNOPSIS": _line("appswitch COMMAND ..."),
+        "DESCRIPTION": _paragraphs(help.ABOUT) + _verbatim(help.FIRST_STEPS),
+        "COMMANDS": "".join(groups),
         "SEE ALSO": _line("The guides in /usr/share/doc/appswitch."),
     }
-    return _page("appswitch", "give programs an identity of their own", sections)
+    return _page("appswitch", "give programs their own name, virtual IP and tags", sections)
 
 
 def _of(command: Command) -> str:
@@ -34,6 +37,7 @@ def _of(command: Command) -> str:
         "SYNOPSIS": _line(f"`appswitch {command.name}` {command.usage}"),
         "DESCRIPTION": _paragraphs(f"{command.summary}\n\n{command.details}"),
         "OPTIONS": _list(option_rows(command)),
+        "EXAMPLES": _verbatim(help.examples(command)),
         "SEE ALSO": _line("`appswitch`(1)"),
     }
     return _page(f"appswitch-{command.name}", COMMANDS[command.name], sections)
@@ -49,17 +53,14 @@ def _list(rows: list[tuple[str, str]]) -> str:
 
 
 def _paragraphs(text: str) -> str:
-    """Indented lines stay as they are. A sentence that ends a line ends it here, too."""
-    found = ""
-    for paragraph in text.split("\n\n"):
-        for indented, lines in groupby(filter(None, paragraph.splitlines()), lambda line: line.startswith(" ")):
-            if indented:
-                example = "".join(map(_line, textwrap.dedent("\n".join(lines)).splitlines()))
-                found += f".PP\n.RS 4\n.nf\n{example}.fi\n.RE\n"
-            else:
-                parts = re.split(r"(?<=\.)\n", "\n".join(lines))
-                found += ".PP\n" + ".br\n".join(_line(part.replace("\n", " ")) for part in parts)
-    return found
+    return "".join(
+        _verbatim(parts) if verbatim else ".PP\n" + ".br\n".join(map(_line, parts))
+        for verbatim, parts in help.blocks(text)
+    )
+
+
+def _verbatim(lines: Iterable[str]) -> str:
+    return f".PP\n.RS 4\n.nf\n{''.join(map(_line, lines))}.fi\n.RE\n"
 
 
 def _line(text: str) -> str:

@@ -120,8 +120,8 @@ def warn_of_cluster_flags(values: Values) -> None:
     """For a switch outside a cluster. Unlike the file and the environment, flags are gone by the time of a `join`."""
     if flags := [option.name for option in NODE_OPTIONS if values.flag(option.name)]:
         warn(
-            f"ignoring {', '.join(flags)}, because this switch is in no cluster: "
-            "add --join TOKEN or --node-interface, or pass the same to `appswitch join`"
+            f"ignoring {', '.join(flags)}, because this switch is not in a cluster: add --join TOKEN or "
+            "--node-interface, or pass the same to `appswitch join`"
         )
 
 
@@ -137,7 +137,7 @@ def _upgrade(run_dir: RunDir) -> str:
             import_module(f"..{name}", __package__)
     except Exception as error:
         raise SwitchError(
-            f"version {__version__} does not work here ({error!r}): the switch in {run_dir} goes on as it is"
+            f"version {__version__} does not work here ({error!r}): the switch in {run_dir} keeps running unchanged"
         ) from None
     request = {
         "op": "upgrade",
@@ -148,12 +148,12 @@ def _upgrade(run_dir: RunDir) -> str:
     }
     connection = client.connect(run_dir, uid=os.geteuid())
     if connection is None:
-        raise SwitchError(f"the switch in {run_dir} has just ended: try again")
+        raise SwitchError(f"the switch in {run_dir} has just stopped: try again")
     with connection:
         connection.request(request)
         try:
             connection.wait_end()
         except TimeoutError:
-            raise SwitchError(f"the switch does not end for the new version: see {run_dir.log}") from None
+            raise SwitchError(f"the old version does not stop: see {run_dir.log}") from None
     found = client.request(run_dir, {"op": "status"})["result"]["version"]
-    return f"The switch in {run_dir} goes on with version {found}."
+    return f"The switch in {run_dir} now runs version {found}."

@@ -22,7 +22,7 @@ def switch(values: Values, *, own: bool = False) -> client.Connection:
     home = client.home(option, os.environ, uid)
     found = client.connect(home, uid=uid) if own else client.find(option, os.environ, uid)
     if found is None:
-        last = f"; the last one's log is {home.last_log}" if os.path.exists(home.last_log) else ""
+        last = f"; the previous switch's log is {home.last_log}" if os.path.exists(home.last_log) else ""
         if home == paths.own(os.environ, uid) and (other := which_switch.barred(uid)):
             last += f"; {other}"
         raise SwitchError(

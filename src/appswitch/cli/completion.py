@@ -61,15 +61,15 @@ def _live(kind: str, given: Values) -> set[str]:
 COMMAND = Command(
     "completion",
     " | ".join(SHELLS),
-    "Print the script by which a shell completes commands, options, and the names and tags of running programs.",
-    (Option("--words", "", "for the scripts: print what completes the words after --"),),
+    "Print a shell completion script for commands, options, and the names and tags of running programs.",
+    (Option("--words", "", "used by the scripts: print the completions of the words after --"),),
     main,
     """
 The packages install the scripts. Otherwise add a line to the shell's start-up file:
 
-    source <(appswitch completion bash)     # ~/.bashrc
-    source <(appswitch completion zsh)      # ~/.zshrc, after compinit
-    appswitch completion fish | source      # ~/.config/fish/config.fish""",
+    source <(appswitch completion bash)  # ~/.bashrc
+    source <(appswitch completion zsh)   # ~/.zshrc, after compinit
+    appswitch completion fish | source   # ~/.config/fish/config.fish""",
     words=True,
     mixed=True,
 )

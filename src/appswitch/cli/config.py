@@ -94,9 +94,9 @@ def _check_name(file: File, name: str) -> None:
     if name in BY_NAME:
         return
     if isinstance(file.values[name], dict):
-        raise SwitchError(f"{file.path}: settings stand by themselves, not in a table: remove the line [{name}]")
+        raise SwitchError(f"{file.path}: settings belong at the top level, not in a table: remove the line [{name}]")
     hint = "give it as --run-dir or $APPSWITCH_RUN_DIR" if name == "run-dir" else "see `appswitch config show`"
-    raise SwitchError(f"{file.path}: there is no setting {name!r} for a file{suggestion(name, BY_NAME)}: {hint}")
+    raise SwitchError(f"{file.path}: unknown setting {name!r}{suggestion(name, BY_NAME)}: {hint}")
 
 
 def _path(option: str | None, environ: Mapping[str, str], uid: int) -> tuple[str, bool]:
@@ -119,7 +119,7 @@ def _path(option: str | None, environ: Mapping[str, str], uid: int) -> tuple[str
 
 def main(values: Values) -> int:
     if values.words != ["show"]:
-        raise UsageError("say what to do: appswitch config show")
+        raise UsageError("missing subcommand: appswitch config show")
     uid = os.geteuid()
     collected = collect(values, os.environ, uid)
     run_dir = client.home(values.one("--run-dir"), os.environ, uid)
@@ -154,21 +154,22 @@ def main(values: Values) -> int:
 COMMAND = Command(
     "config",
     "show [OPTIONS]",
-    "Each setting of `appswitch up`, its value, and where it comes from. Nothing is changed.",
+    "Show each setting of `appswitch up`, its value and its source.",
     (CONFIG, *SETTINGS, OUTPUT, RUN_DIR),
     main,
     f"""
-Flags come before the environment (APPSWITCH_NODE_INTERFACE and so on; lists with commas), that before the file,
-that before the defaults. The file has the names of the flags, as in
+Flags override the environment (APPSWITCH_NODE_INTERFACE and so on, lists with commas), which overrides the file,
+which overrides the defaults. The file uses the names of the flags:
 
     node-interface = "eth0"
     gossip-port = 7942
     share = ["db-*"]
     socket-mode = 0o660
 
-and is the one named by --config or $APPSWITCH_CONFIG, else {_SYSTEM} for root and
-$XDG_CONFIG_HOME/appswitch/appswitch.toml (~/.config/…) for others. A token or Serf's key in it is a secret: mode 0600.
-What `up` would refuse is refused, with the place where it stands. FROM is `saved` for what a member of a cluster
+The file is the one in --config or $APPSWITCH_CONFIG. The default is {_SYSTEM} for root, and
+$XDG_CONFIG_HOME/appswitch/appswitch.toml (~/.config/…) for other users. Give it mode 0600 if it holds a token or
+Serf's key.
+A setting that `up` would reject is an error here too, with its location. FROM is `saved` for what a cluster member
 restores from its last start: see `appswitch up --help`.
 
 JSON: [{{name, value (a text, a list for what may be repeated, or null), from}}].""",

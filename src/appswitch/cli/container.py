@@ -23,7 +23,7 @@ _FLAT = "Names are flat: all projects and namespaces share them, across the engi
 
 def main(values: Values) -> int:
     if len(values.words) != 2 or values.words[0] not in ("install", "uninstall") or values.words[1] not in ENGINES:
-        raise UsageError(f"say install or uninstall, and the engine: {', '.join(ENGINES)}")
+        raise UsageError(f"expected install or uninstall, and an engine: {', '.join(ENGINES)}")
     try:
         _change(values, values.words[1], adding=values.words[0] == "install")
     except Refusal as refusal:
@@ -45,7 +45,7 @@ def _change(values: Values, name: str, *, adding: bool) -> None:
         after = edited(engine, before, str(folder / install.RUNTIME) if adding else None)
         previous = installed(engine, before)
     except ValueError as error:
-        raise SwitchError(f"{file} cannot be changed ({error}): mend it, then try again") from None
+        raise SwitchError(f"{file} cannot be changed ({error}): fix it, then try again") from None
     # Names stay as they are, also when the runtime moves to another folder.
     existing = next(filter(install.is_installed, [folder, *([Path(previous).parent] if previous else [])]), None)
     scoped = _wants_scoped_names(values, existing)
@@ -53,7 +53,7 @@ def _change(values: Values, name: str, *, adding: bool) -> None:
     if not values.flag("--dry-run"):
         install.write(contents | ({file: after} if after != before else {}))
     old, new = (data.decode().splitlines() for data in (before, after))
-    print("\n".join(difflib.unified_diff(old, new, str(file), str(file), lineterm="")) or f"{file} stays as it is.")
+    print("\n".join(difflib.unified_diff(old, new, str(file), str(file), lineterm="")) or f"{file} is unchanged.")
     if adding:
         print(_SCOPED if scoped else _FLAT)
         if existing and scoped != install.has_scoped_names(existing):
@@ -62,7 +62,7 @@ def _change(values: Values, name: str, *, adding: bool) -> None:
         print("Nothing was written (--dry-run).")
         return
     if engine.reload and after != before:
-        print(f"Have the engine read it: sudo {engine.reload}")
+        print(f"To reload the engine: sudo {engine.reload}")
     if adding:
         config = f" --config {shlex.quote(str(file))}" if values.one("--config") else ""
         print(f"The runtime is in {folder}. Containers need root's switch: sudo appswitch up")
@@ -100,10 +100,10 @@ def _runtime_files(values: Values, folder: Path, *, scoped: bool) -> dict[Path, 
 COMMAND = Command(
     "container",
     "install | uninstall ENGINE [OPTIONS]",
-    "Add the runtime `appswitch` to the settings of docker, podman or containerd, or take it out.",
+    "Add the runtime `appswitch` to the settings of docker, podman or containerd, or remove it.",
     (
         Option("--config", "FILE", "the engine's settings (default: its usual file in /etc)"),
-        Option("--dir", "DIR", f"where the runtime goes (default: {install.FOLDER})"),
+        Option("--dir", "DIR", f"where to install the runtime (default: {install.FOLDER})"),
         Option("--names", "KIND", "scoped (by project and namespace) or flat (default: as installed, or else scoped)"),
         Option("--runc", "FILE", "the runc or crun that it calls (default: runc on the path, or else crun)"),
         Option("--wait", "TIME", f"how long a container waits for a switch that is not up (default: {_WAIT}s)"),
@@ -112,10 +112,9 @@ COMMAND = Command(
     ),
     main,
     """
-    sudo appswitch container install docker
-    docker run -d --runtime appswitch --name web --label appswitch.tag.group=1 nginx
+Run it as root. It shows what it changes, and keeps all other settings. It does not restart the engine. Afterwards:
 
-It shows what it changes, and keeps all other settings. It does not restart the engine.""",
+    docker run -d --runtime appswitch --name web nginx""",
     words=True,
     mixed=True,
 )

@@ -25,7 +25,8 @@ _RESTART = signal.SIGUSR2
 _ENDED = 0
 _SIGNALS = {signal.SIGTERM, signal.SIGINT, _RESTART}
 _OLD_SETTINGS = (
-    "programs run, so the switch keeps its old settings: to apply new ones, stop the programs and restart the unit"
+    "programs are running, so the switch keeps its old settings: to apply new ones, stop the programs and restart "
+    "the unit"
 )
 
 
@@ -46,7 +47,7 @@ def main(values: Values) -> int:
     _notify(manager, f"READY=1\nSTATUS={status}")
     [number] = os.read(signals, 1)
     if number == _ENDED and paths.is_lock(run_dir, lock):
-        raise SwitchError(f"the switch was killed: see {run_dir.log}, and start its programs again")
+        raise SwitchError(f"the switch was killed: see {run_dir.log}, and restart its programs")
     return 0 if number in (_RESTART, _ENDED) else _call(run_dir, "down", "--force")
 
 
@@ -58,7 +59,7 @@ def _start(values: Values, run_dir: RunDir) -> str:
     same = note.exists() and note.read_text() == digest  # a switch that somebody else has started has no note
     outdated = not same and not _end_if_unused(run_dir)
     if _call(run_dir, "up", "--upgrade", *_up_options(settings, run_dir)) != 0:
-        raise SwitchError("the switch did not start: the line before says why")
+        raise SwitchError("the switch did not start: the previous line says why")
     if outdated:
         warn(_OLD_SETTINGS)
         return _OLD_SETTINGS
@@ -115,11 +116,13 @@ def _notify(manager: str, text: str) -> None:
 COMMAND = Command(
     "daemon",
     "[OPTIONS]",
-    "Start the switch for systemd, or take over the one that is up, and stay until it ends.",
+    "Start the switch for systemd, or take over the running one, and stay in the foreground.",
     (RUN_DIR,),
     main,
     """
-appswitch.service runs this command. The settings come from the file and the environment: see `appswitch config --help`.
-SIGTERM takes the switch down. SIGUSR2 ends this process alone, so that programs do not notice a restart of the unit.
-A restart applies changed settings if no program runs; otherwise it says that the old ones stay.""",
+appswitch.service runs this command. The settings come from the file and the environment: see `appswitch config
+--help`.
+SIGTERM stops the switch. SIGUSR2 stops only this process, so that a restart of the unit does not interrupt
+programs.
+A restart applies changed settings if no program is running. Otherwise it reports that the old ones remain.""",
 )

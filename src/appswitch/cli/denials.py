@@ -28,11 +28,12 @@ def main(values: Values) -> int:
 COMMAND = Command(
     "denials",
     "[OPTIONS]",
-    "Connections that policy refused, the oldest first; the last thousand different ones are kept.",
+    "List the connections that policy denied, oldest first. The last 1,000 distinct ones are kept.",
     listing.OPTIONS,
     main,
     """
-One that repeats has one line, with its last time. `appswitch flows --verdict denied -f` shows each as it comes.
+A repeated denial has one line, with its latest time. `appswitch flows --verdict denied -f` shows each as it
+happens.
 
 JSON: [{time (ISO 8601), client, service, destination, port, rule, program (id of the client), tags: [text], count,
 first (the time of the first)}].""",

@@ -62,7 +62,7 @@ def _findings(values: Values) -> Iterator[tuple[str, Finding]]:
 COMMAND = Command(
     "doctor",
     "[OPTIONS]",
-    "Check this host and the way to other members; say what is wrong, and how to mend it. Nothing is changed.",
+    "Diagnose this host and its connectivity to other members, and say how to fix each problem.",
     (config.CONFIG, OUTPUT, RUN_DIR),
     main,
     f"""

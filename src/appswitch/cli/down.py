@@ -16,7 +16,7 @@ def main(values: Values) -> int:
         try:
             connection.wait_end()
         except TimeoutError:
-            raise SwitchError(f"the switch does not end: see {connection.run_dir.log}") from None
+            raise SwitchError(f"the switch does not stop: see {connection.run_dir.log}") from None
     left = reply["programs"]
     if left:
         line = f"The switch is down; {left} program{'s run' if left > 1 else ' runs'} on without network."
@@ -32,16 +32,16 @@ def main(values: Values) -> int:
 COMMAND = Command(
     "down",
     "[OPTIONS]",
-    "End the switch: your own, or the one named by --run-dir. Refused while programs run under it.",
+    "Stop the switch: your own, or the one in --run-dir. Fails while programs are running under it.",
     (
-        Option("--force", "", "even while programs run"),
+        Option("--force", "", "stop it even while programs are running"),
         RUN_DIR,
     ),
     main,
     """
---force ends no program. Those that run go on, but without network: open connections stay open, servers wait for
-clients, new connections are refused, and published ports are closed. One standby process stays until the last program
-exits, or until the next switch in this run directory adopts the programs, with its policy and any --egress given.
-That takes a few MiB of free space beside the run directory.
-The switch's log stays beside its run directory, as RUN_DIR.log.""",
+--force does not stop any program. Running programs lose their network: open connections stay open, servers wait for
+clients, new connections are refused, and published ports are closed.
+One standby process remains until the last program exits, or until the next switch in this run directory adopts the
+programs, with its own policy and any --egress given. This needs a few MiB of free space beside the run directory.
+The switch's log is kept as RUN_DIR.log.""",
 )

@@ -9,10 +9,10 @@ from appswitch.model.draining import DRAIN
 COMMAND = Command(
     "drain",
     "[NAME] [OPTIONS]",
-    "Give programs no new connections; those that are open go on.",
+    "Stop sending new connections to programs. Open connections continue.",
     draining.OPTIONS,
     partial(draining.main, DRAIN),
-    "--host alone drains the whole host, also programs that start there later." + draining.DETAILS,
+    "--host alone drains the whole host, including programs that start there later." + draining.DETAILS,
     words=True,
     mixed=True,
 )

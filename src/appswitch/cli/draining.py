@@ -22,7 +22,7 @@ OPTIONS = (
 DETAILS = """
 
 NAME, or a virtual IP, means the programs that have it now, on all hosts. Root and the switch's user may name any
-program, other users their own. The exit code is 1 if a host was not reached or a program was left out; the rest is
+program, other users their own. The exit code is 1 if a host was not reached or a program was skipped; the rest is
 still done.
 
 JSON: [{host (null outside a cluster), program, name, state, reason}]; program and name are null for a whole host."""
@@ -78,20 +78,20 @@ def _message(request: Request) -> Row:
 
 def _request(values: Values, action: str, seconds: float) -> Request:
     if len(values.words) > 1:
-        raise UsageError(f"there is no place for {values.words[1]!r}: give one name")
+        raise UsageError(f"unexpected argument {values.words[1]!r}: give only one name")
     program, name = _number(values, "--program"), name_or_address(values.words[0]) if values.words else None
     request = Request(action, name, None if program is None else [program], _number(values, "--pid"), seconds)
     if request.of_host and action == STOP:
-        raise UsageError("say which program: NAME, --program N or --pid PID (`appswitch down` ends the switch)")
+        raise UsageError("missing program: give NAME, --program N or --pid PID (`appswitch down` stops the switch)")
     if request.of_host and not values.flag("--host"):
-        raise UsageError(f"say what to {action}: NAME, --program N, --pid PID or --host HOST")
+        raise UsageError(f"missing what to {action}: give NAME, --program N, --pid PID or --host HOST")
     return request
 
 
 def name_or_address(word: str) -> str:
     """In its canonical form. Raises UsageError if it is neither."""
     if word.isdecimal():
-        raise UsageError(f"{word} is no name: write --program {word}, or --pid {word}")
+        raise UsageError(f"{word} is not a name: write --program {word}, or --pid {word}")
     try:
         return unpack(pack(word))
     except ValueError:

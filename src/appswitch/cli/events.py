@@ -24,16 +24,17 @@ def main(values: Values) -> int:
 COMMAND = Command(
     "events",
     "[OPTIONS]",
-    "Services, programs, hosts, policies and keys that came, went or changed, on all hosts, the oldest first.",
+    "List the services, programs, hosts, policies and keys that were added, removed or changed, on all hosts, "
+    "oldest first.",
     (
         Option("--kind", "KIND", f"only these: {either(KINDS)}", many=True),
-        Option("--name", "NAME", "only of the things with this name; * is any text"),
-        Option("--this-host", "", "ask no other host"),
+        Option("--name", "NAME", "only events with this name; * matches any text"),
+        Option("--this-host", "", "only this host's events"),
         *following.OPTIONS,
     ),
     main,
     """
-HOST is where it was seen: each host tells of a new member, policy or key.
+HOST is where the event was seen. Every host reports a new member, policy or key.
 
 JSON: [{time (ISO 8601), host (null outside a cluster), kind, action (came, went or changed), name, detail}].
 With --follow, one event on each line.""",

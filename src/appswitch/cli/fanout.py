@@ -38,7 +38,7 @@ class Fanout:
         if given is None or given == ".":
             return self.own
         hint = suggestion(given, self._names)
-        raise SwitchError(f"no member is called {given!r}{hint}: see `appswitch members`, or give . for this host")
+        raise SwitchError(f"unknown member {given!r}{hint}: see `appswitch members`, or give . for this host")
 
     def ask_all(self, message: Row, name: str | None) -> list[Row]:
         """Like `ask`, for every host. A restarted host that has not found its cluster yet knows no others to name."""

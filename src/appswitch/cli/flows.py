@@ -58,19 +58,21 @@ def main(values: Values) -> int:
 COMMAND = Command(
     "flows",
     "[OPTIONS]",
-    "The last connections and conversations over UDP, allowed and refused, the oldest first.",
+    "List recent TCP connections and UDP conversations, allowed or not, oldest first.",
     (
-        Option("--from", "CLIENT", "only of this client: its name, or its address if it has none; * is any text"),
-        Option("--to", "SERVICE[:PORT]", "only to this name or address; * is any text"),
+        Option(
+            "--from", "CLIENT", "only from this client: its name, or its address if it has none; * matches any text"
+        ),
+        Option("--to", "SERVICE[:PORT]", "only to this name or address; * matches any text"),
         Option("--verdict", "VERDICT", f"only these: {either(VERDICTS)}", many=True),
-        Option("--all-hosts", "", "of the clients on all hosts of the cluster, not only on this one"),
+        Option("--all-hosts", "", "include clients on all hosts of the cluster"),
         *following.OPTIONS,
     ),
     main,
     """
-Denied: policy forbade it. Refused: nobody took it. Failed: another error. Audit: an audit rule allowed it.
+Denied: policy forbade it. Refused: nothing accepted it. Failed: another error. Audit: an audit rule allowed it.
 INSTANCE is the server's program and its host. SETUP is how long the switch took to answer the connect().
---wide shows the rules that allowed flows, too.
+--wide also shows the rules that allowed flows.
 
 JSON: [{time (ISO 8601), client, program (its id), client_host, service, destination, port, protocol, instance, host,
 transport, verdict, rule (or the reason), setup_us}]; null where there is none. With --follow, a line for each.""",

@@ -14,10 +14,10 @@ from appswitch.model.documents import indented
 from appswitch.model.flow import LIMIT, LIMIT_MOST
 from appswitch.model.number import whole
 
-FOLLOW = Option("--follow", "", "go on with those that come, until Ctrl-C", short="-f")
+FOLLOW = Option("--follow", "", "keep printing new ones until Ctrl-C", short="-f")
 OPTIONS = (
     Option("--since", "TIME", "only those of the last 30s, 10m, 1h30m, 2d, …"),
-    Option("--last", "N", f"the last N at most (default: {LIMIT}; with --since {LIMIT_MOST})", short="-n"),
+    Option("--last", "N", f"at most the last N (default: {LIMIT}; with --since {LIMIT_MOST})", short="-n"),
     FOLLOW,
     listing.WIDE,
     OUTPUT,
@@ -51,7 +51,7 @@ def main(values: Values, columns: Columns, request: Row) -> int:
     seconds = None if since is None else values.seconds("--since", 0, _MAX_SINCE)
     found = ask(values, request | {"seconds": seconds, "limit": limit})
     if len(found[what]) == LIMIT_MOST:
-        found["warnings"].append(f"only the last {LIMIT_MOST:,} {what} are shown: ask for fewer by the options")
+        found["warnings"].append(f"only the last {LIMIT_MOST:,} {what} are shown: use the options to narrow them down")
     if not values.flag(FOLLOW.name):
         code = show(indented(found[what]) if as_json else columns.table(found[what], listing.width(values)))
         for warning in found["warnings"]:
@@ -65,7 +65,7 @@ def main(values: Values, columns: Columns, request: Row) -> int:
                 warn(warning)
         told = found["warnings"]
         if found["lost"]:
-            warn(f"{found['lost']:,} {what} were lost: they came faster than they were read")
+            warn(f"{found['lost']:,} {what} were lost: they arrived faster than they were read")
         text = "\n".join(map(json.dumps, found[what])) if as_json else table.more(columns.cells(found[what]))
         if text and show(text):
             return 1

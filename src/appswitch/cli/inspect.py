@@ -76,12 +76,12 @@ def main(values: Values) -> int:
 COMMAND = Command(
     "inspect",
     "[OPTIONS] NAME",
-    "All that is known of one service or program: by name, virtual IP, program id, pid, or instance.",
+    "Show the details of one service or program, given by name, virtual IP, program ID, PID or instance.",
     (OUTPUT, RUN_DIR),
     main,
     """
-Shown are who it is, its programs on this host, its listeners on all hosts, its connections on this host, and the last
-20 refusals that concern it.
+It shows the identity, the programs and connections on this host, the listeners on all hosts, and the last 20
+denials.
 
 JSON: {name, vip, owners: [uid], tags: [text], programs: [as `ps`, with options], services: [as `services`],
 connections: [as `ps --connections`], denials: [as `denials`]}.""",

@@ -25,12 +25,12 @@ def main(values: Values) -> int:
 COMMAND = Command(
     "join",
     "[OPTIONS] TOKEN",
-    "Make the running switch a member of the cluster of a token; its programs go on. Returns when it has joined.",
+    "Join the running switch to a cluster. Its programs keep running. Returns when it has joined.",
     (*NODE_OPTIONS, CONFIG, RUN_DIR),
     main,
     """
-`appswitch up --join TOKEN` starts a switch as a member. The switch remembers its cluster when it ends, in a file of
-mode 0600; `appswitch leave` forgets it.""",
+`appswitch up --join TOKEN` starts a switch as a member. The switch saves its membership in a file of mode 0600, and
+`appswitch leave` removes that.""",
     words=True,
     mixed=True,
 )

@@ -23,7 +23,7 @@ _CONTAINERD = "/run/containerd/containerd.sock"
 
 def main(values: Values) -> int:
     if values.words not in (["agent"], ["install"]):
-        raise UsageError("say agent or install")
+        raise UsageError("expected agent or install")
     if os.geteuid() != 0:
         raise SwitchError("this needs root, as containers do: run it with sudo, or in the DaemonSet")
     return _agent(values) if values.words == ["agent"] else _install(values)
@@ -87,9 +87,7 @@ COMMAND = Command(
     ),
     main,
     """
-    kubectl apply -f packaging/kubernetes/appswitch.yaml
-
-The agent tells the switch of Services, pods' labels and NetworkPolicies. It needs the extra appswitch[kubernetes].
+The agent reports Services, pod labels and NetworkPolicies to the switch. It needs the extra appswitch[kubernetes].
 Without an agent, pods use the pod network and kube-proxy. See docs/kubernetes.md.""",
     words=True,
     mixed=True,

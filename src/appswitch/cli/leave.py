@@ -17,18 +17,19 @@ def main(values: Values) -> int:
     if connection is not None:
         with connection:
             connection.request({"op": "leave"})
-        return tell("The switch is in no cluster any more.")
+        return tell("The switch has left its cluster.")
     if membership.forget(membership.memory_path(home, os.environ, uid)):
-        return tell("The cluster is forgotten: the next switch will be in none.")
-    raise SwitchError(f"no switch is up in {home}, and none remembers a cluster there")
+        return tell("The saved membership was removed: the next switch will not join a cluster.")
+    raise SwitchError(f"no switch is up in {home}, and no cluster membership is saved there")
 
 
 COMMAND = Command(
     "leave",
     "[OPTIONS]",
-    "Take the switch out of its cluster, and forget that. Programs go on; those of other hosts are out of reach.",
+    "Leave the cluster, and remove the saved membership. Programs keep running, but cannot reach other hosts' "
+    "programs.",
     (RUN_DIR,),
     main,
     """
-`appswitch down` leaves the cluster too, but the next `appswitch up` comes back to it.""",
+`appswitch down` also leaves the cluster, but the next `appswitch up` rejoins it.""",
 )

@@ -16,11 +16,16 @@ from appswitch.model.flow import matches
 
 Row = dict[str, Any]
 
-WIDE = Option("--wide", "", "all columns, however narrow the terminal is")
+WIDE = Option("--wide", "", "show all columns, even in a narrow terminal")
 OPTIONS = (
-    Option("--filter", "COLUMN=VALUE", "only such rows, as name=web, tag=tier=db, name='web-*' or port!=80", many=True),
+    Option(
+        "--filter",
+        "COLUMN=VALUE",
+        "only matching rows, such as name=web, tag=tier=db, name='web-*' or port!=80",
+        many=True,
+    ),
     WIDE,
-    Option("--watch", "", "show it again whenever it changes, until Ctrl-C; JSON takes one line each time", short="-w"),
+    Option("--watch", "", "refresh whenever it changes, until Ctrl-C; JSON prints one line each time", short="-w"),
     OUTPUT,
     RUN_DIR,
 )
@@ -64,7 +69,7 @@ def selector(columns: Columns, filters: Sequence[str]) -> Callable[[Row], bool]:
         word = key.rstrip("! ")
         name = next((name for name in names if name in (word, word + "s")), None)
         if name is None:
-            raise UsageError(f"--filter knows {either(names)}, not {word!r}{suggestion(word, names)}")
+            raise UsageError(f"--filter supports {either(names)}, not {word!r}{suggestion(word, names)}")
         wanted.setdefault((name.upper(), not key.endswith("!")), []).append(pattern.strip("'\"") or "-")
 
     def has(cell: object, patterns: list[str]) -> bool:
@@ -112,5 +117,5 @@ def main(values: Values, columns: Columns, fetch: Callable[[], list[Row]], probl
 def _screenful(text: str) -> str:
     lines, room = text.splitlines(), os.get_terminal_size(1).lines - 2
     if room > 0 and len(lines) > room + 1:
-        lines[room:] = [f"… and {len(lines) - room} more lines: choose with --filter"]
+        lines[room:] = [f"… and {len(lines) - room} more lines: use --filter"]
     return "\n".join(lines)

@@ -31,7 +31,9 @@ def main(values: Values) -> int:
                 return 0
             count = sys.maxsize
     except OSError as error:
-        raise SwitchError(f"cannot read {path} ({error.strerror}): the log is for the switch's user and root") from None
+        raise SwitchError(
+            f"cannot read {path} ({error.strerror}): only the switch's user and root can read the log"
+        ) from None
     warn("the switch has gone down")
     return 0
 
@@ -48,7 +50,7 @@ def _path(values: Values) -> str:
         raise SwitchError("the switch runs in the foreground and logs to standard error: look there, or in the journal")
     if values.flag("--follow") or not os.path.exists(run_dir.last_log):
         raise SwitchError(f"no switch is up in {run_dir}: start one with `appswitch up`")
-    warn(f"no switch is up in {run_dir}: this is the last one's log")
+    warn(f"no switch is up in {run_dir}: this is the previous switch's log")
     return run_dir.last_log
 
 
@@ -77,15 +79,15 @@ def _is_at(fd: int, path: str) -> bool:
 COMMAND = Command(
     "logs",
     "[OPTIONS]",
-    "The switch's log; when no switch is up, that of the last one.",
+    "Show the switch's log, or the previous switch's if none is up.",
     (
-        Option("--level", "LEVEL", "only lines of this level and graver ones", ("debug", "info", "warning", "error")),
+        Option("--level", "LEVEL", "only lines of this level or higher", ("debug", "info", "warning", "error")),
         Option("--last", "N", "only the last N lines", short="-n"),
         following.FOLLOW,
         RUN_DIR,
     ),
     main,
     """
-The levels are debug, info, warning and error; `up --log-level` chooses which are written. The log is two files of
-1 MiB at most. Lines that repeat are summed up. Under systemd the journal has the same lines.""",
+The levels are debug, info, warning and error. `up --log-level` chooses which are written. The log consists of two
+files of at most 1 MiB, and repeated lines are summarized. Under systemd the journal has the same lines.""",
 )

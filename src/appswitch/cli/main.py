@@ -17,36 +17,36 @@ from appswitch.switch.paths import SwitchError
 
 #: Command → what it is for. Each has its module here, with a `COMMAND`.
 COMMANDS = {
-    "run": "start a program with an identity of its own",
-    "up": "start the switch (run does that by itself)",
-    "down": "end the switch",
-    "status": "the switch: its processes and counters",
-    "ps": "programs, or their connections",
-    "services": "who listens, and where",
-    "denials": "connections that policy refused, and why",
-    "flows": "the last connections, allowed and refused",
-    "events": "what came, went or changed, on all hosts",
-    "logs": "the log of the switch",
-    "top": "services with their rates, refusals and times, live",
-    "ui": "a live map of who talks to whom, in your browser",
-    "inspect": "all that is known of one service or program",
-    "resolve": "what a connect to a name would come to, and why",
-    "drain": "give a program or a host no new connections",
-    "undrain": "give it new connections again",
-    "stop": "drain a program, then end it",
-    "policy": "check, apply and roll back the rules of who may reach whom",
-    "tag": "change the tags of a program that runs",
-    "token": "what another host needs to join this one's cluster",
-    "key": "list or change the cluster's keys",
-    "join": "make the running switch a member of a cluster",
-    "members": "the hosts of the cluster",
-    "leave": "take the switch out of its cluster",
+    "run": "run a program with its own name, virtual IP and tags",
+    "up": "start the switch (run does that automatically)",
+    "down": "stop the switch",
+    "status": "show the switch's state, problems and counters",
+    "ps": "list programs, or their connections",
+    "services": "list listeners and their health",
+    "denials": "list the connections that policy denied, and why",
+    "flows": "list recent connections, allowed or not",
+    "events": "list what was added, removed or changed, on all hosts",
+    "logs": "show the switch's log",
+    "top": "show services' rates, refusals and latency, live",
+    "ui": "open a live map of who talks to whom in your browser",
+    "inspect": "show the details of one service or program",
+    "resolve": "show what a connection to a name would do, and why",
+    "drain": "stop sending new connections to a program or host",
+    "undrain": "send it new connections again",
+    "stop": "drain a program, then terminate it",
+    "policy": "check, apply and roll back the access policy",
+    "tag": "change the tags of a running program",
+    "token": "print the token that another host needs to join",
+    "key": "list or rotate the cluster's keys",
+    "join": "join the running switch to a cluster",
+    "members": "list the cluster's hosts",
+    "leave": "leave the cluster",
     "container": "add the runtime to Docker, Podman or containerd",
-    "kubernetes": "the node agent and the installer of the DaemonSet",
-    "config": "settings, and where each comes from",
-    "doctor": "what is wrong here, and how to mend it",
-    "daemon": "run the switch as a unit of systemd",
-    "completion": "the script that completes commands in bash, zsh or fish",
+    "kubernetes": "run the node agent, or the DaemonSet's installer",
+    "config": "show the settings, and where each comes from",
+    "doctor": "diagnose problems, and say how to fix them",
+    "daemon": "run the switch as a systemd service",
+    "completion": "print a completion script for bash, zsh or fish",
     "version": "print the version",
 }
 #: What other tools call them.
@@ -67,24 +67,10 @@ OTHER_VARIABLES = frozenset({paths.ENVIRONMENT, features.ENVIRONMENT, f"{VARIABL
 _WORD = 300
 
 
-def overview() -> str:
-    width = max(map(len, COMMANDS))
-    return "\n".join(
-        [
-            "Usage: appswitch COMMAND ...",
-            "",
-            "Gives unmodified programs an identity of their own: a name, a virtual IP and tags, by which they",
-            "find each other wherever they run.",
-            "",
-            "  appswitch run --name web -- python3 -m http.server 80",
-            "  appswitch run -- curl http://web/",
-            "",
-            "Commands:",
-            *(f"  {name:<{width}}  {what}" for name, what in COMMANDS.items()),
-            "",
-            "`appswitch COMMAND --help` tells more.",
-        ]
-    )
+def _help(command: Command | None = None) -> int:
+    from appswitch.cli import help  # here, because `run` should not wait for it
+
+    return show(help.overview(COMMANDS) if command is None else help.help_text(command))
 
 
 def main() -> int:
@@ -99,11 +85,11 @@ def main() -> int:
     if argv[:1] == ["help"] and len(argv) > 1:
         argv = [argv[1], "--help"]
     if not argv or argv[0] in ("--help", "-h", "help"):
-        return show(overview())
+        return _help()
     if argv[0] == "--version":
         argv[0] = "version"
     if argv[0] not in COMMANDS:
-        return complain(f"there is no command {argv[0]!r}{_hint(argv)}: see `appswitch --help`", 2)
+        return complain(f"unknown command {argv[0]!r}{_hint(argv)}: see `appswitch --help`", 2)
     if sys.platform != "linux" or not arch.SUPPORTED:
         where = f"Linux on {' or '.join(arch.KNOWN)}"
         return complain(f"AppSwitch needs {where}, and this is {sys.platform} on {arch.MACHINE}", _failure(argv[0]))
@@ -111,7 +97,7 @@ def main() -> int:
     try:
         values = options.read(command, argv[1:])
         if values is None:
-            return show(options.help_text(command))
+            return _help(command)
         _tell_mistyped_variables(command)
         if remark := which_switch.choose(command.name, values):
             complain(remark, 0)

@@ -75,7 +75,7 @@ def _mode(text: str) -> str | None:
 
 def _group(text: str) -> str:
     if group_id(text) is None:
-        raise ValueError(f"there is no group {text!r}: give one that `getent group` shows")
+        raise ValueError(f"unknown group {text!r}: give one that `getent group` shows")
     return text
 
 
@@ -171,7 +171,7 @@ MEANINGS = {
     "range": Meaning(f"an IPv4 range such as {DEFAULT_RANGE}", _range),
     "per-user": number(1, 1_000_000),
     "workers": number(1, 64),
-    "socket-mode": Meaning("an octal mode by which its owner may write, such as 0660", _mode),
+    "socket-mode": Meaning("an octal mode that lets the owner write, such as 0660", _mode),
     "socket-group": Meaning("a group's name or number", _group),
     "share": Meaning("a pattern of programs' names such as 'db-*'", _names),
     "resolver": Meaning("a DNS server's address such as 192.0.2.1 or 192.0.2.1:53", _server),

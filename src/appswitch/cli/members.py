@@ -15,7 +15,7 @@ _HEADER = ("NAME", "ADDRESS", "STATE", "SINCE", "SERVICES", "PROGRAMS", "VERSION
 def main(values: Values) -> int:
     found = ask(values, {"op": "members"})
     if not found and values.one("--output") != "json":
-        return show("This switch is in no cluster.")
+        return show("This switch is not in a cluster.")
     rows = [
         (
             row["name"],
@@ -33,7 +33,7 @@ def main(values: Values) -> int:
         for row in found
     ]
     if any(row.get("policy") for row in found) and any(row.get("groups_only") for row in found):
-        warn("a host knows groups only: between it and the others, the policy and the groups must both allow")
+        warn("a host supports only groups: between it and the others, the policy and the groups must both allow")
     return report(values, found, _HEADER, rows)
 
 
@@ -44,7 +44,7 @@ def _policy(row: dict[str, Any]) -> str | None:
 COMMAND = Command(
     "members",
     "[OPTIONS]",
-    "The hosts of the cluster, as this one knows them: alive, suspect (it did not answer lately), failed or left.",
+    "List the cluster's hosts as this one sees them: alive, suspect (not answering), failed or left.",
     (OUTPUT, RUN_DIR),
     main,
     """
@@ -52,7 +52,7 @@ JSON: [{name, address, port (of its gossip), state, since (ISO 8601: of the stat
 own (is it this host?), version (of AppSwitch), kind (switch or serf), tags (Serf's, by name), policy (the id of the
 one in force there, or null), policy_error: {id, text} or null, policy_cut: {id, ended, unjudged} or null,
 drained (by `drain --host`), standby (its switch is down, but programs wait for the next),
-groups_only (its version knows no policy), gateway: [ingress, egress]}]; empty when the
-switch is in no cluster. Of kind serf are members of the Serf cluster of `up --serf` that are no switches of this
+groups_only (its version has no policies), gateway: [ingress, egress]}]; empty when the
+switch is in no cluster. Of kind serf are members of the Serf cluster of `up --serf` that are not switches of this
 cluster; they have neither services nor programs (null).""",
 )

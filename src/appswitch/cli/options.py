@@ -1,4 +1,4 @@
-"""Command lines: what a command takes, reading it, and its help.
+"""Command lines: what a command takes, and reading it.
 
 Small, and without named tuples, because `appswitch run` waits for its import.
 """
@@ -89,7 +89,7 @@ class Command:
 RUN_DIR = Option("--run-dir", "DIR", RUN_DIR_HELP)
 SWITCH = Option("--switch", "WHICH", "system, which is root's, or own (default: own, if it is up)", ("system", "own"))
 OUTPUT = Option("--output", "FORMAT", "table or json (default: table)", ("table", "json"), short="-o")
-HELP = Option("--help", "", "show this text", short="-h")
+HELP = Option("--help", "", "show this help", short="-h")
 
 
 def all_options(command: Command) -> tuple[Option, ...]:
@@ -127,7 +127,7 @@ def read(command: Command, argv: Sequence[str]) -> Values | None:
         wanted = known.get(name)
         if wanted is None:
             hint = suggestion(name, known) if name.startswith("--") else ""  # any letter is like some short option
-            raise UsageError(f"there is no option {name}{hint}")
+            raise UsageError(f"unknown option {name}{hint}")
         if wanted is HELP:
             return None
         if wanted.optional:
@@ -149,7 +149,7 @@ def read(command: Command, argv: Sequence[str]) -> Values | None:
         found.setdefault(wanted.name, []).append(value)
     words += rest
     if words and not command.words:
-        raise UsageError(f"there is no place for {words[0]!r}")
+        raise UsageError(f"unexpected argument {words[0]!r}")
     return Values(found, words)
 
 
@@ -164,17 +164,6 @@ def suggestion(word: str, known: Iterable[str], prefix: str = "") -> str:
 
 def either(choices: Sequence[str]) -> str:
     return f"{', '.join(choices[:-1])} or {choices[-1]}"
-
-
-def help_text(command: Command) -> str:
-    """What `--help` shows."""
-    lines = [f"Usage: appswitch {command.name} {command.usage}".rstrip(), "", command.summary]
-    if command.details:
-        lines += ["", command.details.strip("\n")]
-    shown = option_rows(command)
-    width = max(len(left) for left, _ in shown)
-    lines += ["", "Options:", *(f"  {left:<{width}}  {right}" for left, right in shown)]
-    return "\n".join(lines)
 
 
 def option_rows(command: Command) -> list[tuple[str, str]]:

@@ -89,7 +89,7 @@ def check_here(given: Given) -> None:
 def _gateway(given: Given) -> GatewaySettings:
     for name in ("gateway-allow", "proxy-protocol"):
         if given.all(name) and not given.all("gateway"):
-            raise given.wrong(name, "it is for a host that is a way in: add --gateway, or leave it out")
+            raise given.wrong(name, "it requires an ingress gateway: add --gateway, or remove it")
     return GatewaySettings(
         given.all("gateway"),
         given.one("egress-gateway") == "true",

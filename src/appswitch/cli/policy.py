@@ -40,14 +40,14 @@ def main(values: Values) -> int:
     }
     action, *words = values.words or [""]
     if action not in actions:
-        raise UsageError(f"say what to do{suggestion(action, actions)}: {_USAGE}")
+        raise UsageError(f"expected a subcommand{suggestion(action, actions)}: {_USAGE}")
     run, least, most = actions[action]
     if not least <= len(words) <= most:
         raise UsageError(f"write policy {next(each for each in _USAGE.split(' | ') if each.startswith(action))}")
     if values.flag("--cut") and action not in ("apply", "rollback"):
-        raise UsageError("--cut goes with apply and rollback only")
+        raise UsageError("--cut applies only to apply and rollback")
     if values.flag(_LENIENT) and action not in ("check", "apply", "rollback"):
-        raise UsageError(f"{_LENIENT} goes with check and apply only")
+        raise UsageError(f"{_LENIENT} applies only to check and apply")
     return run(values, words)
 
 
@@ -70,7 +70,7 @@ def _apply(values: Values, words: list[str]) -> int:
 def _rollback(values: Values, words: list[str]) -> int:
     kept = _ask(values, "history")
     if not kept:
-        raise SwitchError("no policy was applied yet, so there is none to go back to")
+        raise SwitchError("no policy was applied yet, so there is nothing to roll back to")
     wanted = words[0] if words else str(kept[-1]["version"] - 1)
     text = 'default = "group"\n' if wanted == "0" else _ask(values, "show", version=wanted)["text"]
     return _change(values, f"policy {wanted}", text, f"rollback to {wanted}", stored=True)
@@ -120,7 +120,7 @@ def _text(path: str) -> str:
     text = decoded(path, data).replace("\r\n", "\n").replace("\r", "\n") if len(data) <= SIZE_MOST else None
     if text is None or len(compress(text)) > PACKED_MOST:
         raise SwitchError(
-            f"{path} is too large: a policy has {SIZE_MOST >> 20} MiB, {PACKED_MOST >> 10} KiB compressed"
+            f"{path} is too large: the limit is {SIZE_MOST >> 20} MiB, {PACKED_MOST >> 10} KiB compressed"
         )
     return text
 
@@ -198,7 +198,7 @@ def _roll_out(values: Values, id_: str, unjudged: list[Row]) -> Row:
             if cut["ended"]:
                 _say(values, f"{_count(cut['ended'], 'TCP connection')} cut on host {row['name']}.")
         elif values.flag("--cut") and not reason:
-            warn(f"host {row['name']} does not report what --cut did there: that takes version 0.3.0 on both hosts")
+            warn(f"host {row['name']} does not report what --cut did there: that requires version 0.3.0 on both hosts")
     if values.flag("--cut"):
         text = "its switch is down: the connections of its programs are cut when it is up again"
         unjudged = [{"host": row["name"], "text": text} for row in members if row.get("standby")] + unjudged
@@ -242,31 +242,35 @@ def _count(number: int, noun: str) -> str:
 COMMAND = Command(
     "policy",
     "check | apply | show | history | rollback | test ... [OPTIONS]",
-    "Who may reach whom: one TOML document for all hosts, with its own tests (docs/policy.md).",
+    "Manage the access policy: one TOML document for all hosts, with its own tests.",
     (
-        Option("--cut", help="apply, rollback: also end the open connections that it forbids"),
+        Option("--cut", help="apply, rollback: also close the open connections that it denies"),
         Option(_LENIENT, help="check, apply: warn of unknown keys instead of refusing them"),
         OUTPUT,
         RUN_DIR,
     ),
     main,
     """
-    check FILE                      run its tests, and say what it would change (`-`: standard input)
-    apply FILE                      the same, then put it in force on all hosts
-    show [VERSION]                  print the document
-    history                         list the last 10 versions
-    rollback [VERSION]              apply the version before, or this one, again; 0 is the group rule
-    test CLIENT SERVICE:PORT[/udp]  ask about two that run: by name, address, id, or outside:ADDRESS
+    check FILE           run its tests, and show what it would change
+    apply FILE           the same, then enforce it on all hosts
+    show [VERSION]       print the document
+    history              list the last 10 versions
+    rollback [VERSION]   apply the previous version, or this one, again
+    test CLIENT SERVICE:PORT[/udp]   ask about two running programs
 
-    default = "group"               # or "allow", "deny"
-    [[rule]]                        # the first that matches decides
-    from = { name = "web-*" }       # name, ip, tag, user, host, outside
+FILE may be `-` for standard input. Version 0 is the group rule. `test` takes names, addresses, IDs or outside:ADDRESS.
+A document looks like this (docs/policy.md):
+
+    default = "group"           # or "allow", "deny"
+    [[rule]]                    # the first that matches decides
+    from = { name = "web-*" }   # name, ip, tag, user, host, outside
     to = { tag = "tier=db", port = [5432, "9000-9100"], protocol = "tcp" }
-    action = "allow"                # or "deny", "audit"
+    action = "allow"            # or "deny", "audit"
 
-Only root and the switch's user apply and roll back.
-Exit code 1: the document is refused, or `test` finds only denials. 3: applied, but a host has not saved it,
-or --cut could not judge a connection.
+Only root and the switch's user can apply and roll back.
+Exit code 1: the document is rejected, or `test` finds only denials. Exit code 3: it is applied, but a host has not
+saved it, or --cut could not judge a connection.
+
 JSON: check: {rules, tests, errors and warnings: [{line, column, text}], changes: [{client, server, port, protocol,
 before, after, rule, line}], replaces (an id)}; apply and rollback add {version, id, cut, missing: [host],
 unjudged: [{host, text}], synced}; history: [{version, id, current, overruled, cut, time, user, host, note}];

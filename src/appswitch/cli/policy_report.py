@@ -77,7 +77,7 @@ class Inventory:
             if found := exact or [party for party in self.programs if name and name in party.names]:
                 return found
             hint = suggestion(word, [party.name for party in self.programs if party.name])
-            raise SwitchError(f"no program {word!r} runs now{hint}: ask about others by a [[test]]") from None
+            raise SwitchError(f"no program {word!r} runs now{hint}: use a [[test]] to ask about others") from None
         known = () if word.startswith(_OUTSIDE) else dict.fromkeys([*self.programs, *self._numbers.values()])
         return [party for party in known if party.address == address] or [outsider(address)]
 

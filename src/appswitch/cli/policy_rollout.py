@@ -36,11 +36,11 @@ def _error(member: Member, id_: str) -> str | None:
 def why_missing(member: Member, id_: str) -> str | None:
     """Continues "host NAME". None if the host enforces this version and has it on disk."""
     if member["groups_only"]:
-        return "runs a version that knows groups only: upgrade it"
+        return "runs a version that supports only groups: upgrade it"
     if error := _error(member, id_):
         return error
     if is_behind(member["policy"], id_):
-        return f"({member['state']}) does not have it yet: it catches up when it is in reach"
+        return f"({member['state']}) does not have it yet: it catches up when it is reachable"
     if member["policy"] != id_:
         return f"has the newer policy {member['policy']}, which wins: see `appswitch policy history`"
     return None

@@ -40,30 +40,30 @@ def _at_port(values: Values, text: str) -> list[Row]:
     if port is None:
         raise UsageError(f"--port takes a port from 1 to 65535, not {text!r}")
     if values.flag("--connections"):
-        raise UsageError("--port and --connections exclude each other")
+        raise UsageError("--port and --connections are mutually exclusive")
     found = ask(values, {"op": "ps", "port": port})
     if any("protocol" not in row for row in found):
-        raise SwitchError("the switch is of an older version, which does not know --port: try `appswitch up --upgrade`")
+        raise SwitchError("the switch runs an older version without --port: try `appswitch up --upgrade`")
     return listings.programs(found)
 
 
 COMMAND = Command(
     "ps",
     "[OPTIONS]",
-    "The programs that run under the switch.",
+    "List the programs that are running under the switch.",
     (
-        Option("--connections", "", "their connections instead, both ends of each that is on this host"),
-        Option("--port", "PORT", "the processes that listen at this port, of TCP or UDP, or are published at it"),
+        Option("--connections", "", "list their connections instead, with each end that is on this host"),
+        Option("--port", "PORT", "list the processes that listen on this TCP or UDP port, or are published at it"),
         *listing.OPTIONS,
     ),
     main,
     """
 JSON: [{id, pid, uid, user, name, vip, tags: [text], command, since (ISO 8601), services: [port], fenced}].
-Fenced is why a program is served by a worker of its own, or null. A program that needs to be seen to has a `problem`,
-too. One that has outlived its switch, and must be started again, has that and no id (null).
+`fenced` is why a program has its own worker, or null. A program that needs attention also has a `problem`. One that
+has outlived its switch must be restarted: it has a `problem`, and its id is null.
 With --connections: [{program (id), name, local, peer, side: client | server, transport: unix | tcp | egress}];
 local and peer are virtual addresses, "ip:port".
---port tells what `lsof -i`, `fuser` and `ss -p` of the host cannot, for a program's listener is no TCP socket of the
-host's: [{port (of the program), protocol: tcp | udp, pid, command, program (id), uid, name, vip, bound,
+--port shows what the host's `lsof -i`, `fuser` and `ss -p` cannot, because a program's listener is not a TCP socket of
+the host: [{port (of the program), protocol: tcp | udp, pid, command, program (id), uid, name, vip, bound,
 published: ["ip:port"], user}], a line for each process that has the listener open.""",
 )

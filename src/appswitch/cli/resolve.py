@@ -14,7 +14,7 @@ def main(values: Values) -> int:
         raise UsageError("resolve takes one NAME, NAME:PORT or virtual IP")
     tags = values.all("--tag")
     if values.flag("--as") and tags:
-        raise UsageError("--as and --tag exclude each other: a program has its own tags")
+        raise UsageError("--as and --tag are mutually exclusive: a program has its own tags")
     asker = {"as": values.one("--as"), "tags": tags, "uid": os.geteuid()}
     found = ask(values, {"op": "resolve", "target": values.words[0]} | asker)
     ports = found["ports"]
@@ -27,7 +27,7 @@ def main(values: Values) -> int:
         *((f"port {port['port']}", _verdict(port)) for port in ports),
     ]
     if not ports:
-        facts.append(("ports", "none: it listens nowhere"))
+        facts.append(("ports", "none: it has no listener"))
     instances = [
         (
             port["port"],
@@ -55,7 +55,7 @@ def _verdict(port: dict[str, str]) -> str:
 COMMAND = Command(
     "resolve",
     "[OPTIONS] NAME[:PORT]",
-    "What a program's connect() to a name would come to: address, policy's decision, instances in their order.",
+    "Show what a connection to a name would do: its address, the policy's decision, and the backends in order.",
     (
         Option("--as", "PROGRAM", "ask as this program of this host: its name, virtual IP or id"),
         Option("--tag", "KEY=VALUE", "ask as a program with this tag", many=True),
@@ -64,11 +64,12 @@ COMMAND = Command(
     ),
     main,
     """
-It asks the functions that decide about a real connect(), and connects to nothing. Without a port all that are served
-are shown. Round robin and random begin with another instance each time: the order is that of a first connect. A socket
-that cannot become a Unix one (docs/transparency.md) uses TCP all the same.
+It makes the same decision as for a real connect(), but connects to nothing. Without a port it shows all ports that
+are served. Round robin and random start with a different backend each time; the order shown is that of a first
+connection. A socket that cannot be replaced by a Unix socket uses TCP instead (docs/transparency.md).
 
-Exit code: 0 when it would connect (at one port at least), 1 when not, or when nobody has the name.
+Exit code: 0 if it would connect on at least one port; 1 if not, or if the name is unknown.
+
 JSON: {name, vip, client: {program, name, vip, tags: [text]}, ports: [{port, decision: allowed | denied | refused |
 outside | switch, rule, line (of the policy, or null), audit, error (what connect() fails with, or null), balance,
 instances: [{instance, program, host, address, transport: unix | tcp | remote, weight}]}]}.""",

@@ -31,7 +31,7 @@ _SHOWN = 4096
 
 def main(values: Values) -> int:
     if not values.words:
-        raise UsageError("there is no program to run: appswitch run [OPTIONS] -- CMD [ARG]...")
+        raise UsageError("missing program to run: appswitch run [OPTIONS] -- CMD [ARG]...")
     if sys.platform != "linux":
         raise SwitchError("AppSwitch needs Linux: run it there")
     argv = values.words
@@ -88,7 +88,7 @@ def _become(who: User, environment: Mapping[bytes, bytes]) -> dict[bytes, bytes]
     except OSError as error:
         raise SwitchError(
             f"cannot become user {who.uid} ({error.strerror}): root needs CAP_SETUID and CAP_SETGID for --user, "
-            "and a container a mapping for that user"
+            "and a container needs a mapping for that user"
         ) from None
     return user.environment(who, environment)
 
@@ -132,8 +132,8 @@ def _check_master(switch: Connection, user: User | None) -> None:
     uid = os.geteuid() if user is None else user.uid
     if switch.uid not in (0, uid):
         raise SwitchError(
-            f"the switch in {switch.run_dir} runs as user {switch.uid}, who may not serve a program of user {uid}: "
-            "run the program as that user, or under a switch of root's or your own"
+            f"the switch in {switch.run_dir} runs as user {switch.uid}, who cannot serve a program of user {uid}: "
+            "run the program as that user, or under root's switch or your own"
         )
 
 
@@ -144,7 +144,7 @@ def _hostname(values: Values) -> str | None:
         return given
     name = values.one("--name")
     if name is None:
-        raise UsageError("--hostname is the program's name, if nothing else is said: give --name, or --hostname=NAME")
+        raise UsageError("--hostname defaults to the program's name: give --name, or --hostname=NAME")
     return name
 
 
@@ -212,8 +212,8 @@ def _check_readable(path: str, switch: Connection) -> None:
     """The kernel hides a program whose file its user cannot read from everybody but root (ptrace(2))."""
     if switch.uid != 0 and not os.access(path, os.R_OK):
         raise confine.LaunchError(
-            f"{path} cannot be read by you, so your own switch cannot serve it: "
-            "have it made readable, or run it under a switch of root's"
+            f"you cannot read {path}, so your own switch cannot serve it: make it readable, or run it under "
+            "root's switch"
         )
 
 
@@ -228,7 +228,7 @@ def _switch(run_dir: str | None, request: wire.Message) -> Connection:
     _start(home.path)
     found = client.connect(home, uid=uid)
     if found is None:
-        raise SwitchError(f"a switch was started but has gone again: see {home.log}")
+        raise SwitchError(f"a switch was started but has exited: see {home.log}")
     return found
 
 
@@ -266,7 +266,7 @@ def _start(run_dir: str) -> None:
 COMMAND = Command(
     "run",
     "[OPTIONS] [--] CMD [ARG]...",
-    "Start a program with an identity of its own: this process becomes the program.",
+    "Run a program with its own name, virtual IP and tags. This process becomes the program.",
     (
         *map(_option, FIELDS),
         Option("--trace", "FILE", "show its trapped calls on standard error, or write them to a file", optional=True),
@@ -275,23 +275,27 @@ COMMAND = Command(
     ),
     main,
     """
+If no switch is up, one is started in the background: your own, unless you have access to root's.
+Without --name and --ip the program is only a client, and gets a link-local address.
 A TIME is a number of seconds, or has units: 500ms, 90s, 1m30s, 2h, 1d.
-With neither --name nor --ip the program is a client only: it gets a link-local address.
-Without --hostname the hostname is the host's, as many programs name their data by it; inside the program it stands for
-the program's own address.
-A connect that is held returns when the service is there, also on a non-blocking socket; after the time-out it fails
-with ECONNREFUSED, or EHOSTUNREACH when nobody has the name. Names that are waited for resolve before they exist.
---expose 8080:80 lets everybody who reaches this host's port 8080 connect to the program's port 80, on all addresses
-of the host unless one is given: 127.0.0.1:8080:80, [::1]:8080:80. It is open while the program listens. Programs of one
-name may share it. With --at it is a port of gateways, and may be one of UDP: --expose 53:5353/udp --at gateways.
---trace shows a line for each call that the switch answers, when it is answered: time, thread, call, result, what was
-decided, and the microseconds that the switch took. A reader that is too slow loses lines, and is told how many.
-When no switch is up, one is started in the background: your own, unless root's admits you.
---user gives the program that user's groups, HOME, SHELL, USER and LOGNAME, as su does; XDG_RUNTIME_DIR is unset, the
-rest of the environment stays. Name and address then belong to that user, who need not be admitted to the switch.
 
-Exit codes: those of CMD; 125 when AppSwitch itself failed, 126 when CMD cannot be executed, 127 when it is
-not found.""",
+--hostname: by default the program keeps the host's hostname, because many programs name their data by it. Inside
+the program, that name resolves to the program's own address.
+
+--wait-for: connect() returns when the service is up, even on a non-blocking socket. After the timeout it fails with
+ECONNREFUSED, or with EHOSTUNREACH if the name is unknown. These names resolve before they exist.
+
+--expose 8080:80 lets anyone who reaches this host's port 8080 connect to the program's port 80. Add an address to
+restrict that: 127.0.0.1:8080:80, [::1]:8080:80. The port is open while the program listens, and programs of one
+name may share it. With --at it is opened at gateways, and may be UDP: --expose 53:5353/udp --at gateways.
+
+--trace prints a line for each call that the switch answers: time, thread, call, result, decision, and the
+microseconds that the switch took. If the reader is too slow, lines are dropped and counted.
+
+--user sets that user's groups, HOME, SHELL, USER and LOGNAME as su does, and unsets XDG_RUNTIME_DIR. The name and
+address then belong to that user, who needs no access to the switch.
+
+Exit code: that of CMD; 125 if AppSwitch itself failed; 126 if CMD cannot be executed; 127 if it is not found.""",
     words=True,
     wrong=_OURS,
 )

@@ -41,7 +41,7 @@ def main(values: Values) -> int:
 COMMAND = Command(
     "services",
     "[OPTIONS]",
-    "The services that programs offer, on all hosts of the cluster: one line for each listener or UDP port.",
+    "List the services on all hosts of the cluster, with one line for each listener or UDP port.",
     listing.OPTIONS,
     main,
     """

@@ -18,32 +18,51 @@ from appswitch.switch.paths import SwitchError
 from appswitch.trap.options import EGRESS
 
 NODE_OPTIONS = (
-    Option("--node-interface", "IF|ADDR", "be in a cluster; others reach this host at this interface or address"),
-    Option("--advertise", "ADDR", "tell others this address instead (address translation)"),
-    Option("--port-range", "LO-HI", "ports for connections from other hosts (default: any)"),
+    Option(
+        "--node-interface",
+        "IF|ADDR",
+        "create or rejoin a cluster; other hosts reach this one at this interface or address",
+    ),
+    Option("--advertise", "ADDR", "advertise this address instead, as behind NAT"),
+    Option("--port-range", "LO-HI", "ports for incoming connections from other hosts (default: any)"),
     Option("--node-name", "NAME", "this host's name in the cluster (default: the hostname and 4 digits)"),
     Option("--gossip-port", "N", f"UDP and TCP port of the cluster's gossip (default: {GOSSIP_PORT})"),
-    Option("--timings", "KIND", f"of the gossip: {LAN}, {WAN} or {LOCAL}, one machine (default: {LAN})", TIMINGS),
-    Option("--serf", f"KEY|{PLAIN}|{OFF}", f"be in a Serf cluster, too: KEY as of its -encrypt (default: {OFF})"),
+    Option("--timings", "KIND", f"gossip timeouts: {LAN}, {WAN}, or {LOCAL} for one machine (default: {LAN})", TIMINGS),
+    Option("--serf", f"KEY|{PLAIN}|{OFF}", f"also join a Serf cluster, whose -encrypt key is KEY (default: {OFF})"),
     Option("--serf-port", "N", f"UDP and TCP port for Serf's members (default: {SERF_PORT})"),
-    Option("--serf-join", "ADDR[:PORT]", "where one of them is", many=True),
+    Option("--serf-join", "ADDR[:PORT]", "the address of a Serf member to join", many=True),
 )
 JOIN = Option("--join", "TOKEN", "join the cluster of this token, a secret printed by `appswitch token`")
 SWITCH_OPTIONS = (
-    Option("--range", "CIDR", f"of derived virtual addresses (default: {DEFAULT_RANGE}, if free on this host)"),
+    Option(
+        "--range",
+        "CIDR",
+        f"range of the virtual IPs that are derived from names (default: {DEFAULT_RANGE}, if free on this host)",
+    ),
     Option("--per-user", "N", "programs that a user may run at a time, with 4 x N listeners in all (default: 1000)"),
     Option("--workers", "K", "trap workers (default: 1 on up to two CPUs, else half of them, at most 4)"),
-    Option("--socket-mode", "MODE", "mode of the control socket: who may run programs (default: 0600)"),
-    Option("--socket-group", "GROUP", "its group, with mode 0660 (root's default: appswitch, if there is one)"),
+    Option("--socket-mode", "MODE", "mode of the control socket, which decides who may run programs (default: 0600)"),
+    Option(
+        "--socket-group",
+        "GROUP",
+        "group of the control socket, with mode 0660 (root's default: appswitch, if there is one)",
+    ),
     Option("--share", "PATTERN", "names that programs of every user may join, such as 'db-*'", many=True),
     Option("--resolver", "IP[:PORT]", "ask this DNS server instead of the host's", many=True),
     Option("--egress", "RULE", "default of `run --egress`: allow, gateway or deny (default: allow)", EGRESS),
-    Option("--egress-gateway", "", "be a way out for the cluster's programs"),
-    Option("--gateway", "IF|ADDR", "be a way in: open here what programs publish with `run --at`", many=True),
-    Option("--gateway-allow", "USER[:PATTERN]", "this user may publish here, all names or such", many=True),
-    Option("--gateway-connections", "N", f"the gateway's connections in each direction (default: {CONNECTIONS})"),
-    Option("--proxy-protocol", "CIDR", "load balancers before the gateway, which send a PROXY header", many=True),
-    Option("--metrics", "[ADDR:]PORT", "serve metrics for Prometheus there (default ADDR: 127.0.0.1)"),
+    Option("--egress-gateway", "", "act as an egress gateway for the cluster's programs"),
+    Option(
+        "--gateway",
+        "IF|ADDR",
+        "act as an ingress gateway: open the ports that programs publish with `run --at`",
+        many=True,
+    ),
+    Option(
+        "--gateway-allow", "USER[:PATTERN]", "allow this user to publish here, all names or those that match", many=True
+    ),
+    Option("--gateway-connections", "N", f"the gateway's connection limit in each direction (default: {CONNECTIONS})"),
+    Option("--proxy-protocol", "CIDR", "load balancers in front of the gateway that send a PROXY header", many=True),
+    Option("--metrics", "[ADDR:]PORT", "serve Prometheus metrics at this port (default ADDR: 127.0.0.1)"),
     Option(
         "--log-level", "LEVEL", "debug, info, warning or error (default: info)", ("debug", "info", "warning", "error")
     ),
@@ -164,7 +183,7 @@ def mistyped(variables: Iterable[str], others: frozenset[str]) -> list[str]:
     """A sentence for each variable of the environment that is neither a setting's nor one of `others`."""
     known = _VARIABLES | others
     return [
-        f"nothing reads the variable {name}{suggestion(name, known, VARIABLES)}: see `appswitch config --help`"
+        f"unknown variable {name}{suggestion(name, known, VARIABLES)}: see `appswitch config --help`"
         for name in sorted(variables)
         if name not in known and not _OF_KUBERNETES.fullmatch(name)
     ]

@@ -55,10 +55,10 @@ def read(path: str, must: bool) -> File:
             data, mode = file.read(_SIZE + 1), os.fstat(file.fileno()).st_mode
     except (FileNotFoundError, NotADirectoryError):
         if must:
-            raise SwitchError(f"there is no file {path}: give --config one that is there") from None
+            raise SwitchError(f"{path} does not exist: give --config an existing file") from None
         return File(path)
     except OSError as error:
-        raise SwitchError(f"cannot read {path} ({error.strerror}): see to it, or give --config another file") from None
+        raise SwitchError(f"cannot read {path} ({error.strerror}): fix that, or give --config another file") from None
     if len(data) > _SIZE:
         raise SwitchError(f"{path} is larger than {_SIZE >> 20} MiB: give --config a file of settings")
     text = decoded(path, data).replace("\r\n", "\n").replace("\r", "\n")
@@ -77,7 +77,7 @@ def decoded(path: str, data: bytes) -> str:
         return data.decode(encoding)
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
-        raise SwitchError(f"{path} is not TOML: line {line} is not in UTF-8; have your editor save it so") from None
+        raise SwitchError(f"{path} is not TOML: line {line} is not in UTF-8; save it as UTF-8") from None
 
 
 def _explained(text: str, error: str) -> str:

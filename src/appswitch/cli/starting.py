@@ -96,8 +96,8 @@ def is_removed_at_logout(run_dir: str, environ: Mapping[str, str], uid: int) -> 
 
 def _in_unit(unit: str) -> str:
     return (
-        f"the switch was started within {unit} and ends with it, and all its programs lose their network then: "
-        "start it by `appswitch up` before, outside of that"
+        f"the switch was started within {unit} and stops with it, which leaves its programs without network: run "
+        "`appswitch up` first, outside of that"
     )
 
 
@@ -106,6 +106,6 @@ def at_logout(run_dir: str) -> str:
     if not is_removed_at_logout(run_dir, os.environ, os.geteuid()):
         return ""
     return (
-        f"{run_dir} is removed at your last log-out, and programs that run on lose their network then: "
-        "`loginctl enable-linger` prevents that"
+        f"{run_dir} is removed when you log out, which leaves running programs without network: `loginctl "
+        "enable-linger` prevents that"
     )

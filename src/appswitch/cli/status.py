@@ -30,7 +30,10 @@ def main(values: Values) -> int:
         ("version", capabilities.release(found)),
         *([("core", core.in_words(found["core"]["reason"]))] if "core" in found else []),
         ("run dir", found["run_dir"]),
-        ("log", found.get("log", f"{found['run_dir']}/switch.log") or "standard error, for it is in the foreground"),
+        (
+            "log",
+            found.get("log", f"{found['run_dir']}/switch.log") or ("standard error, because it runs in the foreground"),
+        ),
         ("up for", age(found["uptime_s"])),
         ("cluster", _cluster(found["cluster"])),
         *([("serf", _serf(found["cluster"]["serf"]))] if found["cluster"] and found["cluster"].get("serf") else []),
@@ -52,7 +55,7 @@ def main(values: Values) -> int:
     if len(wrong) > _PROGRAMS and not everything:
         wrong[_PROGRAMS:] = [("…", f"{len(wrong) - _PROGRAMS} more programs: see --all")]
     wrong += [("problem", sentence) for sentence in found.get("problems", [])]
-    rows += wrong or [("problems", "none" if "problems" in found else "this switch's version does not tell")]
+    rows += wrong or [("problems", "none" if "problems" in found else "this switch's version does not report it")]
     return report(values, found, ("WHAT", "VALUE"), [*rows, *_counters(found["counters"], everything)])
 
 
@@ -62,7 +65,7 @@ def _counters(counts: dict[str, int], everything: bool) -> list[tuple[str, str]]
     shown = list(counters.MEANING) if everything else telling[:_COUNTERS]
     rows = [(name, f"{counts.get(name, 0)} {counters.MEANING[name]}") for name in shown]
     if len(moved) > len(shown):
-        rows.append(("other counters", f"{len(moved) - len(shown)} have moved: see --all"))
+        rows.append(("other counters", f"{len(moved) - len(shown)} have changed: see --all"))
     return rows
 
 
@@ -76,12 +79,14 @@ def _fenced(row: dict[str, Any]) -> str:
 
 
 def _serf(found: dict[str, Any]) -> str:
-    return f"port {found['port']}, " + ("encrypted" if found["encrypted"] else "plain: anybody who reaches it gets in")
+    return f"port {found['port']}, " + (
+        "encrypted" if found["encrypted"] else ("unencrypted: anyone who reaches it can join")
+    )
 
 
 def _key(found: dict[str, Any]) -> str:
     line = f"{found['name']}, {100 * found['worn']:.0f} % worn"
-    return line if found["worn"] < 0.5 else f"{line}: change it, see `appswitch key --help`, if none comes by itself"
+    return line if found["worn"] < 0.5 else (f"{line}: if it is not rotated automatically, see `appswitch key --help`")
 
 
 def _cluster(found: dict[str, Any] | None) -> str:
@@ -91,17 +96,17 @@ def _cluster(found: dict[str, Any] | None) -> str:
 COMMAND = Command(
     "status",
     "[OPTIONS]",
-    "How the switch fares: what is up, what is wrong, and the counters that have moved since it came up.",
-    (Option("--all", "", "every process and every counter", short="-a"), OUTPUT, RUN_DIR),
+    "Show the switch's status, its problems, and the counters that have changed since it started.",
+    (Option("--all", "", "show every process and counter", short="-a"), OUTPUT, RUN_DIR),
     main,
     """
 JSON: {version, run_dir, log (null: standard error), uptime_s, programs, services, traps, denied, strangers, workers,
 restarts, processes: [{role, pid}], counters: {name: number}, core: {compiled, reason (why not, or null)},
 cluster: {label, name, address, key: {name, worn (from 0 to 1)}, serf: {port, encrypted} or null} or null,
 missing: [{feature (of the kernel), since (when there is such), without (what follows)}],
-unserved (they have outlived their switch and must be started again): [{pid, uid, name, command}],
+unserved (they have outlived their switch and must be restarted): [{pid, uid, name, command}],
 capabilities: [text], problems (what else is wrong): [text], gateway: {roles, addresses, ports, problems} or null,
 gateway_connections (open now, also in former gateways): {ingress, egress},
-fenced: [{program (id), name, pid, uid, reason}]}; traps, denied and strangers are the counters of that name. Fenced
-is a program that made a worker wait: it is served by one of its own. range: where names get their addresses.""",
+fenced: [{program (id), name, pid, uid, reason}]}; traps, denied and strangers are the counters of that name. A fenced
+program has stalled a worker, and now has its own. range: where names get their addresses.""",
 )

@@ -24,7 +24,7 @@ def main(values: Values) -> int:
     for row in outcome:
         if row["state"] != "ended":
             why = "give it time, or kill it" if row["state"] == STOPPING else "it was undrained"
-            selection.add_problem(row["host"], f"{row['name']} (program {row['program']}) has not ended: {why}")
+            selection.add_problem(row["host"], f"{row['name']} (program {row['program']}) has not exited: {why}")
     return selection.report(outcome)
 
 
@@ -45,17 +45,19 @@ COMMAND = Command(
     "[NAME] [OPTIONS]",
     "Drain programs, wait for their open connections, then send SIGTERM.",
     (
-        Option("--drain", "TIME", "how long open connections are waited for at most (default: 10s)"),
-        Option("--timeout", "TIME", "how much longer this command waits for the programs' end (default: 30s)"),
+        Option("--drain", "TIME", "timeout for open connections to finish (default: 10s)"),
+        Option("--timeout", "TIME", "timeout for the programs to exit after that (default: 30s)"),
         *draining.OPTIONS,
     ),
     main,
     """
-A program's first process gets the signal first, and the others when their parents have ended. After half of --timeout
-all get it, except a server's forked workers.
+A program's first process gets the signal first, and the others when their parents have exited. After half of
+--timeout all get it, except a server's forked workers.
 
-The switch goes on with it when this command is interrupted; `appswitch undrain` calls it off. Nothing gets SIGKILL:
-the exit code is 1 when a program is left. In a systemd unit: ExecStop=-appswitch stop --pid $MAINPID"""
+The switch continues if this command is interrupted; `appswitch undrain` cancels the stop. Nothing gets SIGKILL: the
+exit code is 1 if a program remains. In a systemd unit:
+
+    ExecStop=-appswitch stop --pid $MAINPID"""
     + draining.DETAILS,
     words=True,
     mixed=True,

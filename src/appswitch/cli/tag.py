@@ -51,7 +51,7 @@ def _warn_of_other_hosts(values: Values, target: str) -> None:
 COMMAND = Command(
     "tag",
     "[OPTIONS] PROGRAM KEY=VALUE|KEY- ...",
-    "Change the tags of a program while it runs. New connections go by them, on all hosts.",
+    "Change the tags of a program while it runs. They apply to new connections on all hosts.",
     (
         Option("--host", "HOST", "on this member of the cluster instead of this host"),
         Option("--all-hosts", "", "on all hosts; the exit code is 1 if one is not reached"),
@@ -60,9 +60,9 @@ COMMAND = Command(
     ),
     main,
     """
-PROGRAM is an id of `appswitch ps`, or a name or virtual IP: then all programs of this host that have it. KEY=VALUE
-replaces the key's values; give a key twice for two values. KEY- removes it. Open connections stay.
-A program's owner, root and the switch's user may do this.
+PROGRAM is an ID from `appswitch ps`, or a name or virtual IP, which means all programs on this host that have it.
+KEY=VALUE replaces the key's values; repeat the key for several values. KEY- removes it. Open connections stay.
+Only the program's owner, root and the switch's user may do this.
 
 JSON: [{host (null outside a cluster), id, name, tags: [text]}].""",
     words=True,

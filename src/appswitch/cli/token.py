@@ -14,7 +14,7 @@ def main(values: Values) -> int:
 COMMAND = Command(
     "token",
     "[OPTIONS]",
-    "Print the token of this switch's cluster: one string, all that a new host needs.",
+    "Print the token that a new host needs to join this switch's cluster.",
     (RUN_DIR,),
     main,
     """
@@ -22,6 +22,6 @@ COMMAND = Command(
     A$ appswitch token
     B$ appswitch up --join TOKEN
 
-The token has the cluster's key. Whoever knows it is a member, with all that members may do: keep it secret, and
-keep files that hold it at mode 0600. Only root and the switch's own user may have it printed.""",
+The token contains the cluster's key, so anyone who has it can do all that a member can. Keep it secret, and keep
+files that contain it at mode 0600. Only root and the switch's user can print it.""",
 )

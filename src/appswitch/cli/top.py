@@ -42,18 +42,18 @@ _ORDERS = tuple(top_table.COLUMNS)
 COMMAND = Command(
     "top",
     "[OPTIONS]",
-    "The services by host: connects and refusals a second, open connections, and the time that a connect takes.",
+    "Show services by host: connections and refusals per second, open connections, and connect latency.",
     (
         Option("--sort", "COLUMN", f"{either(_ORDERS)} (default: {top_table.USUAL_ORDER})", _ORDERS),
-        Option("--seconds", "N", f"rates and times are of the last N seconds (default: {USUAL})"),
+        Option("--seconds", "N", f"compute rates and latency over the last N seconds (default: {USUAL})"),
         Option("--all-hosts", "", "count the clients of all hosts, not only this one's"),
         OUTPUT,
         RUN_DIR,
     ),
     main,
     """
-On a terminal it redraws each second. Left and right choose the column to sort by, r reverses the order, up and down
-scroll, q ends it. With -o, or into a pipe, it prints one look.
+On a terminal it refreshes every second. Left and right choose the sort column, r reverses the order, up and down
+scroll, and q quits. With -o, or into a pipe, it prints one snapshot.
 
 JSON: {warnings: [text], services: [{name, host, instances, LOAD}], links: [{client, client_host,
 service, LOAD}]}. LOAD: connects, refusals, connects_per_s, refusals_per_s, open,

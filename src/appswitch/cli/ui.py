@@ -34,7 +34,7 @@ def main(values: Values) -> int:
             lambda: tell(f"A browser has opened it. For another: {site.link(port)}"),
         )
         link = site.link(port)
-        tell(f"The map is at {link}\nThe link works once. Ctrl-C ends the map.")
+        tell(f"The map is at {link}\nThe link works once. Press Ctrl-C to stop.")
         if "SSH_CONNECTION" in os.environ:
             tell(f"To reach it from your own machine: ssh -L {port}:{LOOPBACK}:{port} {socket.gethostname()}")
         if not values.flag("--no-browser") and any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER"))):
@@ -62,6 +62,8 @@ COMMAND = Command(
     ),
     main,
     """
-The page shows what your user may see, and changes nothing. It is served on loopback alone, until Ctrl-C. To see it on
-another machine, forward the port: ssh -t -L 8400:127.0.0.1:8400 HOST appswitch ui --port 8400""",
+The page is read-only, and shows what your user may see. It is served only on loopback, until Ctrl-C. To view it on
+another machine, forward the port:
+
+    ssh -t -L 8400:127.0.0.1:8400 HOST appswitch ui --port 8400""",
 )

@@ -9,10 +9,10 @@ from appswitch.model.draining import UNDRAIN
 COMMAND = Command(
     "undrain",
     "[NAME] [OPTIONS]",
-    "Give drained programs new connections again, and call off a stop that still waits.",
+    "Send new connections to drained programs again, and cancel a pending stop.",
     draining.OPTIONS,
     partial(draining.main, UNDRAIN),
-    "--host alone undrains the host; programs that were drained by themselves stay so." + draining.DETAILS,
+    "--host alone undrains the host; programs that were drained individually stay drained." + draining.DETAILS,
     words=True,
     mixed=True,
 )

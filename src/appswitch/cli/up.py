@@ -57,11 +57,13 @@ def main(values: Values) -> int:
         already_up.warn_of_cluster_flags(values)
     line = " ".join([line, *saved_settings.summary(merged, saved)])
     if last is not None and last.drained:
-        line += " This host is still drained: `appswitch undrain --host .` ends that."
+        line += " This host is still drained: to undo that, run `appswitch undrain --host .`."
     if switch.cluster is not None and switch.cluster.serf is not None and not switch.cluster.serf.keys:
-        line += f" Serf's members are listed unencrypted: whoever reaches port {switch.cluster.serf.port} gets in."
+        line += f" Serf's gossip is unencrypted: anyone who reaches port {switch.cluster.serf.port} can join."
     if guards := [name for name, _ in switch.missing if FEATURES[name].guard]:
-        line += f" This kernel lacks what holds hostile programs ({', '.join(guards)}): see `appswitch status`."
+        line += (
+            f" This kernel lacks features that confine hostile programs ({', '.join(guards)}): see `appswitch status`."
+        )
     left = len(unserved_programs.living(run_dir))
     if remark := address_range.remark(
         switch.network, address_range.taken(), asked=plan.has_range(settings), cluster=switch.cluster is not None
@@ -90,17 +92,19 @@ def main(values: Values) -> int:
 def _check_usage(values: Values) -> None:
     for option in (*SETTINGS, _RESET):
         if values.flag("--keep-settings") and values.flag(option.name):
-            raise UsageError(f"--keep-settings and {option.name} exclude each other")
+            raise UsageError(f"--keep-settings and {option.name} are mutually exclusive")
 
 
 def _missing(uid: int) -> tuple[tuple[str, str], ...]:
     """The features that this kernel lacks. SwitchError when there is no use in a switch without one of them."""
     if confine.is_nested():
-        raise SwitchError("a switch cannot be of use inside a program that is under AppSwitch: start it outside")
+        raise SwitchError("a switch cannot run inside a program that is under AppSwitch: start it outside")
     try:
         found = probe.missing()
     except OSError as error:
-        raise SwitchError(f"cannot start a process ({error.strerror}): end some others, then try again") from None
+        raise SwitchError(
+            f"cannot start a process ({error.strerror}): stop some other processes, then try again"
+        ) from None
     if (refusal := found.get(features.ACCESS)) is not None:
         raise SwitchError(refusal)
     for name, without in found.items():
@@ -126,7 +130,7 @@ def _lock_or_none(run_dir: RunDir, uid: int) -> int | None:
             return lock
         if time.monotonic() > deadline:
             raise SwitchError(
-                f"a switch holds {run_dir.lock} but does not answer: end the process whose number is in that file"
+                f"a switch holds {run_dir.lock} but does not answer: kill the process whose PID is in that file"
             )
         time.sleep(_POLL)
 
@@ -134,10 +138,10 @@ def _lock_or_none(run_dir: RunDir, uid: int) -> int | None:
 COMMAND = Command(
     "up",
     "[OPTIONS]",
-    "Start the switch in the background; returns when it serves. If it is up already, check its settings.",
+    "Start the switch in the background, and wait until it is ready. If it is already up, check its settings.",
     (
         Option("--foreground", "", "stay in the foreground and log to standard error"),
-        Option("--upgrade", "", "have this version replace the one that is up; programs do not notice"),
+        Option("--upgrade", "", "replace the running version with this one, without interrupting programs"),
         Option("--keep-settings", "", "if a switch is up, do not compare it with the file and the environment"),
         _RESET,
         *NODE_OPTIONS,
@@ -148,16 +152,20 @@ COMMAND = Command(
     ),
     main,
     """
-With --node-interface, --advertise or --join the switch is a member of a cluster: its programs and those of the other
-hosts find each other. The first host's `up` makes the cluster and its key, `appswitch token` prints what the others
-need, and --join returns when this host is a member, or says why it is not (exit code 1; nothing stays). The key and
-the token are secrets; the switch keeps the key in a file of mode 0600, and the next `up` comes back to the cluster.
-It then restores the host's drain and the options of the last start; give a new value or --reset NAME to change one.
-With --serf it is a member of a Serf cluster, too, whose agents see it live and die; `appswitch members` shows them.
-They get to know nothing else of the cluster, and nothing that they say is believed in it.
---upgrade keeps the running switch's settings, its programs and their connections; when the new version cannot take
-over, the switch goes on as before (exit code 1). With no switch up, one is started.
+With --node-interface, --advertise or --join, the switch is a member of a cluster, and programs on all its hosts
+find each other. The first host's `up` creates the cluster and its key, and `appswitch token` prints what the others
+need. --join returns when this host is a member; otherwise it says why, leaves nothing behind, and exits with 1.
+The key and the token are secrets. The switch saves the key in a file of mode 0600, so the next `up` rejoins the
+cluster. It also restores the host's drain and the options of the last start. Give a new value or --reset NAME to
+change one.
+
+With --serf it also joins a Serf cluster, whose agents see whether it is alive; `appswitch members` lists them. They
+learn nothing else about the cluster, and nothing that they say is trusted.
+
+--upgrade keeps the running switch's settings, programs and connections. If the new version cannot take over, the
+old one keeps running, and the exit code is 1. If no switch is up, one is started.
+
 A running switch can join a cluster and add --metrics. Any other setting that differs from its own is an error (exit
-code 1), also with --upgrade: `appswitch down`, then `up`, applies it.
-Settings may stand in the environment or a file: see `appswitch config --help`.""",
+code 1), even with --upgrade. Run `appswitch down` and then `up` to apply it.
+Settings can also come from the environment or a file: see `appswitch config --help`.""",
 )

@@ -19,12 +19,12 @@ def choose(command: str, values: Values) -> str:
         chosen = values.flag(RUN_DIR.name) or os.environ.get(paths.ENVIRONMENT)
         return remark(uid) if command in _TELLING and not chosen else ""
     if values.flag(RUN_DIR.name):
-        raise UsageError("--switch and --run-dir exclude each other: both choose the switch")
+        raise UsageError("--switch and --run-dir are mutually exclusive: both choose the switch")
     if wanted == "system" and uid != 0:
         if reason := barred(uid):
             raise SwitchError(reason)
         if not _is_up(RunDir(paths.ROOTS), uid):
-            raise SwitchError("root's switch is not up: have root run `appswitch up`, or use --switch own")
+            raise SwitchError("root's switch is not up: run `sudo appswitch up`, or use --switch own")
     values.put(RUN_DIR.name, paths.ROOTS if wanted == "system" else paths.own(os.environ, uid).path)
     return ""
 
@@ -36,7 +36,7 @@ def remark(uid: int) -> str:
         return ""
     other = barred(uid)
     if not other and _is_up(roots, uid):
-        other = f"root's switch in {roots} admits you, too: --switch system uses that"
+        other = f"you can also use root's switch in {roots}: --switch system uses that"
     return other and f"this is your own switch in {own} (--switch own hides this line); {other}"
 
 
@@ -47,13 +47,13 @@ def barred(uid: int) -> str:
         return ""
     import grp  # here, for most runs do not come so far
 
-    mend = "root can admit a group by `appswitch up --socket-group GROUP`"
+    mend = "root can give a group access with `appswitch up --socket-group GROUP`"
     try:
         if gid := os.stat(control).st_gid:
-            mend = f"have root add you to the group {grp.getgrgid(gid).gr_name}, then log in again"
+            mend = f"ask root to add you to the group {grp.getgrgid(gid).gr_name}, then log in again"
     except (OSError, KeyError):
         pass
-    return f"root's switch in {paths.ROOTS} does not admit you, so you do not see its services: {mend}"
+    return f"you have no access to root's switch in {paths.ROOTS}, so you do not see its services: {mend}"
 
 
 def _is_up(run_dir: RunDir, uid: int) -> bool:

@@ -242,7 +242,7 @@ class Mirror:
                 self._sort(host, key, value, services, claims)
             except rows.Malformed as error:
                 self._refused()
-                log.warning("a row of host %s is refused: %s", host, error)
+                log.warning("rejected a row of host %s: %s", host, error)
             except OSError as error:  # a large record must not hold up the other rows
                 self._postpone(host, [key], error)
         if services:
@@ -297,8 +297,8 @@ class Mirror:
             for claim in own:
                 if (claim.name, claim.uid) not in held and holder is not None:
                     log.warning(
-                        "%s of user %d is held by %s of user %d on host %s, which was first: programs of it here are "
-                        "not reached by others until they are started under another name or address",
+                        "%s of user %d is held by %s of user %d on host %s, which claimed it first: its programs "
+                        "here are unreachable until they are restarted with another name or address",
                         claim.name or unpack(vip),
                         claim.uid,
                         holder.name or unpack(vip),

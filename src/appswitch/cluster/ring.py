@@ -103,7 +103,7 @@ class Ring:
         if self.has(name_of(secret)):
             return self
         if len(self.names) >= MOST:
-            raise KeyRefused(f"there are {MOST} keys already: remove one that is of no more use")
+            raise KeyRefused(f"there are {MOST} keys already: remove one that is no longer used")
         return self._with(name_of(secret), Key(self._next(), secret))
 
     def use(self, name: str) -> Ring:
@@ -115,7 +115,7 @@ class Ring:
         """Without this key. KeyRefused for the primary, or when there is none of this name."""
         self._check(name)
         if name == self.primary:
-            raise KeyRefused(f"key {name} is the one that seals: let another do so first, with `appswitch key use`")
+            raise KeyRefused(f"key {name} is the primary key: make another one primary first, with `appswitch key use`")
         return self._with(name, Key(self._next(), None))
 
     def merge(self, other: Ring) -> Ring:
@@ -133,7 +133,7 @@ class Ring:
 
     def _check(self, name: str) -> None:
         if not self.has(name):
-            raise KeyRefused(f"there is no key {name!r}: see `appswitch key list`")
+            raise KeyRefused(f"unknown key {name!r}: see `appswitch key list`")
 
     def _next(self) -> int:
         return 1 + max(self.stamp, *(key.stamp for key in self.known.values()))

@@ -232,7 +232,7 @@ def wear(value: bytes) -> tuple[str, int]:
 
 def _check(right: bool, what: str) -> None:
     if not right:
-        raise Malformed(f"{what} is not right")
+        raise Malformed(f"{what} is malformed")
 
 
 def _number(value: Any, limit: int, least: int = 0) -> int:
@@ -265,7 +265,7 @@ def _address(value: Any) -> str:
         _check(isinstance(value, str), "an address")
         return str(ipaddress.ip_address(value))
     except ValueError:
-        raise Malformed("an address is not right") from None
+        raise Malformed("an address is malformed") from None
 
 
 def _pack(value: Any) -> bytes:

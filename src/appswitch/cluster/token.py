@@ -29,7 +29,7 @@ _USUAL = ipaddress.IPv4Network(DEFAULT_RANGE)
 ADDRESSES = 8
 #: What is added to the label's length for each size of the secret.
 _SIZE_BITS = {32: 0, 16: 64, 24: 128}
-_HELP = "copy the whole of what `appswitch token` prints on a host of the cluster"
+_HELP = "copy the entire output of `appswitch token` on a host of the cluster"
 
 
 class TokenError(ValueError):
@@ -83,11 +83,11 @@ def decode(text: str) -> Token:
         raise TokenError(f"the token is empty: {_HELP}")
     if not text.startswith(PREFIX):
         if re.match(r"as\d+-", text):
-            raise TokenError("the token is of another version of AppSwitch: use the same on all hosts of a cluster")
+            raise TokenError("the token is from another version of AppSwitch: use the same on all hosts of a cluster")
         raise TokenError(f"a token begins with {PREFIX}, this text does not: {_HELP}")
     body = text.removeprefix(PREFIX)
     if not re.fullmatch(r"[a-z2-7]*", body):
-        raise TokenError(f"the token has a character that no token has: {_HELP}")
+        raise TokenError(f"the token has an invalid character: {_HELP}")
     try:
         whole = base64.b32decode(body.upper() + "=" * (-len(body) % 8))
     except ValueError:
@@ -100,7 +100,7 @@ def decode(text: str) -> Token:
         if encode(token) != text:
             raise ValueError
     except (ValueError, IndexError, struct.error):
-        raise TokenError("the token holds what no token does: have a new one printed by `appswitch token`") from None
+        raise TokenError("the token is malformed: print a new one with `appswitch token`") from None
     return token
 
 

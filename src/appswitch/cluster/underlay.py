@@ -71,6 +71,6 @@ def towards(targets: Iterable[tuple[str, int]], now: str = "") -> str:
         except OSError as error:
             found = error.strerror
     raise NoAddress(
-        f"this host has no route to the cluster's members ({found or 'none is known'}): "
-        "see to its network, or name its own address with --node-interface"
+        f"this host has no route to the cluster's members ({found or 'none is known'}): check its network, or "
+        "name its own address with --node-interface"
     )

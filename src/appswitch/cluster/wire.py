@@ -56,7 +56,7 @@ def read_message(payload: bytes) -> tuple[int, str, int, int, Part]:
         return kind, host, epoch, seq, []
     if kind == CHANGE and len(rest) == 1:
         return kind, host, epoch, seq, _read_changes(rest[0])
-    raise Malformed("of no known kind")
+    raise Malformed("of an unknown kind")
 
 
 def read_states(data: bytes, hosts: int, most: int) -> list[tuple[str, int, int, Rows | None]]:

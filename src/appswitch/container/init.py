@@ -71,7 +71,7 @@ def confine(sock: socket.socket, capabilities: list[int], runtime: socket.socket
     except (BlockingIOError, ConnectionError):
         said = b""
     if not said.isdigit():
-        problem = said.decode(errors="replace").strip() or f"{NAME} has ended, or does not answer"
+        problem = said.decode(errors="replace").strip() or f"{NAME} has exited, or does not answer"
         raise Refusal(f"{problem}: see the container's limits and security options, or run it with runc")
     pid, _, _ = _CREDENTIALS.unpack(ancillary[0][2])
     return pid, copy_from(pid, int(said))

@@ -24,7 +24,7 @@ def files(folder: Path, control: str, runc: str, wait: int, *, scoped: bool) -> 
         if re.search(r'["\\]', path) or not path.isprintable():
             raise Refusal(f"the path {path!r} has a quote, a backslash or a control character: choose another")
     if not all((BUILT / name).exists() for name in PROGRAMS):
-        raise Refusal("the container runtime was not built: install gcc and libc6-dev, then install AppSwitch again")
+        raise Refusal("the container runtime was not built: install gcc and libc6-dev, then reinstall AppSwitch")
     _check_private(folder)
     settings = f"{control}\n{runc}\n{wait}\n{SCOPED if scoped else FLAT}\n".encode()
     return {folder / "settings": settings} | {folder / name: (BUILT / name).read_bytes() for name in PROGRAMS}

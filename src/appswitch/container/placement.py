@@ -58,7 +58,7 @@ def place(wishes: Wishes, found: Container, running: Running) -> Placement:
         remedy = "" if container.access else ". `appswitch container install --names scoped` keeps them apart"
         raise Refusal(
             f"the name {check_name(request['name'])!r} is in use by {other.owner or 'another container'}: give "
-            f"appswitch.name, the same to share its clients or another, or a appswitch.tag.group of its own{remedy}"
+            f"appswitch.name, the same to share its clients or another, or its own appswitch.tag.group{remedy}"
         )
     return Placement(request, container)
 

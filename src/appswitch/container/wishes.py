@@ -54,7 +54,7 @@ def ours(pairs: Mapping[str, str]) -> dict[str, str]:
     """The labels or annotations that are meant for AppSwitch, without the prefix. Refusal."""
     for key, value in pairs.items():
         if value and key.lower().startswith(_PREFIX) and not key.startswith(_PREFIX):
-            raise Refusal(f"{key[:80]} is not known: write {_PREFIX} in lower case")
+            raise Refusal(f"{key[:80]} is unknown: write {_PREFIX} in lower case")
     return {key[len(_PREFIX) :]: value for key, value in pairs.items() if key.startswith(_PREFIX)}
 
 
@@ -63,7 +63,7 @@ def decide(facts: Facts, *, scoped: bool = False) -> Wishes:
     said = _said(facts)
     for key in said:
         if key not in _KEYS and not key.startswith(_TAG):
-            raise Refusal(f"{_PREFIX}{key[:80]} is not known: after {_PREFIX} write tag.KEY, {', '.join(_KEYS)}")
+            raise Refusal(f"{_PREFIX}{key[:80]} is unknown: after {_PREFIX} write tag.KEY, {', '.join(_KEYS)}")
         if key.startswith(_TAG) and engine_tags.is_reserved(key.removeprefix(_TAG)):
             raise Refusal(f"{_PREFIX}{key[:80]} is set by AppSwitch from what the engine says: choose another key")
     name, tags = _scope(facts) if scoped else (facts.name, [])

@@ -43,7 +43,7 @@ def parse_server(text: str) -> Server:
             raise OverflowError("no such port")
         found = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST)
     except (OSError, OverflowError, UnicodeError):
-        raise ValueError(f"{text!r} is no DNS server's address: write it as 192.0.2.1 or 192.0.2.1:53") from None
+        raise ValueError(f"{text!r} is not a DNS server's address: write it as 192.0.2.1 or 192.0.2.1:53") from None
     return int(found[0][0]), found[0][4]
 
 

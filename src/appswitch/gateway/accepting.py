@@ -52,7 +52,7 @@ class Acceptor:
                 fd, address = self._listener._accept()  # type: ignore[attr-defined]
             except OSError as error:
                 if error.errno in _OUT_OF:
-                    log.warning("clients wait, for the gateway cannot accept them: %s", error.strerror)
+                    log.warning("clients are waiting, because the gateway cannot accept them: %s", error.strerror)
                 if error.errno in (*_OUT_OF, errno.EINVAL):  # EINVAL: the previous gateway shut it down as it left
                     self.stop()
                     self._pause.start(_PAUSE)

@@ -23,7 +23,7 @@ class Destinations:
         """The rule that forbids it, which is recorded; None when it may go."""
         table = self._context.table
         if is_local(destination) or (destination in self.own and (destination, port, proto) not in self.published):
-            rule = "a gateway does not lead to its own host"  # whose firewall trusts what comes from the host itself
+            rule = "a gateway does not connect to its own host"  # whose firewall trusts what comes from the host itself
         elif destination in self._virtual or table.names_of(behind(destination)) is not None:
             rule = "a virtual IP is not outside"
         elif (verdict := table.policy.access().verdict(client, outsider(destination), port, proto)).allowed:

@@ -38,6 +38,9 @@ class Direction:
             return True
         self._counters.add("gateway_full")
         log.warning(
-            "the gateway has its limit of %d connections for %s, and resets some: %s", limit, self._name, self._remedy
+            "the gateway has reached its limit of %d connections for %s, and resets some: %s",
+            limit,
+            self._name,
+            self._remedy,
         )
         return self.splices.evict()

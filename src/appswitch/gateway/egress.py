@@ -97,13 +97,13 @@ class Egress:
         if len(data) <= size:
             raise Truncated(size + 1)
         if ring is None or self.place is None or self._windows is None:
-            raise Stale("this host is no egress gateway just now")
+            raise Stale("this host is not an egress gateway now")
         said = proxy2.decode(data)
         header = verify(data, ring, egress.row(self.place, said.server, said.server_port), self._windows)
         if self._windows.full:
             self._moved()
         if header.party is None or header.party.outside:
-            raise Malformed("a header of no program")
+            raise Malformed("a header without a program")
         return size + 1, (header, data[size : size + 1] == egress.HURRIED)
 
     def _begin(self, client: _socket.socket, header: Header, hurried: bool) -> None:

@@ -21,4 +21,4 @@ class Loop(EventLoop):
             function(*args)
         except Exception:
             self._counters.add("faults")
-            log.exception("error in the gateway; it goes on")
+            log.exception("error in the gateway; continuing")

@@ -172,7 +172,7 @@ class Core:
             case Nack(seq):
                 self._prober.nack(seq, source, now)
             case _:
-                raise wire.malformed("a message that does not stand in datagrams")
+                raise wire.malformed("a message that is not allowed in datagrams")
 
     def _for_us(self, node: str) -> bool:
         if node in ("", self._roster.local.name):

@@ -28,7 +28,7 @@ _DATAGRAM = 65536
 _MOST_DATAGRAMS = 64  # read in one turn of the loop
 _JOINS = 8  # exchanges at a time while joining
 _ACCEPT_PAUSE = 0.5  # seconds without accepting when descriptors run out
-_STRANGER = "did not answer as a member of this cluster: it has another key, or is of another cluster"
+_STRANGER = "did not answer as a member of this cluster: it has another key, or belongs to another cluster"
 
 
 class Delegate(Protocol):
@@ -154,7 +154,7 @@ class Node:
                 case Refused():
                     reasons.append(GossipRefused(f"{host}:{port}: {result}"))
                 case OSError() | TimeoutError():
-                    log.info("join: %s:%d: %s", host, port, result or "no answer in time")
+                    log.info("join: %s:%d: %s", host, port, result or "timed out")
                 case _:
                     raise result
         if reasons and not answered:

@@ -55,11 +55,11 @@ class KeyRing:
     def open_by(self, box: bytes, context: bytes) -> tuple[bytes, AESGCM]:
         """What was sealed, as `open`, and the key that opened it."""
         if len(box) < OVERHEAD or box[0] != VERSION:
-            raise Refused("unsealed", "not a sealed box")
+            raise Refused("unsealed", "not an encrypted message")
         nonce, sealed = box[1 : 1 + NONCE], box[1 + NONCE :]
         for cipher in self._ciphers:
             try:
                 return cipher.decrypt(nonce, sealed, context), cipher
             except InvalidTag:
                 continue
-        raise Refused("wrong_key", "sealed with another key")
+        raise Refused("wrong_key", "encrypted with another key")

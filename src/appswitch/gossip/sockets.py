@@ -24,7 +24,7 @@ def check_reachable(address: str) -> None:
     """ValueError for an address that means nothing to other hosts."""
     found = ipaddress.ip_address(address)
     if found.is_unspecified or found.is_multicast or (found.version == 6 and found.is_link_local):
-        raise ValueError(f"{address} is no address at which other hosts could reach this one: advertise another")
+        raise ValueError(f"{address} is not an address at which other hosts can reach this one: advertise another")
 
 
 def open_pair(address: Address, *, early: bool = False) -> tuple[socket.socket, socket.socket]:

@@ -129,13 +129,13 @@ class _Body:
             return _whole(envelope.expand_fields(fields, self._limit), self._limit, self._members, True)
         if kind in (Kind.PING, Kind.ACK, Kind.ERROR):
             return wire.read(kind, (yield from self._map()))
-        raise malformed(f"message type {kind} does not stand in a stream")
+        raise malformed(f"message type {kind} is not allowed in a stream")
 
     def _push_pull(self) -> Generator[None, None, PushPull]:
         head = yield from self._map()
         count = head.number(b"Nodes", _COUNT_MOST)
         if count > self._members:
-            raise Refused("full", f"the cluster has {count} members, and this one takes {self._members} at most")
+            raise Refused("full", f"the cluster has {count} members, and the limit is {self._members}")
         length = head.number(b"UserStateLen", self._limit)
         members: list[Known] = []
         for _ in range(count):

@@ -350,7 +350,7 @@ def read(kind: int, fields: Fields) -> Message:
     """The message of this type whose body is one map."""
     reader = _READERS.get(kind)
     if reader is None:
-        raise malformed(f"message type {kind} does not stand here")
+        raise malformed(f"message type {kind} is not allowed here")
     return reader(fields)
 
 
@@ -361,5 +361,5 @@ def decode(message: bytes) -> Message:
     if message[0] == Kind.USER:
         return User(message[1:])
     if message[0] not in _READERS:
-        raise malformed(f"message type {message[0]} does not stand here")
+        raise malformed(f"message type {message[0]} is not allowed here")
     return read(message[0], unpack(message[1:]))

@@ -141,7 +141,7 @@ def verify(data: bytes, ring: KeyRing, row: Service, windows: Windows, sandbox: 
         raise Malformed("a header that does not end with its proof")
     instance, epoch, sender, counter, key_id = _PROOF_VALUE.unpack(proof)
     if not ring.authentic(key_id, data[: length - MAC_SIZE], mac):
-        raise Unauthenticated("no key of this cluster made this header")
+        raise Unauthenticated("the header is not authenticated by a key of this cluster")
     pairs = parse_tags(tags)
     party = None if told is None else parse_party(told, pairs)
     header = Header(client, client_port, server, server_port, pairs, instance, epoch, sender, counter, party)
@@ -150,9 +150,9 @@ def verify(data: bytes, ring: KeyRing, row: Service, windows: Windows, sandbox: 
     if instance != row.instance or private or not arrives(row, client, server, server_port, party, engine):
         raise Misdirected("a header for another service or instance")
     if epoch != row.epoch:
-        raise Stale("a header for an earlier opening of this listener")
+        raise Stale("a stale header for an earlier listener")
     if not windows.add(sender, counter):
-        raise Replayed(f"header {counter} of this sender was here before, or is too old")
+        raise Replayed(f"header {counter} of this sender is replayed or too old")
     return header
 
 
@@ -178,7 +178,7 @@ def parse_tags(value: bytes) -> Tags:
     try:
         pairs = [text.partition("=") for text in value.decode().split(",")] if value else []
     except UnicodeDecodeError:
-        raise Malformed("tags that are no text") from None
+        raise Malformed("tags that are not text") from None
     if not all(key and sign and val for key, sign, val in pairs):
         raise Malformed("tags that are not key=value")
     return tuple((key, val) for key, _, val in pairs)

@@ -110,7 +110,7 @@ def verify(data: bytes, ring: KeyRing, life: bytes, windows: Windows) -> Datagra
         raise Malformed("not a datagram of this version")
     body = data[_BODY_AT:]
     if not ring.authentic(key_id, data[:_PROOF_AT] + body, data[_PROOF_AT:_BODY_AT]):
-        raise Unauthenticated("no key of this cluster made this datagram")
+        raise Unauthenticated("the datagram is not authenticated by a key of this cluster")
     to, sender, counter, instance, source, destination, source_port, port, length = _BODY.unpack_from(body)
     if len(body) < _BODY.size + length:
         raise Malformed("tags that reach beyond the datagram")
@@ -123,9 +123,9 @@ def verify(data: bytes, ring: KeyRing, life: bytes, windows: Windows) -> Datagra
             raise Malformed("attributes that reach beyond the datagram")
         party = parse_party(body[start:end], tags)
     if to != life:
-        raise Stale("a datagram for an earlier life of this host's relay")
+        raise Stale("a stale datagram for an earlier relay")
     if not windows.add(sender, counter):
-        raise Replayed(f"datagram {counter} of this sender was here before, or is too old")
+        raise Replayed(f"datagram {counter} of this sender is replayed or too old")
     payload = body[end:]
     return Datagram(
         kind, traffic_class, to, sender, counter, instance, source, destination, source_port, port, tags, payload, party

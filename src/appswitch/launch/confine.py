@@ -55,8 +55,8 @@ def check_nested() -> None:
 
 
 _NESTED = (
-    "`appswitch run` inside a program that is already under AppSwitch (or another seccomp supervisor) cannot work, "
-    "for the kernel lets a program have one supervisor only: start this one from outside"
+    "`appswitch run` inside a program that is already under AppSwitch (or another seccomp supervisor) cannot "
+    "work, because the kernel allows a program only one supervisor: start this one from outside"
 )
 
 
@@ -68,7 +68,7 @@ def confine(plan: Plan) -> Handover:
     is of no use then but to say so.
     """
     if not arch.SUPPORTED:
-        raise LaunchError(f"AppSwitch knows x86_64 and aarch64, not {arch.MACHINE}: run it on such a machine")
+        raise LaunchError(f"AppSwitch supports x86_64 and aarch64, not {arch.MACHINE}: run it on such a machine")
     try:
         around = namespace_setup.build(plan)
         diags = [sock_diag.open_socket().detach() for _ in range(3)]
@@ -76,7 +76,7 @@ def confine(plan: Plan) -> Handover:
     except namespace_setup.SetupError as error:
         raise LaunchError(str(error)) from None
     except OSError as error:
-        otherwise = "see that Landlock and sock_diag are allowed here, or run appswitch outside of this container"
+        otherwise = "check that Landlock and sock_diag are allowed here, or run appswitch outside of this container"
         raise LaunchError(
             f"the program cannot be confined ({error.strerror or error}): {namespace_setup.remedy(error, otherwise)}"
         ) from None

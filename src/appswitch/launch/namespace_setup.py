@@ -113,9 +113,9 @@ def build(plan: Plan) -> ProgramNamespace:
         _write_sysctl(name, value, needed=False)
     made = furnish(plan)
     if plan.hostname:
-        with _Step(f"take the hostname {plan.hostname}", "leave --hostname out"):
+        with _Step(f"set the hostname to {plan.hostname}", "leave --hostname out"):
             namespace.name(plan.hostname)
-    with _Step(f"cover the host's resolver by {plan.resolv_conf}", "see that this user may read that file"):
+    with _Step(f"mount {plan.resolv_conf} over /etc/resolv.conf", "check that this user can read that file"):
         host_files.begin(plan.resolv_conf, plan.aside, os.uname().nodename, plan.addresses[0])
     return made
 
@@ -124,7 +124,7 @@ def furnish(plan: Plan) -> ProgramNamespace:
     """Give the empty network namespace that this process is in its devices, addresses and sockets. SetupError."""
     with _Step("give the program ports below 1024", "mount /proc/sys writable, or run appswitch as root"):
         _write_sysctl("net/ipv4/ip_unprivileged_port_start", "0", needed=plan.user)  # root may anyway
-    with _Step("make a network device", "see that this kernel has its tun or its veth module"):
+    with _Step("create a network device", "check that this kernel has the tun or veth module"):
         name = ENGINE_DEVICE if plan.as_engine else DEVICE
         end = device.open_device(name)
     with netlink.Route() as route:

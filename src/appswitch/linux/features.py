@@ -37,8 +37,8 @@ def refusal(calls: Sequence[str]) -> str:
 
 
 ENDED = (
-    "what the switch needs of the kernel cannot be tried, for the process that tries is ended: see that a seccomp "
-    "profile around it refuses calls by an error at most, or start it outside"
+    "what the switch needs of the kernel cannot be tested, because the testing process is killed: make the "
+    "seccomp profile around it return errors instead, or start it outside"
 )
 FEATURES = {
     NOTIFY: Feature(
@@ -50,8 +50,8 @@ FEATURES = {
     ADDFD_SEND: Feature("Linux 5.14", "connections cannot be handed to programs: use Linux 5.14 or later", needed=True),
     PTRACE: Feature(
         "kernel.yama.ptrace_scope below 3",
-        "the switch cannot see what programs ask for: have root set kernel.yama.ptrace_scope to 2 or less, "
-        "which takes a restart of the system",
+        "the switch cannot see what programs ask for: as root, set kernel.yama.ptrace_scope to 2 or less, which "
+        "requires a reboot",
         needed=True,
     ),
     ACCESS: Feature(
@@ -62,7 +62,7 @@ FEATURES = {
     USER_NAMESPACES: Feature("Linux 3.8", "only root's programs can be run"),
     LANDLOCK: Feature(
         "Linux 6.7, with landlock among lsm= on the kernel's command line",
-        "a hostile program may connect past the switch, unless it runs with --egress deny",
+        "a hostile program may bypass the switch, unless it runs with --egress deny",
         guard=True,
     ),
     PASS_RIGHTS: Feature(
@@ -71,12 +71,12 @@ FEATURES = {
         guard=True,
     ),
     SYNC_WAKE_UP: Feature("Linux 6.6", "each trapped call takes some 50 µs more"),
-    PIDFD_THREAD: Feature("Linux 6.9", "a program whose first thread has ended cannot connect any more"),
+    PIDFD_THREAD: Feature("Linux 6.9", "a program whose first thread has exited can no longer connect"),
     TUN: Feature(
         "/dev/net/tun that this user may open", "programs get a veth pair instead: they start some 10 ms later"
     ),
     UDP_OFFLOAD: Feature(
-        "Linux 6.6, for root", "a datagram from one program to another takes some 40 µs more, by way of the relay"
+        "Linux 6.6, for root", "a datagram from one program to another takes some 40 µs more, through the relay"
     ),
 }
 #: What there is no use in telling of, but can be left out.

@@ -125,32 +125,32 @@ def explain(number: int, user: bool, sysctls: dict[str, str]) -> str:
     if not user:
         if number == errno.EPERM:
             return (
-                "cannot make a network namespace: root lacks CAP_SYS_ADMIN here (a container?); "
-                "give the container that capability or run as an ordinary user"
+                "cannot create a network namespace: root lacks CAP_SYS_ADMIN here (a container?); give the "
+                "container that capability or run as an ordinary user"
             )
-        return f"cannot make a network namespace: {os.strerror(number)}{_limit(number, sysctls)}"
+        return f"cannot create a network namespace: {os.strerror(number)}{_limit(number, sysctls)}"
     if number in (errno.EPERM, errno.EACCES, errno.ENOSPC, errno.EUSERS):
         for name, off, on in _USER_SWITCHES:
             if sysctls.get(name) == off:
                 return (
-                    f"cannot make a user namespace: {name} is {off} on this system; "
-                    f"have root run `sysctl -w {name}={on}`, or run appswitch as root"
+                    f"cannot create a user namespace: {name} is {off} on this system; as root, run `sysctl -w "
+                    f"{name}={on}`, or run appswitch as root"
                 )
     if number == errno.EINVAL:
-        return "cannot make a user namespace: this kernel has none (CONFIG_USER_NS); run appswitch as root"
+        return "cannot create a user namespace: this kernel has none (CONFIG_USER_NS); run appswitch as root"
     if number in (errno.EPERM, errno.EACCES):
         return (
-            "cannot make a user namespace: this system refuses it (a chroot, a container's seccomp profile "
-            "or a security module); allow unshare(CLONE_NEWUSER) there, or run appswitch as root"
+            "cannot create a user namespace: this system refuses it (a chroot, a container's seccomp profile or a "
+            "security module); allow unshare(CLONE_NEWUSER) there, or run appswitch as root"
         )
-    return f"cannot make a user namespace: {os.strerror(number)}{_limit(number, sysctls)}"
+    return f"cannot create a user namespace: {os.strerror(number)}{_limit(number, sysctls)}"
 
 
 def _limit(number: int, sysctls: dict[str, str]) -> str:
     if number not in (errno.ENOSPC, errno.EUSERS):
         return ""
     values = ", ".join(f"{name} = {sysctls[name]}" for name in _LIMITS if sysctls.get(name))
-    return f"; a limit on namespaces is reached ({values}): have root raise it, or end some programs"
+    return f"; a limit on namespaces is reached ({values}): raise it as root, or stop some programs"
 
 
 def sysctl(name: str) -> str:

@@ -30,14 +30,14 @@ def find(text: str) -> User:
     wanted, colon, group = text.partition(":")
     found = _passwd(wanted)
     if found is None and not _is_number(wanted):
-        raise LookupError(f"there is no user {wanted!r}: give a name or number that `getent passwd` shows")
+        raise LookupError(f"unknown user {wanted!r}: give a name or number that `getent passwd` shows")
     gid = _gid(group) if colon else None
     if found is not None:
         gid = found.pw_gid if gid is None else gid
         groups = os.getgrouplist(found.pw_name, gid)
         return User(found.pw_uid, gid, groups, found.pw_name, found.pw_dir, found.pw_shell)
     if gid is None:
-        raise LookupError(f"user {wanted} is in no passwd entry that would tell its group: give it as {wanted}:GROUP")
+        raise LookupError(f"user {wanted} has no passwd entry that names its group: give it as {wanted}:GROUP")
     return User(int(wanted), gid, [])
 
 
@@ -78,7 +78,7 @@ def _gid(wanted: str) -> int:
     except (KeyError, ValueError):
         if _is_number(wanted):
             return int(wanted)
-        raise LookupError(f"there is no group {wanted!r}: give a name or number that `getent group` shows") from None
+        raise LookupError(f"unknown group {wanted!r}: give a name or number that `getent group` shows") from None
 
 
 def _is_number(text: str) -> bool:

@@ -55,7 +55,7 @@ def decide(
         words = f"the default at line {policy.default_line} of {policy.title}"
         verdict = Verdict(policy.default == ALLOW, words, False, policy.default_line)
     if verdict.allowed and not by_groups.allowed and (client.groups_only or server.groups_only):
-        return Verdict(False, f"{by_groups.rule}, and one side's host knows groups only")
+        return Verdict(False, f"{by_groups.rule}, and one side's host supports only groups")
     return verdict
 
 

@@ -43,7 +43,7 @@ class Request(NamedTuple):
                 request = cls(action, name, programs, pid, seconds, grace)
                 if action in (DRAIN, UNDRAIN) or not request.of_host:
                     return request
-        raise Refusal("the request is not as this switch knows it: use `appswitch` of the same version")
+        raise Refusal("the request is malformed: use `appswitch` of the same version")
 
     @property
     def of_host(self) -> bool:

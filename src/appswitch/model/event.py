@@ -59,7 +59,7 @@ def of_host(name: str, before: _Record, after: _Record) -> list[Event]:
 def of_keys(before: Sequence[str], after: Sequence[str]) -> list[Event]:
     """By their names; the first seals."""
     found = [Event(KEY, CAME, name, "installed") for name in after if name not in before]
-    found += [Event(KEY, CHANGED, name, "it seals from now on") for name in after[:1] if name not in before[:1]]
+    found += [Event(KEY, CHANGED, name, "it is now the primary key") for name in after[:1] if name not in before[:1]]
     return found + [Event(KEY, WENT, name, "removed") for name in before if name not in after]
 
 

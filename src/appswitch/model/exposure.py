@@ -72,7 +72,7 @@ def unanswered(exposures: Iterable[Exposure], rows: Iterable[Service]) -> str | 
     for wanted in exposures:
         if any(place.is_for(row) for place in wanted.places() for row in tcp):
             continue
-        instead = "it listens nowhere"
+        instead = "it has no listener"
         if here := sorted({show(row.bound, row.port) for row in tcp if row.port == wanted.port}):
             instead = f"it listens at {', '.join(here)}, which cannot be published there"
         elif tcp:

@@ -13,7 +13,7 @@ from appswitch.model.service import Place
 CONNECTIONS = 50_000
 #: The destination by which a datagram asks an egress gateway's own DNS servers.
 RESOLVER = ANY
-NO_WAY_OUT = "the program goes out by gateways, and no host with --egress-gateway is up"
+NO_WAY_OUT = "the program uses egress gateways, and no host with --egress-gateway is up"
 ALL_DRAINED = "all egress gateways are drained"
 
 Publishers = Sequence[tuple[int, str]]

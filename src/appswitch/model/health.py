@@ -52,7 +52,7 @@ def check_of(spec: ProgramSpec) -> Check | None:
     if ProgramSpec.health_timeout not in spec.given:
         timeout = min(interval, timeout)
     if timeout > interval:
-        raise Refusal("--health-timeout is longer than --health-interval: a check must end before the next begins")
+        raise Refusal("--health-timeout is longer than --health-interval: a check must finish before the next starts")
     return Check(*_what(spec.health), interval, timeout, spec.health_failures, spec.health_successes)
 
 

@@ -214,8 +214,8 @@ def assign(
     holder = by_name.get(name) if name else None
     if holder is not None and ip is not None and holder.vip != ip:
         raise Refusal(
-            f"the name {name!r} already stands for {unpack(holder.vip)}, not {unpack(ip)}: "
-            "leave --ip out, give that address, or choose another name"
+            f"the name {name!r} already resolves to {unpack(holder.vip)}, not {unpack(ip)}: leave --ip out, give "
+            "that address, or choose another name"
         )
     derived = False
     if ip is not None:
@@ -241,7 +241,7 @@ def assign(
                 what = f"the name {name!r}" if claim.name == name and name else f"the address {unpack(vip)}"
                 where = f" on host {claim.host}" if claim.host else ""
                 raise Refusal(
-                    f"{what} belongs to a running program of user {claim.uid}{where}: choose another, "
-                    "or have the switch started with --share for it"
+                    f"{what} belongs to a running program of user {claim.uid}{where}: choose another, or start "
+                    "the switch with --share for it"
                 )
     return Identity(name, vip, tags, uid, derived=derived)

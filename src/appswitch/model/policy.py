@@ -40,7 +40,7 @@ def is_slip(key: str) -> bool:
 def slips(keys: Iterable[str]) -> list[str]:
     """A warning for each such key of a program's tags."""
     return [
-        f"the tag {key!r} is no `group` tag, and keeps nobody out: did you mean group?"
+        f"the tag {key!r} is not a `group` tag, so it restricts nothing: did you mean group?"
         for key in dict.fromkeys(keys)
         if is_slip(key)
     ]

@@ -50,7 +50,7 @@ class Version(NamedTuple):
         found = decompress(packed)
         fields: list[Any] = [found.get(name) for name in cls._fields] if isinstance(found, dict) else []
         if list(map(type, fields[:-1])) != [int, str, bool, str, str, str, str]:
-            raise ValueError("it is no version of a policy")
+            raise ValueError("it is not a version of a policy")
         if fields[-1] is not None and not (isinstance(fields[-1], list) and all(map(is_id, fields[-1]))):
             raise ValueError("its ancestors are malformed")
         return cls(*fields)

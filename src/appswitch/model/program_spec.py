@@ -55,7 +55,7 @@ class Text(Field[str | None]):
 
     def parse(self, given: object) -> str:
         if not isinstance(given, str):
-            raise ValueError("is not a text in the request: use `appswitch run` of the same version")
+            raise ValueError("is not a string in the request: use `appswitch run` of the same version")
         return given
 
 
@@ -64,7 +64,7 @@ class Repeated(Field[tuple[str, ...]]):
 
     def parse(self, given: object) -> tuple[str, ...]:
         if not isinstance(given, list) or not all(isinstance(item, str) for item in given):
-            raise ValueError("is not a list of texts in the request: use `appswitch run` of the same version")
+            raise ValueError("is not a list of strings in the request: use `appswitch run` of the same version")
         return tuple(given)
 
 
@@ -123,27 +123,30 @@ class ProgramSpec:
 
     name = Text("NAME", "the program's name, by which others reach it")
     ip = Text("VIP", "its virtual IPv4 or IPv6 address (default: derived from the name)")
-    hostname = Text("NAME", "a hostname of its own, by which others reach it too (default: --name)")
-    tags = Repeated("KEY=VALUE", "a tag; those with `group` tags must share a value to connect", option="tag")
+    hostname = Text("NAME", "its own hostname, by which others can also reach it (default: --name)")
+    tags = Repeated("KEY=VALUE", "add a tag; programs with `group` tags must share a value to connect", option="tag")
     balance = Choice(
         "METHOD",
-        "round-robin or random, this host's instances first; spread, least-connections or hash, over all hosts",
+        "load balancing: round-robin or random, which prefer this host's backends; spread, least-connections or "
+        "hash, across all hosts",
         ("round-robin", "random", "spread", "least-connections", "hash"),
     )
     weight = Count("its share of its service's connections, 1 to 1000", default=1, maximum=1000)
-    health = Text("CHECK", "pass it over while this fails: tcp[:PORT], http[:PORT]:/PATH or cmd:COMMAND")
-    health_interval = Duration("from one check to the next", default=5.0, limits=(0.1, 3600))
-    health_timeout = Duration("how long a check may take, at most the interval", default=2.0, limits=(0.1, 3600))
-    health_failures = Count("so many failures in a row take it out", default=3, maximum=100)
-    health_successes = Count("so many passes in a row bring it back", default=2, maximum=100)
+    health = Text(
+        "CHECK", "health check; it gets no traffic while this fails: tcp[:PORT], http[:PORT]:/PATH or cmd:COMMAND"
+    )
+    health_interval = Duration("interval between health checks", default=5.0, limits=(0.1, 3600))
+    health_timeout = Duration("timeout of a health check, at most the interval", default=2.0, limits=(0.1, 3600))
+    health_failures = Count("consecutive failures that make it unhealthy", default=3, maximum=100)
+    health_successes = Count("consecutive passes that make it healthy again", default=2, maximum=100)
     transport = Choice("KIND", "how it connects on this host: auto, tcp or unix", ("auto", "tcp", "unix"))
-    wait_for = Repeated("NAME[:PORT]", "hold its connects to this service until it is there")
-    wait_timeout = Duration("how long a connect is held at most", default=60.0, limits=(1e-9, 366 * 86400))
+    wait_for = Repeated("NAME[:PORT]", "make its connections to this service wait until it is up")
+    wait_timeout = Duration("timeout for --wait-for", default=60.0, limits=(1e-9, 366 * 86400))
     expose = Repeated("[[ADDRESS:]HOSTPORT:]PORT", "publish its port at a port of this host")
     at = Repeated("gateways|HOST", "publish at all gateways, or at this one, instead of this host")
     egress = Choice(
         "RULE",
-        "to addresses outside AppSwitch: allow, gateway or deny (default: as `up --egress`)",
+        "connections to addresses outside AppSwitch: allow, gateway or deny (default: as `up --egress`)",
         ("allow", "gateway", "deny"),
     )
 

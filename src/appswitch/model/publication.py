@@ -93,7 +93,7 @@ def claim(wanted: Publication, gateways: Sequence[Gateway], others: Sequence[Pub
     chosen = [gateway for gateway in gateways if wanted.is_for(gateway)]
     if chosen and not any(wanted.counts_at(gateway) for gateway in chosen):
         raise Refusal(
-            f"at gateway {chosen[0].host}, {obstacle(wanted, chosen[0], {})}: have that switch started with "
+            f"at gateway {chosen[0].host}, {obstacle(wanted, chosen[0], {})}: start that switch with "
             f"--gateway-allow {wanted.uid}{f':{wanted.name}' if wanted.name else ''}"
         )
     # Before a gateway has come, nobody knows whom it allows: a stranger's claim must not keep this one out.
@@ -101,8 +101,8 @@ def claim(wanted: Publication, gateways: Sequence[Gateway], others: Sequence[Pub
     for gateway in filter(wanted.counts_at, chosen):
         if problem := obstacle(wanted, gateway, holders(gateway, others)):
             raise Refusal(
-                f"port {wanted.port.name} at {gateway.host} cannot be published, for {problem}: "
-                "choose another, or end that program"
+                f"port {wanted.port.name} at {gateway.host} cannot be published, because {problem}: choose "
+                "another, or stop that program"
             )
     rivals = [other for other in others if other.port.name == wanted.port.name]
     # One more instance takes its service's place in the line: so a rolling replacement keeps the port.

@@ -41,7 +41,7 @@ class Load:
                 b + d
             ):
                 return cls(a, b, c, d, e, reason, Counter({int(time): int(count) for time, count in setups}))
-        raise ValueError("this is no load")
+        raise ValueError("the load is malformed")
 
     def quantile(self, share: float) -> int | None:
         """The shortest time that this share of the connects did not exceed."""

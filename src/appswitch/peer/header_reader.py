@@ -64,7 +64,7 @@ class Inbound(Generic[T]):
         except BlockingIOError:
             raise Truncated(len(self.received) + 1) from None
         except OSError:
-            raise Missing("it ended before its header did") from None
+            raise Missing("it closed before its header was complete") from None
         return content
 
 
@@ -93,13 +93,13 @@ class HeaderReader:
     def _wait(self, inbound: Inbound[T]) -> None:
         for waiting, limit in ((self._groups.get(inbound.group, {}), self._group_limit), (self.waiting, self._limit)):
             if len(waiting) >= limit:
-                self._reject(next(iter(waiting)), Timeout("too many connections wait with unfinished headers"))
+                self._reject(next(iter(waiting)), Timeout("too many connections have incomplete headers"))
         self.waiting[inbound] = inbound.process.wait(
             inbound.sock,
             select.EPOLLIN | select.EPOLLRDHUP,
             lambda: self.read(inbound),
             HEADER_TIMEOUT,
-            lambda: self._reject(inbound, Timeout("its header did not come in time")),
+            lambda: self._reject(inbound, Timeout("its header timed out")),
         )
         self._groups.setdefault(inbound.group, {})[inbound] = None
 

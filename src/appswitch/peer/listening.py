@@ -34,7 +34,7 @@ def listen(node: Node, family: int) -> tuple[socket.socket, str] | None:
             return _bound(socket.AF_INET6, f"::ffff:{own}", node.port_range), node.address
         return _bound(socket.AF_INET, own, node.port_range), node.address
     except OSError as error:
-        log.error("no port on %s for connections of other hosts: %s", own, error.strerror)
+        log.error("no port on %s for incoming connections from other hosts: %s", own, error.strerror)
         return None
 
 

@@ -181,7 +181,7 @@ class BoundPorts:
             if program in self._watched and program not in self._due:
                 self._poller.change(diag.socket.fileno(), select.EPOLLIN)
         except OSError as error:
-            log.error("the UDP ports of %s are not in the table as they are: %s", program.name, error)
+            log.error("the UDP ports of %s are out of date in the table: %s", program.name, error)
         now = time.monotonic()
         self._not_before[program] = now + (now - began) / _SHARE
 
@@ -202,7 +202,7 @@ class BoundPorts:
         self._served(program, served)
         watched = self._loopback.bound(program, chosen)
         if len(wanted) > MOST:
-            log.warning("%s has %d UDP ports bound: %d are told of", program.name, len(wanted), MOST)
+            log.warning("%s has %d UDP ports bound: only %d are announced", program.name, len(wanted), MOST)
             wanted = dict(list(wanted.items())[:MOST])
         if (wanted or watched) and program not in self._watched:
             # Of others nothing needs to be known: a client's sockets come and go.

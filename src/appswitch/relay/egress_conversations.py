@@ -59,7 +59,7 @@ class EgressConversations:
             self._stats.add("refused")
             self._refuse(program, packet, Reason.NOBODY)
             if error.errno in (errno.EMFILE, errno.ENFILE):
-                log.error("no descriptor is left (%s): datagrams do not leave until some are closed", error.strerror)
+                log.error("out of file descriptors (%s): datagrams do not leave until some are closed", error.strerror)
             return None
         host = packets.text(packet.destination)
         back = Change(packet.destination, port, packet.source, source_port)

@@ -112,7 +112,7 @@ class PeerRelays:
             bind_in(made, own, self._node.port_range)
         except OSError as error:
             made.close()
-            log.error("no port on %s for datagrams of other hosts: %s", own, error.strerror)
+            log.error("no port on %s for incoming datagrams from other hosts: %s", own, error.strerror)
             return
         try:
             made.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, _BUFFER)

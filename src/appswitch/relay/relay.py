@@ -167,7 +167,7 @@ class Relay:
         except EOFError:
             self._ended = True
         except (ValueError, KeyError, TypeError, OSError) as problem:
-            log.error("a message from the supervisor is of no use: %s", problem)
+            log.error("invalid message from the supervisor: %s", problem)
 
     def _obey(self, message: Message) -> None:
         match message:
@@ -296,7 +296,7 @@ class Relay:
                 destination = f"[{destination}]" if ":" in destination else destination
                 destination += f":{packet.port}"
             log.info(
-                "%s from %s (%s) to %s refused: such are not carried",
+                "%s from %s (%s) to %s refused: this protocol is not supported",
                 {packets.UDP: "datagram", packets.TCP: "TCP segment"}.get(packet.protocol, "packet"),
                 program.name,
                 packets.text(packet.source),

@@ -206,7 +206,7 @@ class _Delivery(_Connection):
             self.streams.delivered(stream, *sender)
             return
         if data:
-            log.error("a stream for DNS was closed, its delivery is not as agreed: %.200r", data)
+            log.error("a stream for DNS was closed, its handover is malformed: %.200r", data)
         if stream is not None:
             stream.close()
 

@@ -47,9 +47,9 @@ def difference(network: ipaddress.IPv4Network, label: str) -> str:
     if network == of(label):
         return ""
     return (
-        f"Names here get addresses in {network}, and the cluster was begun with {of(label)}: programs find each other, "
-        "but --wait-for may not. Unless all hosts were changed since, `appswitch down`, then `appswitch up` "
-        "with --reset range, makes them alike."
+        f"Names here get addresses in {network}, and the cluster was created with {of(label)}: programs find each "
+        "other, but --wait-for may not. Unless all hosts were changed since, `appswitch down`, then `appswitch "
+        "up` with --reset range, makes them the same."
     )
 
 
@@ -70,7 +70,7 @@ def remark(network: ipaddress.IPv4Network, taken: Iterable[Routed], *, asked: bo
         )
     if asked or network == _CANDIDATES[0] or (found := clash(_CANDIDATES[0], taken)) is None:
         return ""
-    return f"Names get addresses in {network}, for this host has {_shown(found)} in {DEFAULT_RANGE}."
+    return f"Names get addresses in {network}, because this host has {_shown(found)} in {DEFAULT_RANGE}."
 
 
 def _shown(found: Routed) -> str:

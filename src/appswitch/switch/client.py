@@ -65,7 +65,7 @@ class Connection:
         try:
             data = wire.encode(message)
         except wire.Malformed:
-            raise SwitchError("this is too much for one request: use fewer, or shorter, names and tags") from None
+            raise SwitchError("the request is too large: use fewer, or shorter, names and tags") from None
         try:
             wire.send_all(self._sock, data, fds)
             return wire.receive_body(self._sock)
@@ -142,8 +142,8 @@ def connect(run_dir: RunDir, *, uid: int) -> Connection | None:
     if uid and connection.uid not in (0, uid):
         sock.close()
         raise SwitchError(
-            f"the switch in {run_dir} runs as user {connection.uid}: use another with --run-dir, "
-            "for whoever runs a switch sees all that its programs do"
+            f"the switch in {run_dir} runs as user {connection.uid}: use another with --run-dir, because whoever "
+            "runs a switch sees everything that its programs do"
         )
     return connection
 
@@ -152,7 +152,7 @@ def request(run_dir: RunDir, message: wire.Message) -> wire.Message:
     """Send one request on a new connection to a switch that is known to be up. Raises SwitchError."""
     connection = connect(run_dir, uid=os.geteuid())
     if connection is None:
-        raise Ended(f"the switch in {run_dir} has just ended: try again")
+        raise Ended(f"the switch in {run_dir} has just stopped: try again")
     with connection:
         return connection.request(message)
 
@@ -193,12 +193,12 @@ def home(option: str | None, environ: Mapping[str, str], uid: int) -> RunDir:
 
 def _no_answer(run_dir: RunDir) -> SwitchError:
     return SwitchError(
-        f"the switch in {run_dir} does not answer: see {run_dir.log}, or end it with `appswitch down --force`"
+        f"the switch in {run_dir} does not answer: see {run_dir.log}, or stop it with `appswitch down --force`"
     )
 
 
 def _not_admitted(run_dir: RunDir, uid: int) -> SwitchError:
     return SwitchError(
-        f"the switch in {run_dir} does not admit user {uid}: use one of your own with --run-dir, "
-        "or have its owner start it with --socket-mode 0666"
+        f"the switch in {run_dir} denies access to user {uid}: use your own with --run-dir, or ask its owner to "
+        "start it with --socket-mode 0666"
     )

@@ -90,10 +90,10 @@ def serve(fd: int, run_dir: RunDir, containers: list[Entry], egress: str) -> Non
     except (Refusal, SwitchError, SetupError) as error:
         problem = wishes.reworded(str(error))
     except OSError as error:
-        problem = f"the switch cannot prepare the container ({error}): mend that, or try again"
+        problem = f"the switch cannot prepare the container ({error}): fix that, or try again"
     except Exception:
         log.exception("a container could not be prepared")
-        problem = f"the engine's files are not as the switch knows them: see {run_dir.log}, and report it"
+        problem = f"the engine's files have an unexpected format: see {run_dir.log}, and report it"
     if problem is not None and call is not None:
         problem = selinux.explained(call.config, problem)
     with suppress(OSError):  # runc has failed, and the runtime has gone
@@ -257,7 +257,7 @@ class _Call:
     def _exec(self, config: Document) -> None:
         same = self._programs()
         if not same or (container := same[-1].container) is None:
-            raise Refusal("the switch that served this container has ended, so it has no network: restart it")
+            raise Refusal("the switch that served this container has stopped, so it has no network: restart it")
         path = Path(self._line.process)
         process = _read(path)
         if process.get("capabilities") is None:

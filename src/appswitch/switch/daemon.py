@@ -55,7 +55,7 @@ def occupy(run_dir: RunDir, uid: int) -> int | None:
             continue  # a switch that went down has just removed the directory
         except OSError as error:
             raise SwitchError(
-                f"cannot open {run_dir.lock} ({error.strerror}): see to it, or choose another directory with --run-dir"
+                f"cannot open {run_dir.lock} ({error.strerror}): fix that, or choose another directory with --run-dir"
             ) from None
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -98,8 +98,8 @@ def succeed(memory: int) -> None:
         settings = Settings.of(document)
         Registry(settings.network).resume(kept)  # whatever cannot be understood is found now
     except Exception as error:
-        log.error("the running switch is not understood: %r", error)
-        tell(line, messages.UpgradeRefused(f"it does not understand the running switch ({error!r})"))
+        log.error("cannot read the running switch's state: %r", error)
+        tell(line, messages.UpgradeRefused(f"it cannot read the running switch's state ({error!r})"))
         return
     os.chdir(settings.run_dir.path)
     log.info("version %s takes over", __version__)

@@ -40,7 +40,7 @@ class Keeper:
     def __init__(self, supervise: Callable[[Kept, Line], None], kept: Kept) -> None:
         self._supervise, self._kept = supervise, kept
         self._ready: Callable[[], None] | None = None
-        self._failure = "the switch ended before it was up: see its log"
+        self._failure = "the switch exited before it was up: see its log"
         self._over = False
         self._deaths = Deaths()
         self._line: Line | None = None
@@ -189,7 +189,7 @@ class Keeper:
             raise SwitchError(self._failure)
         if "way" in self._kept:
             return
-        log.error("the supervisor %s; it is started again", how)
+        log.error("the supervisor %s; restarting it", how)
         self._deaths.note()
         time.sleep(self._deaths.pause())
 

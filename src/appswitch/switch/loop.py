@@ -35,4 +35,4 @@ class Loop(EventLoop):
         try:
             function(*args)
         except Exception:
-            log.exception("error in the supervisor; it goes on")
+            log.exception("error in the supervisor; continuing")

@@ -75,7 +75,7 @@ def ask(run_dir: RunDir, uid: int, requests: Mapping[str, wire.Message]) -> Answ
             wire.send(router, message, limit=wire.REPLY_LIMIT)
             replies = wire.receive(router)
     except (OSError, wire.Malformed):
-        problem = "it was not asked, for this host's router does not answer: see `appswitch status`"
+        problem = "it was not asked, because this host's router does not answer: see `appswitch status`"
         return Answers(answers={}, problems=dict.fromkeys(requests, problem), unreached=list(requests))
     return Answers(
         answers={host: reply.get("result") for host, reply in replies.items() if reply.get("ok")},
@@ -92,12 +92,14 @@ def forward(run_dir: RunDir, table: Table, uid: int, message: wire.Message) -> A
     known, request = names(table), message.get("request")
     hosts = message.get("hosts", known)
     if not isinstance(request, dict) or not isinstance(hosts, list):
-        raise SwitchError("the request is not as this switch knows it: use `appswitch` of the same version")
+        raise SwitchError("the request is malformed: use `appswitch` of the same version")
     found = ask(run_dir, uid, {host: request for host in known if host in hosts})
     members, problems = table.members(), found["problems"]
     for host in map(str, hosts):
         if host not in known:
-            problems[host] = _STANDBY if members.get(host, {}).get("standby") else "it is no other host of this cluster"
+            problems[host] = (
+                _STANDBY if members.get(host, {}).get("standby") else ("it is not another host of this cluster")
+            )
     if isinstance(name := message.get("name"), str):
         found["warnings"] = {}
         for host in problems.keys() & members.keys():

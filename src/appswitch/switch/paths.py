@@ -41,8 +41,8 @@ class RunDir:
             self.path = os.path.abspath(path)
         except FileNotFoundError:
             raise SwitchError(
-                f"the run directory {path} means nothing here, for the current directory was removed: "
-                "give its whole path"
+                f"the run directory {path} is invalid, because the current directory was removed: give its "
+                "absolute path"
             ) from None
 
     def __eq__(self, other: object) -> bool:
@@ -163,8 +163,8 @@ def check_private(run_dir: RunDir) -> None:
     mode = os.stat(run_dir.path).st_mode
     if mode & _OTHERS_WRITE:
         raise SwitchError(
-            f"others can write to {run_dir} (mode {mode & 0o7777:o}), so that its switch may be anybody's: "
-            f"have its owner `chmod go-w {run_dir}`, or choose another directory with --run-dir"
+            f"others can write to {run_dir} (mode {mode & 4095:o}), so its switch cannot be trusted: ask its "
+            f"owner to run `chmod go-w {run_dir}`, or choose another directory with --run-dir"
         )
 
 
@@ -177,7 +177,7 @@ def prepare(run_dir: RunDir, uid: int) -> None:
         check_owner(run_dir, uid, shared=False)
     except OSError as error:
         raise SwitchError(
-            f"cannot make the run directory {run_dir} ({error.strerror}): choose another with --run-dir"
+            f"cannot create the run directory {run_dir} ({error.strerror}): choose another with --run-dir"
         ) from None
     try:
         found = os.listdir(run_dir.path)

@@ -31,7 +31,7 @@ class Exit(NamedTuple):
             return "ended"
         if self.code >= 0:
             return f"exited with code {self.code}"
-        return f"was ended by signal {-self.code} ({signal.strsignal(-self.code)})"
+        return f"was killed by signal {-self.code} ({signal.strsignal(-self.code)})"
 
 
 def reap(pidfd: int, flags: int = 0) -> Exit | None:

@@ -51,9 +51,9 @@ def check_request(message: dict[str, Any]) -> Request:
     argv, user = message.get("argv", []), message.get("user")
     is_command = isinstance(argv, list) and all(isinstance(word, str) for word in argv)
     if not is_command or not isinstance(message.get("options", {}), dict):
-        raise Refusal("the request is not as this switch knows it: use `appswitch run` of the same version")
+        raise Refusal("the request is malformed: use `appswitch run` of the same version")
     if user is not None and (type(user) is not int or not 0 <= user < _NO_USER):
-        raise Refusal("the request's user is no number of a user: use `appswitch run` of the same version")
+        raise Refusal("the request's user is not a user ID: use `appswitch run` of the same version")
     spec = ProgramSpec.from_request(message)
     if len(spec.tags) > TAG_COUNT_MOST:
         raise Refusal(f"{len(spec.tags)} tags are too many: give at most {TAG_COUNT_MOST}")

@@ -43,7 +43,7 @@ def has_ended(entry: Entry) -> bool:
 def problem(entry: Entry, rows: Iterable[Service], now: float) -> str | None:
     """What is wrong when a program, some time after its start, does not listen on a port that it publishes."""
     if entry.options.expose and not entry.places:
-        return "its published ports were not available when this switch adopted it: free them, and start it again"
+        return "its published ports were not available when this switch adopted it: free them, and restart it"
     if now - entry.since < PATIENCE:
         return None
     its = [row for row in rows if row.program == entry.number]
@@ -96,8 +96,9 @@ def _shared(place: Place, entry: Entry, others: list[Entry]) -> int | None:
             if taken == place and other.identity.vip == entry.identity.vip:
                 return os.dup(fd)
             raise Refusal(
-                f"port {place.host_port} of this host is published already, for port {taken.port} of "
-                f"{other.identity.label} (program {other.number}, at {taken}): choose another, or end that program"
+                f"port {place.host_port} of this host is already published, for port {taken.port} of "
+                f"{other.identity.label} (program {other.number}, at {taken}): choose another, or stop that "
+                "program"
             )
     if any(taken.overlaps(place) for taken in entry.places):
         raise Refusal(f"--expose takes port {place.host_port} of this host twice: give each port of the host once")
@@ -137,18 +138,19 @@ def _refusal(place: Place, error: OSError, first: int) -> Refusal:
         return _privileged(place, first)
     if error.errno == errno.EADDRINUSE:
         return Refusal(
-            f"port {place.host_port} of this host ({place}) is in use: publish another one with --expose, or end what "
-            f"listens there (`ss -ltnp sport = :{place.host_port}` shows it)"
+            f"port {place.host_port} of this host ({place}) is in use: publish another one with --expose, or stop "
+            f"what listens there (`ss -ltnp sport = :{place.host_port}` shows it)"
         )
     if error.errno == errno.EADDRNOTAVAIL:
         return Refusal(
             f"this host has no address {place.address}: give --expose one that `ip address` shows, or leave it out"
         )
-    return Refusal(f"port {place.host_port} of this host cannot be had at {place}: {error.strerror or error}")
+    return Refusal(f"port {place.host_port} of this host cannot be opened at {place}: {error.strerror or error}")
 
 
 def _privileged(place: Place, first: int) -> Refusal:
     return Refusal(
-        f"port {place.host_port} of this host is for root alone: publish one from {first} on, such as --expose "
-        f"{max(first, 8000 + place.port % 1000)}:{place.port}, or have root set net.ipv4.ip_unprivileged_port_start"
+        f"port {place.host_port} of this host requires root: publish one from {first} up, such as --expose "
+        f"{max(first, 8000 + place.port % 1000)}:{place.port}, or, as root, set "
+        "net.ipv4.ip_unprivileged_port_start"
     )

@@ -140,8 +140,8 @@ def _check_hostname(hostname: str, vip: bytes, live: dict[bytes, list[Claim]], h
     taken = (known | {elsewhere}) - {None, vip}
     if taken:
         raise Refusal(
-            f"the hostname {hostname!r} is a name of {unpack(min(filter(None, taken)))} already: "
-            "choose another with --hostname=NAME"
+            f"the hostname {hostname!r} is already a name of {unpack(min(filter(None, taken)))}: choose another "
+            "with --hostname=NAME"
         )
 
 
@@ -191,8 +191,8 @@ class Registry:
             count = sum(entry.identity.uid == uid for entry in self.entries.values())
             if count >= self._per_user:
                 raise Refusal(
-                    f"user {uid} has {count} programs under this switch, which is as many as one user may: end some, "
-                    "or have the switch started with a higher --per-user"
+                    f"user {uid} has {count} programs under this switch, which is the limit: stop some, or start "
+                    "the switch with a higher --per-user"
                 )
         live = self._live(request, hosts)
         reserved = resolver_address(self.network)
@@ -225,7 +225,7 @@ class Registry:
 
     def _claim_ports(self, entry: Entry, hosts: Hosts | None) -> tuple[Port, ...]:
         if hosts is None:
-            raise Refusal("--at needs a cluster, and this switch is in none: join one, or leave --at out")
+            raise Refusal("--at needs a cluster, and this switch is not in one: join one, or leave --at out")
         own = hosts.own_name()
         local = [each for other in self.entries.values() for each in other.publications(own)]
         return publishing.claim(entry.publications(own), local, hosts.records, own)

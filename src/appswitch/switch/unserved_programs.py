@@ -24,7 +24,7 @@ Row = dict[str, Any]
 #: What of a program's record is kept.
 _KEPT = ("pid", "uid", "name", "vip", "tags", "argv", "since")
 _BOOT = "/proc/sys/kernel/random/boot_id"
-REMEDY = "runs without network, for its switch has ended: start it again"
+REMEDY = "runs without network, because its switch has stopped: restart it"
 
 
 def note(run_dir: RunDir, *, crashed: bool = False) -> None:

@@ -89,7 +89,7 @@ class Incoming:
             raise Closed("the connection was closed")
         self._data += data
         if len(self._fds) > FDS_LIMIT:
-            raise Malformed(f"more than {FDS_LIMIT} descriptors came with it")
+            raise Malformed(f"more than {FDS_LIMIT} descriptors were attached")
 
     def take(self) -> tuple[Message, list[int]] | None:
         """The message that has arrived whole, with its descriptors; None when more must come."""

@@ -52,7 +52,7 @@ class Recorder:
         try:
             memory = memoryview(_claim(directory))
         except OSError as error:
-            log.warning("flows of this process cannot be listed (%s): make room in %s", error.strerror, directory)
+            log.warning("flows of this process cannot be listed (%s): free space in %s", error.strerror, directory)
             memory = memoryview(mmap.mmap(-1, SIZE))
         self.allowed, self._others = history.Writer(memory, OF_ALLOWED), history.Writer(memory, OF_OTHERS)
         self._names = memory[OF_OTHERS.end :]

@@ -20,7 +20,7 @@ def no_room(error: lmdb.Error) -> Exception:
     if isinstance(error, lmdb.DiskError | lmdb.MapFullError):
         return OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
     if str(error).endswith(os.strerror(errno.EIO)):  # what it makes of a write that stops halfway
-        return OSError(errno.EIO, "it was written in part only: is the disk full?")
+        return OSError(errno.EIO, "it was only partly written: is the disk full?")
     return error
 
 

@@ -29,9 +29,11 @@ def why_not() -> str | None:
         if (SOURCES / "core.h").exists() and built_from != checksum():
             return "its sources have changed since it was built: run `make venv`"
     except ModuleNotFoundError:
-        return "it was not built: install a C compiler and Python's headers (gcc, python3-dev), then AppSwitch again"
+        return (
+            "it was not built: install a C compiler and Python's headers (gcc, python3-dev), then reinstall AppSwitch"
+        )
     except (ImportError, OSError) as error:
-        return f"it cannot be loaded ({error}): install AppSwitch again"
+        return f"it cannot be loaded ({error}): reinstall AppSwitch"
     return None
 
 

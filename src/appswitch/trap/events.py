@@ -135,4 +135,4 @@ class Events(Timers):
             function(*args)
         except Exception:
             self._counters.add("faults")
-            log.exception("error in the trap worker; it goes on")
+            log.exception("error in the trap worker; continuing")

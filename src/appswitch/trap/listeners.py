@@ -178,7 +178,7 @@ class Listeners:
                 return
         if now - self._told.get(uid, -_TELL_EVERY) >= _TELL_EVERY:
             self._told[uid] = now
-            log.warning("user %d has %d listeners, and gets no more (--per-user)", uid, self._of_user[uid])
+            log.warning("user %d has %d listeners, which is the limit (--per-user)", uid, self._of_user[uid])
         raise Failure(errno.ENOBUFS)
 
     def add(self, listener: Listener) -> None:
@@ -279,7 +279,7 @@ class Listeners:
         try:
             self._table.delete_services([listener.row for listener in up])
         except OSError as error:  # no room: they go with their programs
-            log.warning("the row of a closed listener stays for a while: %s", error)
+            log.warning("the row of a closed listener cannot be removed yet: %s", error)
         for listener in up:
             listener.row = replace(listener.row, state=DOWN)
             self.real_ports.close(listener)

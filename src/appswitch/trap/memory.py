@@ -61,7 +61,7 @@ class Memory:
         if room is not None and now - self._told >= _TELL_EVERY:
             self._told = now
             log.error(
-                "memory is short (%d of %d MiB are left): new connections are refused until there is more",
+                "memory is low (%d of %d MiB left): new connections are refused until some is freed",
                 room.left >> 20,
                 room.limit >> 20,
             )

@@ -61,7 +61,7 @@ class SupervisorLink:
         except OSError as error:
             if error.errno in _FULL:
                 return False
-            log.error("the supervisor does not hear: %s", error)
+            log.error("cannot reach the supervisor: %s", error)
         return True
 
     def _await_room(self) -> None:

@@ -104,5 +104,5 @@ def _goes_on(look: Look) -> bool:
     try:
         return look()
     except Exception:
-        log.exception("error in the trap worker; it goes on")
+        log.exception("error in the trap worker; continuing")
         return False

@@ -204,7 +204,7 @@ class Worker:
             program.forget_threads()
         now = time.monotonic()
         if now - self._short_at > _SHORT_TOLD_EVERY:
-            log.error("no descriptor is left (%s): calls fail until some are closed", error.strerror)
+            log.error("out of file descriptors (%s): calls fail until some are closed", error.strerror)
         self._short_at = now
         return True
 

@@ -77,7 +77,7 @@ class Site:
         if name in self._files:
             return self._files[name]
         if name not in _DOCUMENTS:
-            raise Refused(HTTPStatus.NOT_FOUND, "there is no such page")
+            raise Refused(HTTPStatus.NOT_FOUND, "page not found")
         try:
             return Response(self._client.get(f"/{name}", parse_qs(request.query)))
         except ApiError as error:

@@ -221,7 +221,7 @@ class Play:
         file = self.file(process, slot)
         port = self.any_port(of) if of is not None else 0
         if of is not None and not port:
-            raise Skipped("no port")
+            raise Skipped("not a port")
         self.without("over", file.over)
         self.without("rebind", port in self.used_ports)
         result = process.act("bind", slot, file.family, kind, port)
@@ -250,7 +250,7 @@ class Play:
         file = self.file(process, slot)
         port = self.any_port(of) if of >= 0 else _NOBODY
         if not port:
-            raise Skipped("no port")
+            raise Skipped("not a port")
         self.settle(process, slot, file)
         listener = self.listener_at(file, kind, port)
         if listener is None and port == self.port_of(process, slot, file):

@@ -159,7 +159,7 @@ def a_full_table_takes_no_more_until_there_is_room() -> None:
     done = appswitch("run", "--", "true")
     assert done[0] == 125
     assert done[2].startswith("appswitch: the switch cannot write the program down (")
-    assert f"): make room in {RUN_DIR}, then try again" in done[2]
+    assert f"): free space in {RUN_DIR}, then try again" in done[2]
     listens = {80}
     for port in range(100, 1000):
         say(server, str(port))

@@ -25,17 +25,17 @@ def kernel(facts: Facts) -> Iterator[Finding]:
         if feature.needed or name == features.USER_NAMESPACES:
             yield of_sentence(PROBLEM if feature.needed or facts.uid else NOTE, without)
         else:
-            yield Finding(NOTE, f"no {name}: {without}", f"it takes {feature.since}")
+            yield Finding(NOTE, f"no {name}: {without}", f"it requires {feature.since}")
     if not missing:
-        yield Finding(OK, f"Linux {os.uname().release} has all that AppSwitch uses")
+        yield Finding(OK, f"Linux {os.uname().release} has every feature that AppSwitch uses")
 
 
 def permissions(facts: Facts) -> Iterator[Finding]:
     folder = Path(facts.run_dir.path)
     if not folder.exists() and not os.access(folder.parent, os.W_OK | os.X_OK):
-        yield Finding(PROBLEM, f"you cannot make {folder}", "choose another directory with --run-dir")
+        yield Finding(PROBLEM, f"you cannot create {folder}", "choose another directory with --run-dir")
     elif folder.exists() and not facts.status and folder.stat().st_uid != facts.uid:
-        yield Finding(PROBLEM, f"{folder} is another user's", "choose another directory with --run-dir")
+        yield Finding(PROBLEM, f"{folder} belongs to another user", "choose another directory with --run-dir")
     else:
         yield Finding(OK, f"you may use {folder}")
     if other := which_switch.barred(facts.uid):
@@ -49,7 +49,7 @@ def switch(facts: Facts) -> Iterator[Finding]:
     if reason := core.why_not():
         yield of_sentence(NOTE, f"connecting is slower without the compiled core; {reason}")
     if not status:
-        yield Finding(NOTE, f"none answers in {facts.run_dir}", "`appswitch up`, or the first `run`, starts one")
+        yield Finding(NOTE, f"no switch answers in {facts.run_dir}", "`appswitch up`, or the first `run`, starts one")
         try:
             daemon.check_address_space()
             membership.recall(membership.memory_path(facts.run_dir, os.environ, facts.uid))
@@ -62,9 +62,9 @@ def switch(facts: Facts) -> Iterator[Finding]:
     else:
         yield Finding(OK, f"version {__version__} is up in {facts.run_dir}")
     if status.get("restarts"):
-        yield Finding(NOTE, f"processes that were started again: {status['restarts']}", f"see {facts.run_dir.log}")
+        yield Finding(NOTE, f"processes that were restarted: {status['restarts']}", f"see {facts.run_dir.log}")
     for row in status.get("unserved", []):
-        yield Finding(PROBLEM, f"process {row['pid']} has outlived its switch and has no network", "start it again")
+        yield Finding(PROBLEM, f"process {row['pid']} has outlived its switch and has no network", "restart it")
 
 
 def disk(facts: Facts) -> Iterator[Finding]:

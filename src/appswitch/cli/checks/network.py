@@ -30,12 +30,14 @@ def resolver(facts: Facts) -> Iterator[Finding]:
     with suppress(FileNotFoundError):
         sources = re.search(r"^\s*hosts:([^#\n]*)", _NSSWITCH.read_text(errors="replace"), re.MULTILINE)
         if sources and "dns" not in sources[1].split():
-            yield Finding(PROBLEM, "programs do not ask DNS, so they find no names", f"add dns to hosts in {_NSSWITCH}")
+            yield Finding(
+                PROBLEM, "programs do not use DNS, so names do not resolve", f"add dns to hosts in {_NSSWITCH}"
+            )
     text = ""
     try:
         text = Path(resolv_conf.HOST).read_text(errors="replace")
     except OSError as error:
-        yield Finding(NOTE, f"{resolv_conf.HOST} cannot be read ({error.strerror})", "name a DNS server in that file")
+        yield Finding(NOTE, f"{resolv_conf.HOST} cannot be read ({error.strerror})", "add a DNS server to that file")
     given = facts.settings.all("resolver") if facts.settings else []
     for family, address in [*map(resolv_conf.parse_server, given)] or resolv_conf.parse(text).servers:
         try:
@@ -94,7 +96,7 @@ def ports(facts: Facts) -> Iterator[Finding]:
             yield Finding(
                 PROBLEM if remembered or plan.is_for_a_cluster(wish) else NOTE,
                 f"a cluster needs {name} port {port} ({error.strerror})",
-                f"end what `ss -tulp sport = :{port}` shows, or choose another with --gossip-port",
+                f"stop what `ss -tulp sport = :{port}` shows, or choose another with --gossip-port",
             )
             return
     yield Finding(OK, f"port {port} is free for a cluster")
@@ -114,13 +116,13 @@ def _obstacle(member: Row, real: str | None) -> Finding | None:
     """`real`: the address and port of one of the member's services."""
     who, port = f"{member['name']} ({member['address']})", member["port"]
     if reason := _unreached(member["address"], port):
-        mend = f"see that its switch is up, and let TCP and UDP port {port} through"
+        mend = f"check that its switch is up, and open TCP and UDP port {port} in the firewall"
         return Finding(PROBLEM, f"{who} does not answer at TCP port {port} ({reason})", mend)
     if member["state"] != "alive":
-        mend = f"let UDP port {port} through both ways, and compare `appswitch key list`"
+        mend = f"open UDP port {port} in both directions, and compare `appswitch key list`"
         return Finding(PROBLEM, f"{who} answers by TCP, but counts as {member['state']}", mend)
     if real and (reason := _unreached(member["address"], port := int(real.rpartition(":")[2]))):
-        mend = "start its switch with --port-range LO-HI, and let those ports through, TCP and UDP"
+        mend = "start its switch with --port-range LO-HI, and open those ports in the firewall, for TCP and UDP"
         return Finding(PROBLEM, f"a service on {who} does not answer at TCP port {port} ({reason})", mend)
     return None
 

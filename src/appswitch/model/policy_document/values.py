@@ -26,7 +26,7 @@ def shown(value: object) -> str:
 
 def text(value: object) -> str:
     if not isinstance(value, str):
-        raise ValueError(f"a text in quotes belongs here, not {shown(value)}")
+        raise ValueError(f"expected a quoted string, not {shown(value)}")
     if len(value) > 400 or not value.strip().isprintable():
         raise ValueError(f"{shown(value)} has an invisible character, or more than 400 characters")
     return value.strip()
@@ -51,7 +51,8 @@ def name(value: object) -> str:
         return pattern[: len(check_name(re.sub(r"[*?]", "x", pattern)))]
     except Refusal:
         raise ValueError(
-            f'{shown(value)} is no name or pattern such as "web-*": addresses go under ip, ports under port{_SEVERAL}'
+            f'{shown(value)} is not a name or pattern such as "web-*": addresses go under ip, ports under '
+            f"port{_SEVERAL}"
         ) from None
 
 
@@ -59,12 +60,12 @@ def tag(value: object) -> tuple[str, str]:
     try:
         return check_tags([re.sub(" *= *", "=", text(value))])[0]
     except Refusal:
-        raise ValueError(f'{shown(value)} is no tag such as "tier=db" or "tier=*"{_SEVERAL}') from None
+        raise ValueError(f'{shown(value)} is not a tag such as "tier=db" or "tier=*"{_SEVERAL}') from None
 
 
 def host(value: object) -> str:
     if not _WORD.fullmatch(text(value)):
-        raise ValueError(f"{shown(value)} is no name of a host as `appswitch members` shows it{_SEVERAL}")
+        raise ValueError(f"{shown(value)} is not a host's name as `appswitch members` shows it{_SEVERAL}")
     return text(value).lower()
 
 
@@ -73,7 +74,7 @@ def user(value: object) -> str | int:
     if re.fullmatch("[0-9]{1,10}", word):
         return int(word)
     if type(value) is int or not _WORD.fullmatch(word):
-        raise ValueError(f"{shown(value)} is no name or number of a user{_SEVERAL}")
+        raise ValueError(f"{shown(value)} is not a user's name or number{_SEVERAL}")
     return word
 
 
@@ -83,7 +84,7 @@ def network(value: object) -> list[tuple[bytes, bytes]]:
     try:
         given = ipaddress.ip_interface(written)
     except ValueError:
-        raise ValueError(f'{shown(value)} is no address or network such as "10.1.0.0/16"{_SEVERAL}') from None
+        raise ValueError(f'{shown(value)} is not an address or network such as "10.1.0.0/16"{_SEVERAL}') from None
     if given.ip != given.network[0]:
         raise ValueError(f"{shown(value)} may mean {given.ip} or {given.network}: write one of these")
     first, last = (MAPPED * (given.version == 4) + given.network[end].packed for end in (0, -1))
@@ -96,7 +97,9 @@ def ports(value: object) -> tuple[int, int]:
     found = _PORTS.fullmatch(value.strip() if isinstance(value, str) else shown(value))
     first, last = (int(found[1]), int(found[2] or found[1])) if found else (0, 0)
     if not 1 <= first <= last <= 65535:
-        raise ValueError(f'{shown(value)} is no port from 1 to 65535 or range of them: write as in [80, "9000-9100"]')
+        raise ValueError(
+            f'{shown(value)} is not a port from 1 to 65535 or a range of ports: write as in [80, "9000-9100"]'
+        )
     return first, last
 
 

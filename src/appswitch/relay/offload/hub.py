@@ -60,7 +60,7 @@ class Hub:
             assert program.diag is not None
             there = fcntl.ioctl(program.diag.socket.fileno(), SIOCGSKNS)
         except OSError as error:
-            log.info("datagrams of %s all go by the relay: %s", program.name, error)
+            log.info("all datagrams of %s go through the relay: %s", program.name, error)
             self._opened(program, None)
             return
         self._jobs.put(lambda: self._make(program, bool(LINK[program.kind]), there))
@@ -90,7 +90,7 @@ class Hub:
             libc.call("unshare", _CLONE_NEWNET)
             self._here = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         except OSError as error:
-            log.info("datagrams go by the relay: %s", error)
+            log.info("datagrams go through the relay: %s", error)
         while True:
             self._jobs.get()()
 
@@ -101,7 +101,7 @@ class Hub:
                 raise OSError("there is no namespace for it")
             door = self._between(program.id, ethernet, there)
         except OSError as error:
-            log.info("datagrams of %s all go by the relay: %s", program.name, error)
+            log.info("all datagrams of %s go through the relay: %s", program.name, error)
         finally:
             os.close(there)
             self._done.put((program, door))

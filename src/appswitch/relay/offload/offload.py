@@ -47,7 +47,7 @@ class Offload:
             self._ways = Map("appswitch_udp", KEY.size, VALUE.size, _MOST)
             self._hub = Hub(poller, self._ways, self._opened)
         except OSError as error:
-            log.info("datagrams all go by the relay: %s", error)
+            log.info("all datagrams go through the relay: %s", error)
 
     def is_for(self, program: Program) -> bool:
         """Root's programs have namespaces of root's: an ordinary user could show another's as his own."""

@@ -54,7 +54,7 @@ class Status(TypedDict):
     gateway_connections: Annotated[dict[str, int], "Open TCP connections of its gateway: ingress, egress."]
     unserved: Annotated[list[dict[str, Any]], "Programs that have outlived their switch."]
     missing: Annotated[list[dict[str, Any]], "Features that this kernel lacks."]
-    fenced: Annotated[list[dict[str, Any]], "Programs that made a worker wait, and have their own."]
+    fenced: Annotated[list[dict[str, Any]], "Programs that stalled a worker, and now have their own."]
 
 
 class Program(TypedDict):
@@ -163,7 +163,7 @@ class Member(TypedDict):
     policy: Annotated[str | None, "The id of the policy in force there."]
     policy_error: Annotated[dict[str, str] | None, "The id of a policy that it cannot read or save, and why."]
     policy_cut: Annotated[dict[str, Any] | None, "What `--cut` of its policy did there: id, ended, unjudged."]
-    groups_only: Annotated[bool, "Its version knows no policy."]
+    groups_only: Annotated[bool, "Its version does not support policies."]
     gateway: Annotated[list[str], "Its roles: ingress, egress."]
 
 
@@ -206,7 +206,7 @@ class Resolution(TypedDict):
 class Key(TypedDict):
     """A key of the cluster."""
 
-    key: Annotated[str, "Its name, which is no secret."]
+    key: Annotated[str, "Its name, which is not secret."]
     primary: bool
     worn: Annotated[float | None, "From 0 to 1."]
     hosts: Annotated[int, "How many hosts have it."]
@@ -236,7 +236,7 @@ class Flow(TypedDict):
     client: str
     program: int | None
     client_host: Host
-    service: Annotated[str | None, "Null for an address outside, and for one that nobody has."]
+    service: Annotated[str | None, "Null for an outside address, and for one that no program has."]
     destination: str
     port: int
     protocol: str

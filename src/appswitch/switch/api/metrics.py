@@ -49,13 +49,13 @@ _GROUPS = (
     ("dns_queries", "DNS queries of programs.", "result", _prefixed("dns_", "answered cached forwarded failed")),
     (
         "header_rejections",
-        "Connections to real ports closed because of their header.",
+        "Incoming connections from other hosts closed because of their header.",
         "reason",
         _prefixed("header_", "missing timeout malformed forged misdirected stale replayed"),
     ),
     (
         "datagram_rejections",
-        "Datagrams of other hosts dropped.",
+        "Incoming datagrams from other hosts dropped.",
         "reason",
         _prefixed("udp_", "too_long malformed forged stale replayed misdirected"),
     ),
@@ -99,11 +99,9 @@ def _of_switch(status: Row) -> Iterator[Family]:
     yield _gauge("uptime_seconds", "Time since the switch came up.", status["uptime_s"])
     yield _gauge("workers", "Processes that answer trapped calls.", status["workers"])
     yield _gauge("programs", "Programs under the switch.", status["programs"])
-    yield _gauge("fenced_programs", "Programs that made a worker wait, and have their own.", len(status["fenced"]))
+    yield _gauge("fenced_programs", "Programs that stalled a worker, and now have their own.", len(status["fenced"]))
     yield _gauge("unserved_programs", "Programs that have outlived their switch.", len(status["unserved"]))
-    yield Family(
-        "restarts", "counter", "Processes of the switch that were started again.", [Sample({}, status["restarts"])]
-    )
+    yield Family("restarts", "counter", "Restarts of the switch's processes.", [Sample({}, status["restarts"])])
 
 
 def _of_policy(policy: Row) -> Iterator[Family]:
@@ -119,7 +117,11 @@ def _of_cluster(cluster: Row, members: list[Row]) -> Iterator[Family]:
     samples = [Sample({"state": state}, counts[state]) for state in _MEMBER_STATES]
     yield Family("cluster_members", "gauge", "Hosts of the cluster, as this one sees them.", samples)
     if cluster.get("key"):
-        yield _gauge("key_wear_ratio", "How much the cluster's key has sealed of what it may.", cluster["key"]["worn"])
+        yield _gauge(
+            "key_wear_ratio",
+            "Fraction of its encryption limit that the cluster's key has used.",
+            cluster["key"]["worn"],
+        )
 
 
 def _instances(instances: list[Row]) -> Family:

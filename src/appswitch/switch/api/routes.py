@@ -86,7 +86,10 @@ def _recorded(name: str, what: str, document: Any, *filters: Parameter, all_host
         *filters,
         _SECONDS,
         Parameter(
-            "limit", f"The newest so many. A list has {LIMIT} by default, or the most with seconds.", int, LIMIT_MOST
+            "limit",
+            f"The maximum number, newest kept. A list has {LIMIT} by default, or the most with seconds.",
+            int,
+            LIMIT_MOST,
         ),
         replace(_ALL_HOSTS, meaning=f"Ask all hosts of the cluster; {str(all_hosts).lower()} by default."),
     )
@@ -111,14 +114,14 @@ def _recorded(name: str, what: str, document: Any, *filters: Parameter, all_host
     )
 
 
-_SECONDS = Parameter("seconds", "Of the last so many seconds.", int, 10**9)
+_SECONDS = Parameter("seconds", "Only those of the last N seconds.", int, 10**9)
 _ALL_HOSTS = Parameter("all_hosts", "Ask all hosts of the cluster.", bool)
 ROUTES = (
-    Route("/v1/status", "status", "How the switch fares.", documents.Status, _asking("status", listings.status)),
+    Route("/v1/status", "status", "The switch's status.", documents.Status, _asking("status", listings.status)),
     Route("/v1/programs", "ps", "This host's programs.", list[documents.Program], _asking("ps", listings.programs)),
     Route("/v1/services", "services", "The instances on all hosts.", list[documents.Service], _asking("services")),
     Route("/v1/members", "members", "The hosts of the cluster.", list[documents.Member], _asking("members")),
-    Route("/v1/denials", "denials", "What policy refused.", list[documents.Denial], _asking("denials")),
+    Route("/v1/denials", "denials", "The connections that policy denied.", list[documents.Denial], _asking("denials")),
     Route(
         "/v1/connections",
         "ps --connections",
@@ -137,7 +140,7 @@ ROUTES = (
     Route(
         "/v1/inspect/{target}",
         "inspect TARGET",
-        "All that is known of one service or program.",
+        "The details of one service or program.",
         documents.Inspection,
         _asking("inspect", listings.inspection),
         (Parameter("target", "A name, virtual IP, program id, pid or instance."),),
@@ -145,7 +148,7 @@ ROUTES = (
     Route(
         "/v1/resolve/{target}",
         "resolve TARGET",
-        "What a connect would come to, and why.",
+        "What a connection would do, and why.",
         documents.Resolution,
         _asking("resolve", tags=[]),
         (
@@ -194,7 +197,7 @@ ROUTES = (
     ),
     *_recorded(
         "events",
-        "What came, went or changed",
+        "What was added, removed or changed",
         documents.Event,
         Parameter("name", "A name, or a pattern such as web-*."),
         Parameter("kind", "Of one of these kinds.", list[str], choices=KINDS, key="kinds"),
@@ -212,7 +215,7 @@ def find(path: str, query: str) -> tuple[Route, Arguments]:
             _check_names(route, list(given))
             given |= {name: [unquote(text)] for name, text in match.groupdict().items()}
             return route, {p.key or p.name: p.read(given[p.name]) for p in route.parameters if p.name in given}
-    raise Refused(HTTPStatus.NOT_FOUND, f"there is no path {path[:80]!r}: /openapi.json lists all")
+    raise Refused(HTTPStatus.NOT_FOUND, f"unknown path {path[:80]!r}: /openapi.json lists all")
 
 
 def _check_names(route: Route, names: list[str]) -> None:
@@ -220,4 +223,4 @@ def _check_names(route: Route, names: list[str]) -> None:
     for name in names:
         if name not in known:
             takes = ", ".join(known) or "none"
-            raise Refused(HTTPStatus.BAD_REQUEST, f"there is no parameter {name[:80]!r}: {route.path} takes {takes}")
+            raise Refused(HTTPStatus.BAD_REQUEST, f"unknown parameter {name[:80]!r}: {route.path} takes {takes}")

@@ -22,7 +22,7 @@ def follow(ask: Callable[[wire.Message], Any], question: wire.Message) -> Iterat
         told: list[str] = []
         while True:
             gaps = [sentence for sentence in found["warnings"] if sentence not in told]
-            gaps += [f"{found['lost']} {operation} came too fast and were lost"] if found["lost"] else []
+            gaps += [f"{found['lost']} {operation} arrived too fast and were lost"] if found["lost"] else []
             told = found["warnings"]
             yield [*({"warning": sentence} for sentence in gaps), *found[operation]]
             time.sleep(_EVERY)

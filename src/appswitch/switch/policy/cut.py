@@ -87,7 +87,7 @@ class _Sweep:
         for end in (ends[cookie] for cookie in missed if not ends[cookie].closed):
             allowed, doubt = self._judge(end, existing[end.cookie])
             if not allowed:
-                self._report(end, doubt or "it is forbidden, but its socket is out of the switch's reach")
+                self._report(end, doubt or "it is denied, but its socket is out of the switch's reach")
 
     def result(self) -> CutResult:
         lines = sorted(line for key, line in self._doubts.items() if key not in self._settled)
@@ -152,7 +152,7 @@ class _Sweep:
                 try:
                     cut_sockets.end(sock, discard=queued)
                 except OSError as error:
-                    self._report(end, f"it is forbidden, but could not be ended ({error.strerror})")
+                    self._report(end, f"it is denied, but could not be closed ({error.strerror})")
                     return
                 self._ended.add(self._connection(end))
         self._settled.add(self._connection(end))
@@ -172,7 +172,7 @@ class _Sweep:
             found = {each for peer in peers for each in self._outcomes(own, peer, port, serving=end.server)}
             if len(found) == 1:
                 return found.pop(), ""
-        return None, max(peer.doubt for peer in peers) or "allowed and forbidden programs share the other address"
+        return None, max(peer.doubt for peer in peers) or "allowed and denied programs share the other address"
 
     def _connection(self, end: End) -> Key | int:
         return end.cookie if end.kind in OF_HOST else self._peers.key(end)

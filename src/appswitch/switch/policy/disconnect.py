@@ -34,7 +34,7 @@ def cut(view: View, removed: Collection[bytes]) -> None:
                 cut_sockets.end(sock, discard=False)
                 count += 1
     if count:
-        log.info("%s has left a network: %d connections were ended", view.entries[0].identity.label, count)
+        log.info("%s has left a network: %d connections were closed", view.entries[0].identity.label, count)
 
 
 def _is_lost(table: Table, own: Identity, end: End, removed: Collection[bytes]) -> bool:

@@ -32,7 +32,7 @@ def answer(store: Store, uid: int, message: wire.Message) -> Any:
         case {"action": "apply", "text": str(packed), "after": str() | None as after, "cut": bool(cut), "note": str()}:
             lenient = message.get("allow_unknown_keys") is True
             return _apply(store, uid, packed, after, cut, message["note"][:_NOTE_MOST], lenient)
-    raise SwitchError("the request is not as this switch knows it: use `appswitch` of the same version")
+    raise SwitchError("the request is malformed: use `appswitch` of the same version")
 
 
 def _apply(store: Store, uid: int, packed: str, after: str | None, cut: bool, note: str, lenient: bool) -> Row:
@@ -45,7 +45,7 @@ def _apply(store: Store, uid: int, packed: str, after: str | None, cut: bool, no
         done = store.apply(text, after=after, cutting=cut, user=user, note=note, allow_unknown_keys=lenient)
     except OSError as error:
         where = f"{store.path} and {store.view.run_dir}"
-        raise SwitchError(f"cannot save the policy ({error.strerror}): see that {where} can be written") from None
+        raise SwitchError(f"cannot save the policy ({error.strerror}): check that {where} can be written") from None
     unjudged = [{"host": store.table.policy.access().host, "text": line} for line in done.unjudged]
     return {"version": number_of(done.id), "id": done.id, "cut": done.ended, "unjudged": unjudged}
 

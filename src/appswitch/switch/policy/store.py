@@ -178,7 +178,7 @@ class Store:
 
     def _cut(self, id_: str) -> CutReport:
         result = cut.cut(self.view, self.table)
-        log.info("connections that the policy forbids, and that were cut: %d", result.ended)
+        log.info("connections that the policy denies, and that were cut: %d", result.ended)
         for line in result.unjudged:
             log.warning("--cut: %s", line)
         return CutReport(id_, *result)

@@ -55,7 +55,7 @@ class Gateways:
             problem = "UDP is not published on loopback: give --gateway another address"
         served = [at for at in opened if publication.instances([wanted], [row], self._own, v4=":" not in at)]
         if not problem and not served:
-            problem = f"no client of the gateway's can reach {show(row.bound, row.port)}"
+            problem = f"no client of the gateway can reach {show(row.bound, row.port)}"
         return _row(gateway.host, wanted, [] if problem else served, problem)
 
 

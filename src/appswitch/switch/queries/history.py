@@ -51,7 +51,7 @@ def flows(view: View, table: Table, message: Row) -> Row:
     def part(request: Row) -> Row:
         found = _part("flows", flow_files.read(view.run_dir.table, _seen(request), layouts), select, request)
         if not flow_files.is_complete(view.run_dir.table):
-            found["warnings"].append(f"some flows are not recorded, for {view.run_dir} had no room")
+            found["warnings"].append(f"some flows are not recorded, because {view.run_dir} was full")
         return found
 
     return _merged("flows", view, table, message, part)
@@ -133,7 +133,7 @@ def _cursor(message: Row) -> Row:
     try:
         return dict(json.loads(base64.urlsafe_b64decode(text + "=="))) if text else {}
     except (ValueError, TypeError, RecursionError):
-        raise SwitchError("this is no cursor: give the one of the last answer, or none") from None
+        raise SwitchError("invalid cursor: give the one from the last response, or none") from None
 
 
 def _seen(message: Row) -> dict[str, int]:

@@ -32,5 +32,5 @@ def gather(
         try:
             take(host, part)
         except (LookupError, TypeError, ValueError, OverflowError, OSError, SwitchError):
-            found["problems"][host] = "its answer is not understood"
-    return [f"host {host} is left out: {problem}" for host, problem in sorted(found["problems"].items())]
+            found["problems"][host] = "its response is malformed"
+    return [f"host {host} is omitted: {problem}" for host, problem in sorted(found["problems"].items())]

@@ -38,14 +38,14 @@ def problems(view: View, table: Table, rows: list[Service], status: Row) -> list
             "services",
         ),
         *_some(
-            "programs whose published ports lead nowhere",
+            "programs that do not listen on their published ports",
             (one.identity.label for one in view.entries if published_ports.problem(one, rows, time.time())),
             "ps",
         ),
         *_some("ports that the gateway cannot open", (status["gateway"] or {}).get("problems", ()), "services"),
     ]
     if states.DRAIN in table.marks.of(states.HOST):
-        found.append("this host is drained: `appswitch undrain --host .` ends that")
+        found.append("this host is drained: to undo that, run `appswitch undrain --host .`")
     if view.cluster and not view.cluster["address"]:
         found.append("this host has no address by which others could reach it: see `appswitch logs`")
     if faults := status["counters"]["faults"]:

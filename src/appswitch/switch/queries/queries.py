@@ -159,7 +159,7 @@ def inspect(view: View, table: Table, message: dict[str, Any]) -> Row:
     """What all the listings tell of one thing."""
     target = message.get("target")
     if not isinstance(target, str):
-        raise SwitchError("the request is not as this switch knows it: use `appswitch` of the same version")
+        raise SwitchError("the request is malformed: use `appswitch` of the same version")
     entries, rows = inspection.select(target, view.entries, services(view, table), table, view.host)
     chosen = replace(view, entries=entries)
     # Connections of all, for over TCP both ends are in the network of the client.

@@ -44,7 +44,7 @@ def resolution(view: View, table: Table, live: list[Service], message: dict[str,
     name, vip, port = _target(table, view.entries, message.get("target"), client, entry)
     ports = [port] if port else sorted({row.port for row in table.under(vip) if row.proto == TCP})
     if name is None and not ports:
-        raise SwitchError(f"nobody serves {unpack(vip)} here: give a port too, to see where a connect would go")
+        raise SwitchError(f"no service has the address {unpack(vip)}: add a port to see where a connection would go")
     cookies = {row.cookie for row in live}
     return {
         "name": name or ", ".join(table.names_of(behind(vip)) or ()) or None,
@@ -62,8 +62,8 @@ def resolution(view: View, table: Table, live: list[Service], message: dict[str,
 def unknown(what: str, names: Iterable[str]) -> SwitchError:
     """Nobody has that name; perhaps another was meant."""
     near = difflib.get_close_matches(what, sorted(set(names)), 1)
-    meant = f"did you mean {near[0]!r}?" if near else "`appswitch services` and `appswitch ps` show what there is"
-    return SwitchError(f"nobody has the name {what!r}: {meant}")
+    meant = f"did you mean {near[0]!r}?" if near else "`appswitch services` and `appswitch ps` list the known names"
+    return SwitchError(f"unknown name {what!r}: {meant}")
 
 
 def known_names(table: Table, entries: Iterable[Entry]) -> set[str]:
@@ -77,7 +77,7 @@ def _target(
 ) -> tuple[str | None, bytes, int]:
     """(name, virtual IP, port or 0) of NAME[:PORT], ADDRESS[:PORT] or [ADDRESS]:PORT."""
     if not isinstance(text, str):
-        raise SwitchError("the request is not as this switch knows it: use `appswitch` of the same version")
+        raise SwitchError("the request is malformed: use `appswitch` of the same version")
     try:
         return None, pack(text), 0
     except ValueError:
@@ -179,7 +179,11 @@ def _at(
     if isinstance(decision, Deny):
         return found | {"decision": "denied", "rule": decision.rule, "line": decision.line or None, "error": "EACCES"}
     if isinstance(decision, Refuse):
-        why = "its instances are drained" if rows and not balance.usable(rows) else "nothing listens there for it"
+        why = (
+            "its instances are drained"
+            if rows and not balance.usable(rows)
+            else ("nothing that it can reach listens there")
+        )
         return found | {"decision": "refused", "rule": why, "error": "ECONNREFUSED"}
     if isinstance(decision, Routed) and container is not None:
         rule = f"{decision.service}, if its engine's network lets it through ({decision.verdict.rule})"
@@ -193,9 +197,9 @@ def _at(
         rule = f"{outcome.service}, and {outcome.rule}" + " denies it" * bool(outcome.line)
         return found | {"decision": "denied", "rule": rule, "line": outcome.line or None, "error": "EACCES"}
     if isinstance(outcome, Nobody):
-        return found | {"decision": "refused", "rule": "nobody has this virtual IP", "error": "EHOSTUNREACH"}
+        return found | {"decision": "refused", "rule": "no program has this virtual IP", "error": "EHOSTUNREACH"}
     by_gateway = way == options.GATEWAY and not engine
-    rule = f"not an address of AppSwitch's: {'by an egress gateway' if by_gateway else 'straight to the network'}"
+    rule = f"not an AppSwitch address: {'by an egress gateway' if by_gateway else 'straight to the network'}"
     rule += f", as {verdict.rule} allows" if verdict.line else ""
     return found | {"decision": "outside", "rule": rule, "line": verdict.line or None, "audit": verdict.audit}
 

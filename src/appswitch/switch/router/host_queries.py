@@ -47,7 +47,7 @@ class HostQueries:
         if member is None or not member.reachable:
             return _unreached("it has failed or left: see `appswitch members`")
         if not queries.understood(member.meta):
-            return _refusal("its version answers no other host: run the command there, or upgrade it")
+            return _refusal("its version does not answer other hosts: run the command there, or upgrade it")
         question = json.dumps({"host": member.name, "uid": uid, "request": request}).encode()
         try:
             async with (
@@ -68,7 +68,7 @@ class HostQueries:
                     if request.get("op") not in other_hosts.OPERATIONS:
                         reason = "it does not do this for another host: run the command there"
                     elif uid is not None and not await asyncio.to_thread(admits, self._run_dir.control, uid):
-                        reason = f"its switch does not admit user {uid}"
+                        reason = f"its switch denies access to user {uid}"
                     else:
                         return await self._pass_on(request | {other_hosts.ON_BEHALF: uid, "all_hosts": False})
                 case _:
@@ -76,7 +76,7 @@ class HostQueries:
         except wire.Malformed as error:
             reason = str(error)
         except (OSError, EOFError):
-            return json.dumps(_unreached("its switch is starting or ending: try again")).encode()
+            return json.dumps(_unreached("its switch is starting or stopping: try again")).encode()
         return json.dumps(_refusal(reason)).encode()
 
     async def _pass_on(self, request: wire.Message) -> bytes:

@@ -49,18 +49,17 @@ async def join(node: Node, seeds: list[tuple[str, int]], name: str) -> bool:
             f"the name {name} is taken by the host at {taken.address}: choose another with --node-name"
         ) from None
     except TooLarge as refused:
-        raise Failure(f"this host cannot be a member: {refused.reason}") from None
+        raise Failure(f"this host cannot join: {refused.reason}") from None
     except GossipRefused as refused:
         raise Failure(
-            f"the cluster would not take this host: {refused.reason}; "
-            "have a new token printed there by `appswitch token`"
+            f"the cluster rejected this host: {refused.reason}; print a new token there with `appswitch token`"
         ) from None
     except TimeoutError:
         answered = not is_alone(node)  # a silent seed outlasts the timeout, even if the others have answered
     if not answered:
         raise Unreachable(
-            f"no member of the cluster can be reached at {where}: see that a switch of it is up there, and that "
-            "TCP and UDP to that port are let through"
+            f"no member of the cluster can be reached at {where}: check that a switch is up there, and that the "
+            "firewall allows TCP and UDP to that port"
         )
     return True
 
@@ -83,7 +82,7 @@ async def reconnect(node: Node, seeds: list[tuple[str, int]], attempted: Callabl
                 await node.join(seeds)
         except (GossipRefused, TimeoutError) as error:
             if is_alone(node):
-                log.warning("the cluster does not take us back: %s", str(error) or "no member answers")
+                log.warning("cannot rejoin the cluster: %s", str(error) or "no member answers")
         attempted()
         await asyncio.sleep(interval)
         interval = RETRY_INTERVAL if is_alone(node) else min(2 * interval, MAX_RETRY_INTERVAL)

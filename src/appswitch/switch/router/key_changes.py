@@ -69,7 +69,7 @@ class KeyChanges:
             primary = self.ring.primary
             if not force:
                 late = self._without(lambda ring: ring.primary == primary)
-                self._must_have(f"do not seal with key {primary} yet, and could not come back", late)
+                self._must_have(f"do not encrypt with key {primary} yet, and could not rejoin", late)
             self._set(changed)
         wanted = self.ring
 
@@ -100,7 +100,7 @@ class KeyChanges:
         if late:
             names = ", ".join(f"{member.name} ({_STATES[member.state]})" for member in late[:5])
             more = f" and {len(late) - 5} more" if len(late) > 5 else ""
-            raise KeyRefused(f"hosts {what}: {names}{more}; have them back first, or leave them out with --force")
+            raise KeyRefused(f"hosts {what}: {names}{more}; bring them back first, or skip them with --force")
 
     def rows(self) -> list[dict[str, Any]]:
         """Each key: its name, whether it is the primary, how worn, how many hosts have it, and which of them do not."""

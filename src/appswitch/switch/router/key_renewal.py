@@ -78,13 +78,13 @@ class KeyRenewal:
         worn = self._key_changes.ring.primary
         try:
             if self._apart():
-                raise KeyRefused("no other host of the cluster is there")
+                raise KeyRefused("no other host of the cluster is up")
             await self._key_changes.renew()
-            log.info("key %s has sealed enough; another does so from now on", worn)
+            log.info("key %s has reached its usage limit, and was rotated", worn)
         except KeyRefused as error:
             log.warning(
-                "key %s has sealed %d %% of the packets that it may, and no other could take its place (%s): see to "
-                "that, or change the key with `appswitch key add`, then `appswitch key use`",
+                "key %s has used %d %% of its encryption limit, and could not be rotated (%s): fix that, or "
+                "rotate it with `appswitch key add`, then `appswitch key use`",
                 worn,
                 100 * self._wear.of(worn) // LIMIT,
                 error,

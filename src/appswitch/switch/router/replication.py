@@ -172,7 +172,7 @@ class Replication:
 
     def _malformed(self, error: Exception) -> None:
         self._refuse()
-        log.warning("what a member told is refused: %s", error)
+        log.warning("rejected a member's update: %s", error)
 
     def spread(self, broadcasts: list[bytes], *, relay: bool = False) -> None:
         """Have all members know this."""

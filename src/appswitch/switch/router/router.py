@@ -165,12 +165,12 @@ class Router:
         self._replication.begin()
         self._start(self._gate.run())
         async with contextlib.AsyncExitStack() as undo:
-            with listening(address[1], "another switch of this host perhaps: choose one with --gossip-port"):
+            with listening(address[1], "perhaps another switch on this host: choose one with --gossip-port"):
                 await self._node.start()
             undo.push_async_callback(self._node.close)
             await self._host_queries.open(self._node)
             if self._serf is not None:
-                with listening(self._serf.port, "an agent of this host perhaps: choose one with --serf-port"):
+                with listening(self._serf.port, "perhaps a Serf agent on this host: choose one with --serf-port"):
                     await self._serf.start(address[0], where.any)
                 undo.push_async_callback(self._serf.close)
             if self._must_join:
@@ -270,7 +270,7 @@ class Router:
             await work
         except Exception:
             self._counters.add("faults")
-            log.exception("error in the router; it goes on")
+            log.exception("error in the router; continuing")
 
     # the supervisor --------------------------------------------------------------------------------------
 
@@ -278,7 +278,7 @@ class Router:
         try:
             codec.send(self._control, message)
         except OSError as error:
-            log.error("the supervisor does not hear: %s", error)
+            log.error("cannot reach the supervisor: %s", error)
 
     def _told_node(self) -> None:
         here = self._own_address.here
@@ -332,7 +332,7 @@ class Router:
 
     def _use(self, ring: Ring) -> None:
         """Go by these keys: the gossip at once, the workers by way of the supervisor, which keeps them, too."""
-        log.info("the cluster's keys: %s; the first seals", ", ".join(ring.names))
+        log.info("the cluster's keys: %s; the first is primary", ", ".join(ring.names))
         events.add(self._run_dir.table, of_keys(self._key_names, ring.names))
         self._key_names = ring.names
         self._node.set_keys(_gossip_keys(ring))

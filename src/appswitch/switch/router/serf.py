@@ -95,7 +95,8 @@ class SerfMember:
         await self._node.start()
         if not self._settings.keys:
             log.warning(
-                "port %d is open to Serf's members, neither encrypted nor authenticated: whoever reaches it gets in",
+                "port %d is open to Serf's members, neither encrypted nor authenticated: anyone who reaches it "
+                "can join",
                 self.port,
             )
 
@@ -136,7 +137,7 @@ class SerfMember:
 
     async def _join(self, seed: Address) -> bool:
         """Whether it answered."""
-        reason = "nobody answers there: see that TCP and UDP to that port are let through"
+        reason = "no answer: check that the firewall allows TCP and UDP to that port"
         try:
             async with asyncio.timeout(_JOIN):
                 if await self._node.join([seed]):
@@ -149,7 +150,7 @@ class SerfMember:
             reason = refused.reason
         except TimeoutError:
             pass
-        told = f"Serf's cluster cannot be joined by way of {seed[0]}:{seed[1]}; tried again: {reason}"
+        told = f"cannot join the Serf cluster through {seed[0]}:{seed[1]}; retrying: {reason}"
         log.log(logging.WARNING if told != self._told else logging.DEBUG, told)
         self._told = told
         return False

@@ -49,7 +49,7 @@ class ApiSockets:
         if client.uid not in (0, os.geteuid()):
             raise SwitchError("only the switch's owner and root can open a port for its metrics")
         if (address := listen_address.usual(str(message.get("address")))) is None:
-            raise SwitchError("the request is not as this switch knows it: use `appswitch` of the same version")
+            raise SwitchError("the request is malformed: use `appswitch` of the same version")
         if _METRICS not in self._keeper.kept:
             self.bind_metrics(address)
             if self._pid:
@@ -57,7 +57,7 @@ class ApiSockets:
             else:
                 self._watch()
         elif (there := self._keeper.kept[_METRICS].document["address"]) != address:
-            raise SwitchError(f"the switch serves its metrics at {there}: take it down to choose another address")
+            raise SwitchError(f"the switch serves its metrics at {there}: stop it to choose another address")
         self._control.reply(client, {"ok": True})
 
     def open(self) -> None:
@@ -66,7 +66,7 @@ class ApiSockets:
             try:
                 self._keeper.put(_API, {}, [self._listen().detach()])
             except (OSError, SwitchError) as error:
-                log.error("the switch goes on without its API: %s", error)
+                log.error("the switch continues without its API: %s", error)
         self._watch()
 
     def processes(self) -> list[tuple[str, int]]:
@@ -111,7 +111,7 @@ class ApiSockets:
     def _on_exit(self, status: Exit) -> None:
         self._pid = 0
         if status.code not in (0, -signal.SIGTERM):
-            log.error("the API %s; its next client starts it again", status)
+            log.error("the API %s; its next client restarts it", status)
             self._drop_waiting()
         self._watch()
 

@@ -128,23 +128,23 @@ class Children:
         """Have another take its place as soon as it is between two calls; not too often, for calls wait meanwhile."""
         now = time.monotonic()
         if child.control is not None and now - child.renewed_at >= _RENEW_EVERY:
-            log.info("%s gives the memory of closed connections back: another takes its place", child.role)
+            log.info("%s is being replaced to release the memory of closed connections", child.role)
             child.renewed, child.renewed_at = True, now
             child.orphan()
 
     def replace(self, child: Child) -> None:
         """Its place is free though it has not ended: it was killed, and will end when the kernel lets it."""
         pid = child.pid
-        self._forks.watch(child.pidfd, lambda _: log.info("process %d, which could not be killed, has ended", pid))
+        self._forks.watch(child.pidfd, lambda _: log.info("process %d, which could not be killed, has exited", pid))
         self._loop.close_later(child.vacate())
         self._keeper.drop(f"child/{child.role}")
-        self._fill_again(child, "does not end")
+        self._fill_again(child, "does not exit")
 
     def _fill_again(self, child: Child, words: str) -> None:
         if not self._ended(child):
             return
         self._keeper.count_restart()
-        log.error("%s %s; it is started again", child.role, words)
+        log.error("%s %s; restarting it", child.role, words)
         delay = child.deaths.pause()
         if delay:
             self._restarts[child].start(delay)

@@ -39,10 +39,10 @@ OPERATIONS = frozenset({"join", "leave", "token", "key"})
 _FLAGS = {"name": "--node-name", "interface": "--node-interface"} | {
     key: f"--{key.replace('_', '-')}" for key in ("advertise", "port_range", "gossip_port", "timings", "serf")
 }
-_OTHER_VERSION = "the request is not as this switch knows it: use `appswitch` of the same version"
+_OTHER_VERSION = "the request is malformed: use `appswitch` of the same version"
 _NOT_IN_A_CLUSTER = (
-    "this switch is in no cluster: begin one with `appswitch up --node-interface eth0`, or with the address at which "
-    "other hosts reach this one"
+    "this switch is not in a cluster: create one with `appswitch up --node-interface eth0`, or with the address "
+    "at which other hosts reach this one"
 )
 
 
@@ -150,7 +150,7 @@ class Cluster:
             self._control.drop(client)
             return
         if self.pending or self._leaving:
-            raise SwitchError("the switch is joining or leaving a cluster just now: try again in a moment")
+            raise SwitchError("the switch is joining or leaving a cluster: try again in a moment")
         if operation == "key":
             self._asked[self._ask_about_keys(message)] = client
         else:
@@ -173,11 +173,11 @@ class Cluster:
             return
         settings = membership.resolve(wish, self.membership, lambda: "")
         if settings.label != self.membership.label:
-            raise SwitchError("this switch is in another cluster: take it out of that first, with `appswitch leave`")
+            raise SwitchError("this switch is in another cluster: run `appswitch leave` first")
         if settings.ring != self.membership.ring:
             raise SwitchError(
-                "the token's key is none that this switch has: if the cluster's key was changed meanwhile, take the "
-                "switch out with `appswitch leave`, then join again"
+                "this switch does not have the token's key: if the cluster's key was rotated, run `appswitch "
+                "leave`, then join again"
             )
         if replace(settings, seeds=()) != replace(self.membership, seeds=()):
             flags = [flag for key, flag in _FLAGS.items() if getattr(settings, key) != getattr(self.membership, key)]
@@ -193,8 +193,8 @@ class Cluster:
     def _leave(self) -> None:
         if self.membership is None:
             if membership.forget(self._file.path):
-                raise SwitchError("this switch is in no cluster; the one that it was in before is forgotten")
-            raise SwitchError("this switch is in no cluster")
+                raise SwitchError("this switch is not in a cluster; its saved membership was removed")
+            raise SwitchError("this switch is not in a cluster")
         membership.forget(self._file.path)
         self._begin_leaving(None)
 
@@ -214,7 +214,7 @@ class Cluster:
         if self.membership is None:
             raise SwitchError(_NOT_IN_A_CLUSTER)
         if not self._node.address:
-            raise SwitchError("this host has no address at which others reach it just now: see to its network")
+            raise SwitchError("this host currently has no address at which others can reach it: check its network")
         return self.membership.token((self._node.address, self.membership.gossip_port), self._join_seeds)
 
     def _ask_about_keys(self, message: wire.Message) -> int:
@@ -222,7 +222,7 @@ class Cluster:
         if self.membership is None or not self._node.host:
             raise SwitchError(_NOT_IN_A_CLUSTER)
         if not self.router.alive:
-            raise SwitchError("the router is being started again: try again in a moment")
+            raise SwitchError("the router is restarting: try again in a moment")
         action, key = message.get("action"), message.get("key")
         if action not in ("list", "add", "use", "remove") or not isinstance(key, str | None):
             raise SwitchError(_OTHER_VERSION)
@@ -340,11 +340,11 @@ class Cluster:
     def ended(self) -> bool:
         """The router has ended; whether it is to be started again."""
         for number in list(self._asked):
-            self._answer(number, {"ok": False, "error": "the router ended: see the switch's log, and try again"})
+            self._answer(number, {"ok": False, "error": "the router exited: see the switch's log, and try again"})
         if self._leaving:
             self._left()
         elif self.pending and self._must_join:
-            self._fail("the router ended: see the switch's log")
+            self._fail("the router exited: see the switch's log")
         return self.on
 
     def _retry_save(self) -> None:
@@ -385,7 +385,7 @@ class Cluster:
             table.close()
         self._node = Node()
         self._tell_workers()
-        log.info("this switch is in no cluster any more")
+        log.info("this switch has left its cluster")
         self._settle(self.failure)
 
     def _put(self) -> None:

@@ -23,7 +23,7 @@ def serve_runtime(context: Context, sandboxes: Sandboxes, client: Client, messag
         context.control.reply(client, {"ok": True})
         return
     if message.get("version") != container_runtime.VERSION:
-        raise SwitchError("the runtime is of another version than the switch: run `appswitch container install` again")
+        raise SwitchError("the runtime's version differs from the switch's: run `appswitch container install` again")
     init.seccomp_filter()  # built once, here
     entries = [
         entry for entry in context.registry.attached() if entry.container and not published_ports.has_ended(entry)
@@ -46,7 +46,7 @@ def registered(client: Client, message: wire.Message) -> tuple[int, Container | 
         case {"pid": int(pid), "container": [str(), str(), str(), list() | None, list(), *_] as fields}:
             with suppress(TypeError):
                 return pid, Container.of(fields)
-    raise SwitchError("the request's container is not as this switch knows it: start it through its engine")
+    raise SwitchError("the request's container is malformed: start it through its engine")
 
 
 def _check_root(client: Client) -> None:

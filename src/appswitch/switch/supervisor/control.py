@@ -52,7 +52,7 @@ def listen(path: str, mode: int, gid: int | None) -> socket.socket:
         listener.listen(128)
     except OSError as error:
         listener.close()
-        raise SwitchError(f"cannot make the control socket {path}: {error.strerror or error}") from None
+        raise SwitchError(f"cannot create the control socket {path}: {error.strerror or error}") from None
     return listener
 
 
@@ -175,8 +175,8 @@ class Control:
         except (BlockingIOError, InterruptedError):
             return
         except wire.Malformed as error:
-            log.warning("a client of user %d sent what is no request: %s", client.uid, error)
-            self.refuse(client, f"this is no request that the switch knows ({error}): use `appswitch`")
+            log.warning("a client of user %d sent a malformed request: %s", client.uid, error)
+            self.refuse(client, f"the request is malformed ({error}): use `appswitch`")
             return
         except OSError:
             self.drop(client)

@@ -41,7 +41,7 @@ _SOCKETS = {
 
 def sort(message: wire.Message, fds: list[int]) -> dict[str, list[int]]:
     """The descriptors by kind; SwitchError unless they are as many and of the kinds that their client says."""
-    wrong = SwitchError("the program's descriptors are not as the switch knows them: use the same version of both")
+    wrong = SwitchError("the program's descriptors are malformed: use the same version of both")
     counts = message.get("fds")
     if not isinstance(counts, dict):
         raise wrong
@@ -96,7 +96,7 @@ def device_kind(message: wire.Message) -> str:
     found: Any = message.get("device")
     kind = found.get("kind") if isinstance(found, dict) else None
     if kind not in device.LINK:
-        raise SwitchError("the program's device is of no kind that this switch knows: use the same version of both")
+        raise SwitchError("the program's device is of an unknown kind: use the same version of both")
     return str(kind)
 
 

@@ -54,7 +54,7 @@ class DeviceCloser:
             try:
                 self._forks.spawn("appswitch-end", partial(_close_later, wait, fds), [wait, *fds])
             except OSError as error:
-                log.error("no process can be had to close %d devices: %s", len(fds), error)
+                log.error("cannot start a process to close %d devices: %s", len(fds), error)
                 self.add(fds)
                 return
             for fd in fds:

@@ -55,7 +55,7 @@ class Draining:
         except Refusal as refusal:
             raise SwitchError(str(refusal)) from None
         except OSError as error:
-            raise SwitchError(f"the switch cannot write it down ({error}): make room in {context.run_dir}") from None
+            raise SwitchError(f"the switch cannot record it ({error}): free space in {context.run_dir}") from None
         if request.of_host:
             self._save_host()
         if any(row["waiting"] and row["program"] not in self._attended for row in result):

@@ -59,12 +59,12 @@ class Isolation:
         """
         entry = self._registry.entries.get(number)
         if entry is None or not entry.attached:
-            log.error("%s is held up: ended", child.role)
+            log.error("%s is stalled, and was killed", child.role)
             return None
         who = entry.identity
         log.error(
-            "%s is held up by program %d (%s, pid %d, user %d): %s. Others' calls go on with another worker; this "
-            "program gets one of its own",
+            "%s is stalled by program %d (%s, pid %d, user %d): %s. Other programs continue with a new worker; "
+"this program gets its own",
             child.role, number, who.label, entry.pid, who.uid, how,
         )  # fmt: skip
         self._strikes.add(who.uid, time.monotonic())

@@ -147,7 +147,7 @@ class KeeperLink:
 
     def _on_death(self, line: Line, status: Exit) -> None:
         self._hear(line)  # what it said last
-        log.error("the keeper %s; it is started again", status)
+        log.error("the keeper %s; restarting it", status)
         self._loop.close_later([line.sock.detach()])
         self._line = None
         if self._replacing:

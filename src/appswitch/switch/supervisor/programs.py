@@ -91,7 +91,7 @@ class Programs:
 
     def register(self, client: Client, message: wire.Message) -> None:
         if client.entry is not None:
-            raise SwitchError("this connection has an identity already: use `appswitch run` of the same version")
+            raise SwitchError("this connection already has an identity: use `appswitch run` of the same version")
         try:
             request = check_request(message)
             uid = self._user(request, client)
@@ -133,8 +133,8 @@ class Programs:
         uid = client.uid if request.user is None else request.user
         if self._uid not in (0, uid):
             raise SwitchError(
-                f"the switch in {self._run_dir} runs as user {self._uid}, who may not serve a program of user "
-                f"{uid}: run the program as that user, or under a switch of root's or your own"
+                f"the switch in {self._run_dir} runs as user {self._uid}, who cannot serve a program of user "
+                f"{uid}: run the program as that user, or under root's switch or your own"
             )
         return uid
 
@@ -183,7 +183,7 @@ class Programs:
         if fenced is None:
             entry.worker = self._idlest_worker()
         else:
-            entry.worker, entry.fenced = fenced, "its user's programs have held workers up"
+            entry.worker, entry.fenced = fenced, "its user's programs have stalled workers"
         entry.attached = client.busy = True
         listener = entry.listener
         self._keep(entry)
@@ -200,16 +200,16 @@ class Programs:
             # Without events: what is left is EPOLLHUP, when the last process under the filter has ended.
             self._loop.watch(listener, 0, partial(self._on_listener, entry))
         except OSError as error:
-            log.error("program %d could not be entered: %s", entry.number, error)
+            log.error("program %d could not be registered: %s", entry.number, error)
             self._end([entry])
             raise SwitchError(
-                f"the switch cannot write the program down ({error.strerror or error}): make room in {self._run_dir}, "
-                "then try again"
+                f"the switch cannot record the program ({error.strerror or error}): free space in "
+                f"{self._run_dir}, then try again"
             ) from None
         except Exception as error:
-            log.exception("program %d could not be entered", entry.number)
+            log.exception("program %d could not be registered", entry.number)
             self._end([entry])
-            raise SwitchError(f"the switch cannot take the program in ({error}): see {self._run_dir.log}") from None
+            raise SwitchError(f"the switch cannot register the program ({error}): see {self._run_dir.log}") from None
         shared = len(self._registry.sharing(entry.identity.vip)) > 1
         self.starting.wait(entry.number, client, shared=shared)
         self._introduce_to_relay(entry)
@@ -288,7 +288,7 @@ class Programs:
         self._isolation.left(entry)
         if (client := self.starting.forget(entry.number)) is not None:
             self._control.drop(client)
-        log.debug("program %d (%s) has ended", entry.number, entry.identity.label)
+        log.debug("program %d (%s) has exited", entry.number, entry.identity.label)
         self._unstruck.append(entry)
 
     def _strike_out(self) -> None:
@@ -303,7 +303,9 @@ class Programs:
                     table.set_claims(entry.identity.vip, self._registry.claims(entry.identity.vip))
                     self.sandboxes.enter(table, entry)
                 except OSError as error:
-                    log.error("the rows of program %d, which has ended, stay for a while: %s", entry.number, error)
+                    log.error(
+                        "the rows of program %d, which has exited, cannot be removed yet: %s", entry.number, error
+                    )
                     self._unstruck.append(entry)
         finally:
             table.close()

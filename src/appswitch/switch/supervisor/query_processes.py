@@ -98,7 +98,7 @@ def _reply(view: View, message: wire.Message, answer: Answer) -> bytes:
     except SwitchError as error:
         return wire.encode({"ok": False, "error": str(error)})
     except wire.Malformed as error:
-        return wire.encode({"ok": False, "error": f"the switch has too much to tell: {error}"})
+        return wire.encode({"ok": False, "error": f"the response is too large: {error}"})
     except Exception:
         log.exception("a query failed")
         return wire.encode({"ok": False, "error": f"the switch cannot answer: see {view.run_dir.log}"})

@@ -46,14 +46,14 @@ class Shutdown:
     def on_removal(self, fd: int, _: int) -> None:
         """Something of the run directory may have been removed."""
         if not self._lost and not self.begun and run_dir_watch.lost(fd, self._run_dir):
-            log.error("%s was removed: the switch ends with its last program", self._run_dir.control)
+            log.error("%s was removed: the switch will stop when its last program exits", self._run_dir.control)
             self._lost = True
             self.end_if_lost()
 
     def end_if_lost(self) -> bool:
         """Whether the run directory is lost; the switch ends then with its last program."""
         if self._lost and not self._registry.entries:
-            self.begin("nobody can reach it")
+            self.begin("its run directory is gone")
         return self._lost
 
     def _kill_remaining(self) -> None:
@@ -61,7 +61,7 @@ class Shutdown:
             if child.killed:
                 self._children.replace(child)  # by nobody: it ends when the kernel lets it
                 continue
-            log.error("%s does not end: killed", child.role)
+            log.error("%s did not exit, and was killed", child.role)
             child.kill()
             self._kill_timer.start(orphans.KILLED)
 
@@ -77,15 +77,15 @@ class Shutdown:
         self._check_owner(client, "upgrade it")
         python, path, formats = message.get("python"), message.get("path"), message.get("formats")
         if not isinstance(python, str) or not isinstance(path, str) or not isinstance(formats, list):
-            raise SwitchError("the request is not as this switch knows it: use `appswitch` of the same version")
+            raise SwitchError("the request is malformed: use `appswitch` of the same version")
         if FORMAT not in formats:
             raise SwitchError(
                 f"what runs under version {__version__} cannot be taken over by version {message.get('version')}: "
-                "end the programs, then take the switch down and start it again"
+                "stop the programs, then restart the switch"
             )
         if self._upgrading is not None:
-            raise SwitchError("the switch is being upgraded already: try again in a moment")
-        log.info("user %d has %s take over", client.uid, path)
+            raise SwitchError("the switch is already being upgraded: try again in a moment")
+        log.info("user %d upgrades the switch to %s", client.uid, path)
         self._control.release(client)  # it may take longer than clients are given
         self._upgrading = client
         self._keeper.replace(python, path)
@@ -96,7 +96,7 @@ class Shutdown:
         assert client is not None
         if refusal is not None or self.begun:
             reason = f"the new version did not take over ({refusal or 'the switch is going down'})"
-            self._control.reply(client, {"ok": False, "error": f"{reason}; the switch goes on as before"})
+            self._control.reply(client, {"ok": False, "error": f"{reason}; the switch keeps running unchanged"})
             client.sock.close()
             return
         self._control.reply(client, {"ok": True})
@@ -110,15 +110,15 @@ class Shutdown:
 
     def down(self, client: Client, message: wire.Message) -> None:
         """A client wants it. SwitchError."""
-        self._check_owner(client, "take it down")
+        self._check_owner(client, "stop it")
         live = self._registry.attached()
         if live and message.get("force") is not True:
             names = list(dict.fromkeys(entry.identity.label for entry in live))
             which = ", ".join(names[:5]) + (", …" if len(names) > 5 else "")
             count, them = ("1 program runs", "it") if len(live) == 1 else (f"{len(live)} programs run", "them")
             raise SwitchError(
-                f"{count} under this switch ({which}): end {them} first, or use --force, "
-                f"which leaves {them} running but without network"
+                f"{count} under this switch ({which}): stop {them} first, or use --force, which leaves {them} "
+                "running but without network"
             )
         self._control.reply(client, {"ok": True, "programs": len(live)})
         # The connection stays open until everything is gone: its end tells the client.

@@ -58,8 +58,8 @@ class StartingPrograms:
 
     def _on_timeout(self, number: int) -> None:
         log.error(
-            "the relay (process %d) has not taken program %d in time, which begins: its UDP and DNS go on when "
-            "the relay does; should it not, kill it, and it is started again",
+            "the relay (process %d) timed out on program %d, which starts anyway: its UDP and DNS work when the "
+            "relay responds; if it does not, kill the relay to restart it",
             self._relay.pid,
             number,
         )

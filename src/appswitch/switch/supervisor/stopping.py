@@ -101,7 +101,7 @@ def _signal(entry: Entry, mark: Mark, processes: list[Process], now: float) -> M
     alive = {process.key for process in tree}
     if (overdue_at := mark.overdue_at) is None:
         overdue_at = now + mark.grace
-        reason = "no process of it could be given SIGTERM"
+        reason = "none of its processes could be sent SIGTERM"
         mark = mark._replace(reason=reason, until=None, overdue_at=overdue_at, original=sorted(alive))
     targets = next_targets(tree, entry.pid, set(mark.original), set(mark.signalled), overdue=now >= overdue_at)
     if not targets:

@@ -144,8 +144,8 @@ class Supervisor:
             self._policy.open()
         except OSError as error:
             raise SwitchError(
-                f"cannot furnish the run directory {self._run_dir} ({error.strerror or error}): make room there, "
-                "a few MiB, or choose another with --run-dir"
+                f"cannot set up the run directory {self._run_dir} ({error.strerror or error}): free a few MiB "
+                "there, or choose another with --run-dir"
             ) from None
         for child in (self._relay, *self._workers):
             self._children.start(child)
@@ -182,7 +182,7 @@ class Supervisor:
         self._start_gateway()
         self._draining.attend()
         self._control.open(socket.socket(fileno=kept["control"].fds[0]))
-        log.info("the switch goes on: version %s, %d programs", __version__, len(self._registry.entries))
+        log.info("the switch has resumed: version %s, %d programs", __version__, len(self._registry.entries))
 
     def _start_gateway(self) -> None:
         self._gateway.start(has_roles=self._settings.gateway.wanted)
@@ -228,10 +228,10 @@ class Supervisor:
             self._loop.turn()
         failure = self._cluster.failure
         if failure is not None or self._shutdown.begun:
-            self._shutdown.begin("the cluster did not take it")
+            self._shutdown.begin("it could not join the cluster")
             while self._children.alive():
                 self._loop.turn()
-            raise SwitchError(failure or "the switch was told to end before it was up")
+            raise SwitchError(failure or "the switch was stopped before it was up")
 
     def _guard_directory(self) -> None:
         """Keep cleaners of /tmp away (tmpfiles.d(5): they respect a lock), and notice others' removals."""

@@ -38,7 +38,7 @@ class Tagging:
                 with closing(Table(self._context.run_dir.table, readonly=True)) as table:
                     entries = self._select(short_names.full_name(table, target), client.uid)
             case _:
-                raise SwitchError("the request is not as this switch knows it: use `appswitch` of the same version")
+                raise SwitchError("the request is malformed: use `appswitch` of the same version")
         if not entries and not message.get("missing_ok"):
             raise SwitchError(f"no program {target[:80]!r} runs on this host: `appswitch ps` shows those that do")
         for key in (word.partition("=")[0] if "=" in word else word.removesuffix("-") for word in words):
@@ -52,7 +52,7 @@ class Tagging:
         except Refusal as refusal:
             raise SwitchError(str(refusal)) from None
         except OSError as error:
-            raise SwitchError(f"cannot write the tags ({error.strerror}): make room in the run directory") from None
+            raise SwitchError(f"cannot write the tags ({error.strerror}): free space in the run directory") from None
         client.busy = True
         awaited, rows = self._waiting[client] = set(), []
         for entry, identity in zip(entries, new, strict=True):

@@ -61,7 +61,7 @@ class Watchdog:
         if not timerfd.ran_out(alarm) or not child.alive:
             return
         if child.killed:
-            log.error("%s cannot even be killed before what it waits for is over: another takes its place", child.role)
+            log.error("%s cannot be killed while it is blocked: starting a replacement", child.role)
             self.forget(child)
             self._children.replace(child)
             return
@@ -74,7 +74,7 @@ class Watchdog:
             timerfd.wind(alarm, _LOOK_AGAIN)
             return
         timerfd.wind(alarm, _GOING)
-        log.info("%s stands still in system call %d, with %s", child.role, found.call, found.arguments)
+        log.info("%s is blocked in system call %d, with %s", child.role, found.call, found.arguments)
         program, how = self._whose(child, found)
         child.kill()
         self._held_up(child, program, how)
@@ -84,7 +84,7 @@ class Watchdog:
         try:
             if found.call in _OF_MEMORY:
                 unanswered = waiting_calls.unanswered(self._pending(child))
-                return unanswered.get(found.arguments[0], 0), "its memory does not answer"
-            return waiting_calls.in_hand(self._pending(child)), "its sockets or epolls do not answer"
+                return unanswered.get(found.arguments[0], 0), "reading its memory blocks"
+            return waiting_calls.in_hand(self._pending(child)), "its sockets or epolls block"
         except OSError as error:
             return 0, os.strerror(error.errno or 0)

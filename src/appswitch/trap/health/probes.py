@@ -30,13 +30,13 @@ _AT_ONCE = int(socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 _HEAD_MOST, _ANSWER_MOST = 4096, 1 << 20
 #: Listeners that one probe tries; all but the last have turned out closed.
 _TRIES = 8
-_NO_RUNNER = "the process that runs the command (appswitch-check) has ended: restart the program"
+_NO_RUNNER = "the process that runs the command (appswitch-check) has exited: restart the program"
 
 
 class CommandProbe:
     """Has launch.check_runner run the command. Its socket came from a client: it may block, and say anything."""
 
-    missing = "the command did not end"
+    missing = "the command timed out"
 
     def __init__(self, worker: Worker, check: Check, runner: int, report: Report) -> None:
         self._events, self._check, self._runner, self._report = worker.events, check, runner, report

@@ -102,6 +102,6 @@ class Queues:
 def _tell(row: Service, state: str) -> None:
     who = f"{row.name or unpack(row.vip)}:{row.port} of program {row.program}"
     if state == UP:
-        log.info("%s accepts in time again", who)
+        log.info("%s is accepting connections promptly again", who)
     else:
         log.warning("%s is %s: %s", who, state, REASONS[state])

@@ -156,7 +156,7 @@ class TracingGenerator:
         if address is None or code in _UNDECIDED:
             return ""
         if self._is_nested(found.call):
-            return "in a namespace of its own"
+            return "in its own namespace"
         if address[1] == _DNS:
             return "answered by the switch"
         if code in (0, errno.EINPROGRESS) and (way := self._way(found.call, address)):
@@ -170,7 +170,7 @@ class TracingGenerator:
             return "nothing listens there"
         if self._program.options.egress == options.DENY:
             return "denied: --egress deny"
-        return "nobody has this virtual IP" if address[0] in self._worker.virtual else "egress"
+        return "no program has this virtual IP" if address[0] in self._worker.virtual else "egress"
 
     def _is_nested(self, call: Call) -> bool:
         try:

@@ -94,7 +94,7 @@ class GatewayConnect(GatewayDialer):
 
     def _header(self) -> bytes:
         if not self._hosts.reaches(self.row):
-            raise ConnectionError("the cluster was left meanwhile")
+            raise ConnectionError("this host has left the cluster")
         who, end = self._connect.program.identity, self._connect.end
         return self._hosts.header(
             self.row, end.local, end.peer, who.tags, self._worker.table.policy.access().party(who)

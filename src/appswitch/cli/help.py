@@ -1,0 +1,118 @@
+"""The texts of `--help`, wrapped to fit a terminal. Man pages and the reference in docs/ are made of the same parts."""
+
+from __future__ import annotations
+
+import re
+import textwrap
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import groupby
+
+from appswitch.cli.options import Command, option_rows
+
+WIDTH = 80
+#: An option that is written longer than this gets a line of its own.
+_MAX_TERM = 26
+
+ABOUT = (
+    "Gives unmodified programs their own name, virtual IP and tags, by which they find each other wherever they run."
+)
+FIRST_STEPS = ("appswitch run --name web -- python3 -m http.server 80", "appswitch run -- curl http://web/")
+#: The commands by task.
+GROUPS = {
+    "Run programs": ("run", "ps", "tag", "drain", "undrain", "stop"),
+    "See services and traffic": ("services", "inspect", "flows", "events", "top", "ui"),
+    "Control access": ("policy", "denials", "resolve"),
+    "Operate the switch": ("up", "down", "status", "config", "logs", "doctor", "daemon"),
+    "Connect hosts": ("token", "join", "members", "leave", "key"),
+    "Run containers": ("container", "kubernetes"),
+    "Other": ("completion", "version"),
+}
+#: By command: the words after its name.
+EXAMPLES = {
+    "run": (
+        "--name web -- python3 -m http.server 80",
+        "--wait-for web -- curl http://web/",
+        "--name api --health http:/ready --expose 8080:80 -- ./api",
+    ),
+    "ps": ("", "--connections", "--port 80"),
+    "tag": ("web tier=front", "web tier- --all-hosts"),
+    "drain": ("web", "--host ."),
+    "undrain": ("web",),
+    "stop": ("web --drain 30s",),
+    "services": ("", "--filter 'name=web-*' --watch"),
+    "inspect": ("web",),
+    "flows": ("--to web --since 10m", "--verdict denied --follow"),
+    "events": ("--since 1h", "--follow"),
+    "top": ("--all-hosts",),
+    "ui": ("--port 8400",),
+    "policy": ("check policy.toml", "apply policy.toml", "test web db:5432"),
+    "denials": ("",),
+    "resolve": ("db:5432 --as web",),
+    "up": ("", "--node-interface eth0", "--join TOKEN", "--upgrade"),
+    "down": ("",),
+    "status": ("", "--all -o json"),
+    "config": ("show",),
+    "logs": ("--level warning --follow",),
+    "doctor": ("",),
+    "daemon": ("",),
+    "token": ("",),
+    "join": ("TOKEN",),
+    "members": ("",),
+    "leave": ("",),
+    "key": ("list",),
+    "container": ("install docker", "install containerd --dry-run"),
+    "kubernetes": ("agent --node node-1 --kubeconfig admin.conf",),
+    "completion": ("bash",),
+    "version": ("-o json",),
+}
+
+
+def overview(commands: Mapping[str, str]) -> str:
+    """`commands`: what each is for."""
+    lines = ["Usage: appswitch COMMAND ...", "", *_wrap(ABOUT), "", *(f"  {line}" for line in FIRST_STEPS)]
+    width = max(map(len, commands))
+    for title, names in GROUPS.items():
+        lines += ["", f"{title}:", *_table(((name, commands[name]) for name in names), width)]
+    return "\n".join([*lines, "", "Run `appswitch COMMAND --help` for its options and examples."])
+
+
+def help_text(command: Command) -> str:
+    rows = option_rows(command)
+    width = max(len(term) for term, _ in rows if len(term) <= _MAX_TERM)
+    lines = _wrap(f"Usage: appswitch {command.name} {command.usage}", later=" " * 4)
+    lines += ["", *_wrap(command.summary), "", "Examples:", *(f"  {line}" for line in examples(command))]
+    lines += ["", "Options:", *_table(rows, width)]
+    for verbatim, parts in blocks(command.details):
+        lines.append("")
+        lines += (f"  {part}" for part in parts) if verbatim else (line for part in parts for line in _wrap(part))
+    return "\n".join(lines)
+
+
+def examples(command: Command) -> list[str]:
+    return [f"appswitch {command.name} {words}".rstrip() for words in EXAMPLES[command.name]]
+
+
+def blocks(text: str) -> Iterator[tuple[bool, list[str]]]:
+    """Split a command's details into indented blocks, which stay as they are, and paragraphs.
+
+    A paragraph's parts each begin on a new line. A part ends where a sentence ends a line of the source.
+    """
+    for paragraph in text.split("\n\n"):
+        for indented, lines in groupby(filter(None, paragraph.splitlines()), lambda line: line.startswith(" ")):
+            joined = "\n".join(lines)
+            if indented:
+                yield True, textwrap.dedent(joined).splitlines()
+            else:
+                yield False, [part.replace("\n", " ") for part in re.split(r"(?<=\.)\n", joined)]
+
+
+def _table(rows: Iterable[tuple[str, str]], width: int) -> Iterator[str]:
+    margin = " " * (width + 4)
+    for term, text in rows:
+        if len(term) > width:
+            yield f"  {term}"
+        yield from _wrap(text, margin if len(term) > width else f"  {term:<{width}}  ", margin)
+
+
+def _wrap(text: str, first: str = "", later: str = "") -> list[str]:
+    return textwrap.wrap(text, WIDTH, initial_indent=first, subsequent_indent=later, break_on_hyphens=False)
