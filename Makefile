@@ -1,7 +1,7 @@
 # Every target works from a bare clone: it does its own set-up first.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help venv dev core lock another demo demo-cluster test test-slow test-all test-no-core oldest compat differential soak pictures suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway bench-policy bench-health bench-flows test-new-docker test-compose test-nomad image kubernetes-lab test-kubernetes bench-kubernetes sim packages test-packages kernels pythons clean
+.PHONY: help venv dev core lock another demo demo-cluster test test-slow test-all test-no-core oldest compat differential soak cli-reference pictures suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway bench-policy bench-health bench-flows test-new-docker test-compose test-nomad image kubernetes-lab test-kubernetes bench-kubernetes sim packages test-packages kernels pythons clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -165,6 +165,9 @@ soak: dev ## A thousand kills under load; as root, planned operations during 100
 	@tools/debian-packages.sh iproute2 iptables >/dev/null
 	$(VENV_PYTHON) -m pytest -s tests/service/test_service_kills.py tests/gateway/test_gateway_soak.py \
 	  --kills 1000 --within 1 --requests 100000 $(SOAK_ARGS)
+
+cli-reference: venv ## Write docs/cli.md from the commands' help
+	@$(VENV_PYTHON) tools/cli_reference.py
 
 pictures: dev ## Make the pictures of docs/map.md by the browser's tests
 	@tools/debian-packages.sh chromium chromium-driver >/dev/null

@@ -26,7 +26,8 @@ def files(run: Run) -> dict[str, str]:
 Two containers on Docker's bridge, and two with `--runtime appswitch`. Processor time is that of the whole machine.
 {made(run, "make bench-containers", NAME)}
 ## Throughput
-iperf 2 by the size of its writes, as in Figure 3 of the paper. The paper finds "several times" the bridge's rate. Here
+iperf 2 by the size of its writes, as in Figure 3 of [the paper](../README.md#credit), which finds
+"several times" the bridge's rate. Here
 it is {span(_times(results, THROUGHPUT, size) for size in SIZES)} times.
 
 ![Rate and processor time by the size of a write]({NAME}.svg)

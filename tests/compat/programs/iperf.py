@@ -36,7 +36,7 @@ def two_parallel(scene: Scene) -> None:
         client.wait()
         good += sum(int(line.split(",")[7]) >= 1 << 20 for line in client.output().splitlines()) >= 10
         server.kill()
-    scene.facts["rounds of 10 clients that were not met by a bug of the server's"] = f"{good} of {rounds}"
+    scene.facts["rounds of 10 clients without a failure of iperf's server"] = f"{good} of {rounds}"
     assert good, "not one round passed"
 
 

@@ -1,0 +1,27 @@
+"""Writes docs/cli.md from the commands' own definitions. Run it by `make cli-reference`."""
+
+from importlib import import_module
+from pathlib import Path
+
+from appswitch.cli import help
+from appswitch.cli.main import COMMANDS
+
+PAGE = Path(__file__).parents[1] / "docs/cli.md"
+
+
+def text() -> str:
+    parts = [
+        "# Command reference",
+        "This page is generated from `appswitch COMMAND --help` by `make cli-reference`. See also [listings](listings.md).",
+        "| task | commands |\n|---|---|\n"
+        + "\n".join(
+            f"| {title} | {', '.join(f'[{name}](#{name})' for name in names)} |" for title, names in help.GROUPS.items()
+        ),
+    ]
+    for name in COMMANDS:
+        parts.append(f"## {name}\n```text\n{help.help_text(import_module(f'appswitch.cli.{name}').COMMAND)}\n```")
+    return "\n\n".join(parts) + "\n"
+
+
+if __name__ == "__main__":
+    PAGE.write_text(text())
