@@ -12,7 +12,7 @@ PAGE = Path(__file__).parents[1] / "docs/cli.md"
 def text() -> str:
     parts = [
         "# Command reference",
-        "This page is generated from `appswitch COMMAND --help` by `make cli-reference`. See also [listings](listings.md).",
+        "This page is generated from `appswitch COMMAND --help` by `make cli-reference`.",
         "| task | commands |\n|---|---|\n"
         + "\n".join(
             f"| {title} | {', '.join(f'[{name}](#{name})' for name in names)} |" for title, names in help.GROUPS.items()

@@ -160,7 +160,7 @@ def test_without_any_kind_of_device_no_program_is_left(new_switch: NewSwitch) ->
     switch = new_switch(env={features.ENVIRONMENT: f"{features.TUN},{features.VETH}"})
     switch.up()
     done = switch.check(["true"], status=125)
-    assert done.stderr.startswith("appswitch: cannot make a network device (no TUN device (")
+    assert done.stderr.startswith("appswitch: cannot create a network device (no TUN device (")
     assert done.stderr.endswith("check that this kernel has the tun or veth module\n")
     assert len(done.stderr.splitlines()) == 1
     assert switch.cli("ps", "-o", "json") == []

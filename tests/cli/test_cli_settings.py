@@ -196,7 +196,7 @@ def test_config_show_refuses_what_up_refuses(new_switch: Callable[..., Switch]) 
 def test_a_mistyped_variable_is_told(new_switch: Callable[..., Switch]) -> None:
     switch = new_switch(env={"APPSWITCH_WORKRES": "2", "APPSWITCH_SERVICE_PORT": "7942", "APPSWITCH_LOG_LEVEL": "info"})
     told = (
-        "appswitch: warning: nothing reads the variable APPSWITCH_WORKRES (did you mean APPSWITCH_WORKERS?): "
+        "appswitch: warning: unknown variable APPSWITCH_WORKRES (did you mean APPSWITCH_WORKERS?): "
         "see `appswitch config --help`\n"
     )
     assert switch.control("up", status=0).stderr == told

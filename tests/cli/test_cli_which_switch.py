@@ -41,7 +41,7 @@ def test_a_user_is_told_of_the_other_switch_and_can_move(appswitch_command: Call
     assert "root's switch is not up" in said["down"]
     assert "`loginctl enable-linger`" in said["own"]
     for step in ("none", "barred", "refused"):
-        assert "root's switch in /run/appswitch does not admit you" in said[step]
+        assert "you have no access to root's switch in /run/appswitch" in said[step]
     for step in ("barred", "both"):
         assert "your own switch in /run/user/appswitch" in said[step]
     assert "--switch system" in said["both"]

@@ -71,7 +71,7 @@ def test_a_command_reaches_its_own_instance_and_has_a_time_limit(shared: Switch,
     one("site.status = 500")
     await_states(shared, "own", "unhealthy", "up", reason="the command exited with 22")
     (shared.work / "hang").touch()
-    await_states(shared, "own", "unhealthy", "unhealthy", reason="the command did not end within 0.5 s")
+    await_states(shared, "own", "unhealthy", "unhealthy", reason="the command did not finish within 0.5 s")
     (shared.work / "hang").unlink()
     await_states(shared, "own", "unhealthy", "up")
 

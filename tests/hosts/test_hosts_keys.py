@@ -195,7 +195,7 @@ def test_who_may_and_what_is_said_otherwise(hosts: Callable[..., Hosts]) -> None
     one.up("--node-interface", "eth0")
     assert "a key is 16, 24 or 32 bytes in base64" in refused(one, "add", "secret")
     assert "a key is 16, 24 or 32 bytes in base64" in refused(one, "add", "-")  # of an empty input
-    assert "no key 'x'" in refused(one, "use", "x")
+    assert "unknown key 'x'" in refused(one, "use", "x")
     for words in ((), ("list", "x"), ("use",), ("grow",)):
         assert one.control("key", *words).returncode == 2
     table = one.control("key", "list").stdout.splitlines()

@@ -331,7 +331,7 @@ def test_settings_and_what_is_said_of_wrong_ones(serf: Serf, hosts: Callable[...
     with pytest.raises(ConnectionRefusedError):
         one.namespace.call(lambda: socket.create_connection((one.address, PORT)))
     one.control("down", status=0)
-    assert f"port {PORT} gets in" in one.control("up", "--serf", "plain", status=0).stdout
+    assert f"port {PORT} can join" in one.control("up", "--serf", "plain", status=0).stdout
     assert one.cli("status", "-o", "json")["cluster"]["serf"] == {"port": PORT, "encrypted": False}
     # An agent that has a key does not take it, nor it the agent.
     with pytest.raises(AssertionError, match="join"):

@@ -885,7 +885,7 @@ def test_no_device_at_all_is_said_once_for_both(child: Inside, folder: str) -> N
     child.call(_break_veth)
     number, sentence = child.call(_refusal, plan_for(Case(True, ""), folder, [V4]))
     assert number == errno.EOPNOTSUPP
-    assert sentence.startswith("cannot make a network device (no TUN device (")
+    assert sentence.startswith("cannot create a network device (no TUN device (")
     assert ", no veth pair (" in sentence
     assert child.call(_interfaces) == ["lo"]
 

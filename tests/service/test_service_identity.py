@@ -107,7 +107,7 @@ def test_a_hostname_of_its_own_is_known_to_all(shared: Switch, actor: Start) -> 
     assert client("hear('only-host', 80)") == "by its hostname"
     # A name leads to one address.
     taken = shared.check(["true"], name="other", options=["--hostname=many-1"], status=125)
-    assert f"the hostname 'many-1' is already a name of {derived('many')} already" in taken.stderr
+    assert f"the hostname 'many-1' is already a name of {derived('many')}" in taken.stderr
     assert "give --name, or --hostname=NAME" in shared.check(["true"], options=["--hostname"], status=125).stderr
     assert "64 characters" in shared.check(["true"], options=["--hostname=" + "a.b" * 22], status=125).stderr
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from appswitch.model.cluster_ip import Address, ClusterIp
 from appswitch.model.sandbox import PodFacts
-from appswitch.table.codec import pack, unpack
+from appswitch.table.codec import open_new_database, pack, unpack
 from appswitch.table.generations import Generations
 from appswitch.table.writing import Writer
 
@@ -21,10 +21,12 @@ class ClusterIps:
 
     def __init__(self, env: Any, writer: Writer, generations: Generations, *, make: bool) -> None:
         self._env, self._writer, self._generations = env, writer, generations
-        self.database = env.open_db(b"cluster-ips", create=make)
+        self.database = open_new_database(env, b"cluster-ips", make=make)
 
     def get(self, address: bytes, port: int) -> ClusterIp | None:
         """None if there is no such Service, or the lease has expired."""
+        if self.database is None:
+            return None
         with self._env.begin(db=self.database) as txn:
             value = txn.get(_key((address, port)))
             if value is None or not txn.cursor().set_key(_ACTIVE):

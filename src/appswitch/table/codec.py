@@ -8,6 +8,7 @@ from dataclasses import fields
 from functools import lru_cache
 from typing import Any
 
+import lmdb
 import msgpack
 
 from appswitch.model.service import Service
@@ -64,6 +65,14 @@ def read_service(value: bytes) -> Service:
 #: The same, cached by the bytes, because the same few are read at every connect. No more than stay in the processor's
 #: cache: with thousands, a row that is not among them costs half as much again as without this.
 decode_service = lru_cache(maxsize=256)(read_service)
+
+
+def open_new_database(env: lmdb.Environment, name: bytes, *, make: bool) -> Any:
+    """One that released versions lack. It is None for a reader of their table, until a writer has made it."""
+    try:
+        return env.open_db(name, create=make)
+    except lmdb.NotFoundError:
+        return None
 
 
 def pack(value: Any) -> bytes:

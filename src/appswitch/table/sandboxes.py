@@ -11,7 +11,7 @@ from appswitch.model.container import Container
 from appswitch.model.identity import Identity
 from appswitch.model.sandbox import Sandbox
 from appswitch.model.service import Service, program_of
-from appswitch.table.codec import host_id, pack, unpack
+from appswitch.table.codec import host_id, open_new_database, pack, unpack
 from appswitch.table.generations import Generations
 from appswitch.table.records import Records
 from appswitch.table.writing import Writer
@@ -37,7 +37,7 @@ class Sandboxes:
     ) -> None:
         self._env, self._writer, self._generations = env, writer, generations
         self._records, self._program = records, program
-        self.database = env.open_db(b"sandboxes", create=make)
+        self.database = open_new_database(env, b"sandboxes", make=make)
         records.on_change[KIND] = self._changed
 
     def put(self, id_: int, found: Sandbox | None) -> None:
@@ -98,6 +98,8 @@ class Sandboxes:
                     self._changed(host, key, None, value, txn, replace=False)
 
     def _below(self, prefix: bytes) -> list[Sandbox]:
+        if self.database is None:
+            return []
         found = []
         with self._env.begin() as txn:
             cursor = txn.cursor(self.database)

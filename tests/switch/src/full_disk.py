@@ -114,7 +114,7 @@ def nothing_is_begun() -> None:
         for words, code in ((("up",), 1), (("run", "--", "true"), 125)):
             done = appswitch(*words)
             assert done[0] == code
-            sentence = f"appswitch: cannot furnish the run directory {RUN_DIR} (No space left on device): make room"
+            sentence = f"appswitch: cannot set up the run directory {RUN_DIR} (No space left on device): free"
             assert done[2].startswith(sentence)
             assert done[2].count("\n") == 1
             assert not RUN_DIR.exists()
@@ -158,7 +158,7 @@ def a_full_table_takes_no_more_until_there_is_room() -> None:
             print("the table is full:", error, len(taken), flush=True)
     done = appswitch("run", "--", "true")
     assert done[0] == 125
-    assert done[2].startswith("appswitch: the switch cannot write the program down (")
+    assert done[2].startswith("appswitch: the switch cannot record the program (")
     assert f"): free space in {RUN_DIR}, then try again" in done[2]
     listens = {80}
     for port in range(100, 1000):

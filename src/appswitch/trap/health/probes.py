@@ -36,7 +36,7 @@ _NO_RUNNER = "the process that runs the command (appswitch-check) has exited: re
 class CommandProbe:
     """Has launch.check_runner run the command. Its socket came from a client: it may block, and say anything."""
 
-    missing = "the command timed out"
+    missing = "the command did not finish"
 
     def __init__(self, worker: Worker, check: Check, runner: int, report: Report) -> None:
         self._events, self._check, self._runner, self._report = worker.events, check, runner, report
