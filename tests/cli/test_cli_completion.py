@@ -63,6 +63,9 @@ def test_every_command_and_option_is_offered() -> None:
         ("policy apply ", "<files>"),
         ("policy test ", "webshop"),
         ("policy history ", ""),
+        ("policy sug", "suggest"),
+        ("policy suggest ", ""),
+        ("policy suggest --si", "--since"),
         ("nonsense ", ""),
     ],
 )

@@ -45,7 +45,7 @@ EXAMPLES = {
     "events": ("--since 1h", "--follow"),
     "top": ("--all-hosts",),
     "ui": ("--port 8400",),
-    "policy": ("check policy.toml", "apply policy.toml", "test web db:5432"),
+    "policy": ("suggest --since 1h > policy.toml", "check policy.toml", "apply policy.toml", "test web db:5432"),
     "denials": ("",),
     "resolve": ("db:5432 --as web",),
     "up": ("", "--node-interface eth0", "--join TOKEN", "--upgrade"),

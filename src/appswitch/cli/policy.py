@@ -16,21 +16,32 @@ from appswitch.cli.settings_file import decoded
 from appswitch.model.access import Policy
 from appswitch.model.documents import indented
 from appswitch.model.policy_document import review
-from appswitch.model.policy_document.reader import SIZE_MOST, Invalid, Problem, UnknownKeys, read, read_stored
+from appswitch.model.policy_document.reader import (
+    RULES_MOST,
+    SIZE_MOST,
+    Invalid,
+    Problem,
+    UnknownKeys,
+    read,
+    read_stored,
+)
+from appswitch.model.policy_document.suggest import suggest
 from appswitch.model.policy_versions import PACKED_MOST, compress
 from appswitch.model.rules import DENY
 from appswitch.switch import client
 from appswitch.switch.paths import SwitchError
 
-_USAGE = "check FILE | apply FILE | show [VERSION] | history | rollback [VERSION] | test CLIENT SERVICE:PORT"
+_USAGE = "suggest | check FILE | apply FILE | show [VERSION] | history | rollback [VERSION] | test CLIENT SERVICE:PORT"
 _NONE = "There is no policy: the group rule decides."
 #: Lines of one kind that are printed.
 _LINES = 50
 _LENIENT = "--allow-unknown-keys"
+_DEFAULT_SINCE, _MAX_SINCE = "1h", 1e9
 
 
 def main(values: Values) -> int:
     actions = {
+        "suggest": (_suggest, 0, 0),
         "check": (_check, 1, 1),
         "apply": (_apply, 1, 1),
         "show": (_show, 0, 1),
@@ -48,7 +59,26 @@ def main(values: Values) -> int:
         raise UsageError("--cut applies only to apply and rollback")
     if values.flag(_LENIENT) and action not in ("check", "apply", "rollback"):
         raise UsageError(f"{_LENIENT} applies only to check and apply")
+    if values.flag("--since") and action != "suggest":
+        raise UsageError("--since applies only to suggest")
     return run(values, words)
+
+
+def _suggest(values: Values, _: list[str]) -> int:
+    from appswitch.cli.policy_observed import observe  # it loads parts of the switch
+
+    if not values.flag("--since"):
+        values.put("--since", _DEFAULT_SINCE)
+    flows, programs, gaps = observe(lambda message: ask(values, message), values.seconds("--since", 0, _MAX_SINCE))
+    title = f"Suggested from the flows of the last {values.one('--since')}, and the open connections."
+    text, warnings = suggest(flows, programs, title, gaps)
+    too_large = len(text.encode()) > SIZE_MOST or len(compress(text)) > PACKED_MOST
+    if too_large or text.count("\n[[rule]]\n") > RULES_MOST:
+        warnings.append("this policy is too large to apply: merge its rules with patterns and networks")
+    code = show(indented({"text": text, "warnings": warnings}) if _is_json(values) else text.removesuffix("\n"))
+    for warning in warnings:
+        warn(warning)
+    return code
 
 
 def _check(values: Values, words: list[str]) -> int:
@@ -241,9 +271,10 @@ def _count(number: int, noun: str) -> str:
 
 COMMAND = Command(
     "policy",
-    "check | apply | show | history | rollback | test ... [OPTIONS]",
+    "suggest | check | apply | show | history | rollback | test ... [OPTIONS]",
     "Manage the access policy: one TOML document for all hosts, with its own tests.",
     (
+        Option("--since", "TIME", f"suggest: use the flows of the last 10m, 2d, … (default: {_DEFAULT_SINCE})"),
         Option("--cut", help="apply, rollback: also close the open connections that it denies"),
         Option(_LENIENT, help="check, apply: warn of unknown keys instead of refusing them"),
         OUTPUT,
@@ -251,6 +282,7 @@ COMMAND = Command(
     ),
     main,
     """
+    suggest              print a policy that allows only the flows seen
     check FILE           run its tests, and show what it would change
     apply FILE           the same, then enforce it on all hosts
     show [VERSION]       print the document
@@ -267,6 +299,9 @@ A document looks like this (docs/policy.md):
     to = { tag = "tier=db", port = [5432, "9000-9100"], protocol = "tcp" }
     action = "allow"            # or "deny", "audit"
 
+`suggest` reads the flows and open connections of all hosts, and warns if they do not cover the period. Review its
+output before you apply it.
+
 Only root and the switch's user can apply and roll back.
 Exit code 1: the document is rejected, or `test` finds only denials. Exit code 3: it is applied, but a host has not
 saved it, or --cut could not judge a connection.
@@ -274,7 +309,7 @@ saved it, or --cut could not judge a connection.
 JSON: check: {rules, tests, errors and warnings: [{line, column, text}], changes: [{client, server, port, protocol,
 before, after, rule, line}], replaces (an id)}; apply and rollback add {version, id, cut, missing: [host],
 unjudged: [{host, text}], synced}; history: [{version, id, current, overruled, cut, time, user, host, note}];
-show: one of these with text, or null;
+show: one of these with text, or null; suggest: {text, warnings: [text]};
 test: [{client, server, port, protocol, hosts, decision: allowed | audited | denied, rule, line}].""",
     words=True,
     mixed=True,
