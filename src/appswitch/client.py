@@ -60,6 +60,14 @@ class _EventFilter(_Filter, total=False):
     kind: str | Sequence[str]
 
 
+class _ServiceFilter(TypedDict, total=False):
+    name: str
+    port: int
+    host: str
+    state: str
+    tag: str | Sequence[str]
+
+
 class Client:
     """Finds the switch as the command line does. Threads may share one. Every method can raise ApiError."""
 
@@ -75,9 +83,9 @@ class Client:
         """This host's programs."""
         return self._one(list[documents.Program], "programs")
 
-    def services(self) -> list[documents.Service]:
+    def services(self, **wanted: Unpack[_ServiceFilter]) -> list[documents.Service]:
         """The instances on all hosts."""
-        return self._one(list[documents.Service], "services")
+        return self._one(list[documents.Service], "services", **wanted)
 
     def members(self) -> list[documents.Member]:
         """The hosts of the cluster."""
@@ -99,8 +107,14 @@ class Client:
         """All about a name, virtual IP, program id, pid or instance."""
         return self._one(documents.Inspection, f"inspect/{quote(str(target), safe='')}")
 
-    def resolve(self, target: str, *, client: str | None = None, tags: Sequence[str] = ()) -> documents.Resolution:
-        """What a connect to NAME[:PORT] would come to, for this program or for one with these tags."""
+    def resolve(
+        self, target: str, *, client: str | None = None, tag: str | Sequence[str] = (), tags: Sequence[str] = ()
+    ) -> documents.Resolution:
+        """What a connect to NAME[:PORT] would come to, for this program or for one with these tags.
+
+        `tag` is the API's name for `tags`; both work.
+        """
+        tags = [one for given in (tag, tags) for one in ([given] if isinstance(given, str) else given)]
         return self._one(documents.Resolution, f"resolve/{quote(target, safe='')}", client=client, tag=tags)
 
     def keys(self) -> list[documents.Key]:

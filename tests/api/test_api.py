@@ -156,3 +156,20 @@ def test_one_host_answers_for_all(appswitch_command: Command, actor_file: Path, 
         hosts[1].namespace.drop("meta l4proto tcp", verdict="reject with tcp reset")
         with pytest.warns(GapWarning, match="left out"):
             assert client.flows(all_hosts=True) == []
+
+
+def test_services_can_be_filtered(shop: Shop) -> None:
+    assert {(row["name"], row["port"]) for row in shop.client.services(name="D*", port=5432)} == {("db", 5432)}
+    assert shop.client.services(state="up")
+    assert shop.client.services(tag="no=such") == shop.client.services(host="no") == []
+
+
+def test_the_client_takes_tag_as_the_api_does(shop: Shop) -> None:
+    ask = partial(shop.client.resolve, "db:5432")
+    assert steady(ask(tag="group=x")) == steady(ask(tags=["group=x"])) != steady(ask())
+
+
+def test_tables_show_peers_and_defaults(shop: Shop) -> None:
+    assert "web" in shop.switch.cli("ps", "--connections", "--filter", "peer_name=db")
+    shown = dict(line.split()[:2] for line in shop.switch.cli("config", "show").splitlines())
+    assert (shown["egress"], shown["per-user"]) == ("allow", "1000")

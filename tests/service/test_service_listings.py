@@ -78,7 +78,7 @@ FIELDS: dict[tuple[str, ...], dict[str, type | tuple[type, ...]]] = {
 HEADERS = {
     ("services",): "NAME VIP PORT PROTOCOL HOST PROGRAM BOUND ADDRESS PUBLISHED TAGS BALANCE AGE STATE REASON",
     ("ps",): "ID PID USER NAME VIP TAGS PORTS AGE COMMAND",
-    ("ps", "--connections"): "PROGRAM NAME LOCAL PEER SIDE TRANSPORT",
+    ("ps", "--connections"): "PROGRAM NAME LOCAL PEER SIDE TRANSPORT PEER_NAME",
     ("denials",): "TIME CLIENT PROGRAM SERVICE DESTINATION PORT RULE",
     ("status",): "WHAT VALUE",
 }

@@ -15,10 +15,11 @@ from appswitch.cli.settings import SETTINGS as SETTINGS
 from appswitch.cli.settings_file import File
 from appswitch.cluster.serf import OFF
 from appswitch.cluster.serf import PORT as SERF_PORT
+from appswitch.model.gateway import CONNECTIONS
 from appswitch.model.identity import DEFAULT_RANGE
 from appswitch.switch import client, membership
 from appswitch.switch.membership import GOSSIP_PORT, LAN
-from appswitch.switch.paths import SwitchError
+from appswitch.switch.paths import RunDir, SwitchError
 
 CONFIG = Option("--config", "FILE", "settings in TOML (default: see `appswitch config --help`)")
 _DEFAULTS = {"range": DEFAULT_RANGE, "gossip-port": str(GOSSIP_PORT), "timings": LAN}
@@ -147,8 +148,23 @@ def main(values: Values) -> int:
         }
         for name, setting in settings.items()
     ]
-    rows = [(row["name"], row["value"], row["from"]) for row in document]
+    defaults = _implied_defaults(collected, run_dir, uid)  # in JSON they stay null, as released
+    rows = [(row["name"], row["value"] or defaults.get(str(row["name"])), row["from"]) for row in document]
     return report(values, document, ("NAME", "VALUE", "FROM"), rows)
+
+
+def _implied_defaults(collected: Settings, run_dir: RunDir, uid: int) -> dict[str, str]:
+    """What the switch uses for settings that have no value."""
+    unset = {name: Setting((), DEFAULT) for name in ("gateway-allow", "proxy-protocol")}
+    planned = plan.switch(Settings(collected.found | unset), run_dir, uid)
+    return {
+        "egress": planned.egress,
+        "egress-gateway": "false",
+        "gateway-connections": str(CONNECTIONS),
+        "per-user": str(planned.per_user),
+        "socket-mode": f"{planned.socket_mode:04o}",
+        "workers": str(planned.workers),
+    }
 
 
 COMMAND = Command(

@@ -7,6 +7,8 @@ from appswitch.cli.ask import ask
 from appswitch.cli.listing import Columns, Row
 from appswitch.cli.options import Command, Option, UsageError, Values
 from appswitch.cli.output import age_since
+from appswitch.model.address import pack, unpack
+from appswitch.model.identity import behind
 from appswitch.model.number import whole
 from appswitch.switch import listings
 from appswitch.switch.paths import SwitchError
@@ -18,7 +20,6 @@ _PROGRAMS = Columns(
 )
 _PROBLEMS = Columns("ID PID PROBLEM", "", {"PROBLEM": lambda row: row.get("problem")})
 _AT_PORT = Columns("PORT PROTOCOL PID USER NAME VIP BOUND PUBLISHED COMMAND", "BOUND VIP USER PUBLISHED", {})
-_CONNECTIONS = Columns("PROGRAM NAME LOCAL PEER SIDE TRANSPORT", "TRANSPORT PROGRAM", {})
 _FIRST_KEYS = dict.fromkeys(("id", "pid", "uid", "user"))
 
 
@@ -26,8 +27,28 @@ def main(values: Values) -> int:
     if (port := values.one("--port")) is not None:
         return listing.main(values, _AT_PORT, lambda: _at_port(values, port))
     if values.flag("--connections"):
-        return listing.main(values, _CONNECTIONS, lambda: ask(values, {"op": "ps", "connections": True}))
+        return _connections(values)
     return listing.main(values, _PROGRAMS, lambda: _programs(values), _PROBLEMS)
+
+
+def _connections(values: Values) -> int:
+    names: dict[str, set[str]] = {}
+
+    def read() -> list[Row]:
+        ends: list[Row] = ask(values, {"op": "ps", "connections": True})
+        names.clear()
+        if ends and (values.one("--output") != "json" or values.flag("--filter")):
+            for row in (*ask(values, {"op": "services"}), *ask(values, {"op": "ps"})):
+                if row["name"]:
+                    names.setdefault(row["vip"], set()).add(row["name"])
+        return ends
+
+    def peer_name(end: Row) -> list[str]:
+        address = behind(pack(end["peer"].rpartition(":")[0].strip("[]")))
+        return sorted(names.get(unpack(address), ())) if end["transport"] != "ingress" else []
+
+    header = "PROGRAM NAME LOCAL PEER SIDE TRANSPORT PEER_NAME"
+    return listing.main(values, Columns(header, "TRANSPORT PROGRAM LOCAL", {"PEER_NAME": peer_name}), read)
 
 
 def _programs(values: Values) -> list[Row]:
@@ -62,7 +83,8 @@ JSON: [{id, pid, uid, user, name, vip, tags: [text], command, since (ISO 8601), 
 `fenced` is why a program has its own worker, or null. A program that needs attention also has a `problem`. One that
 has outlived its switch must be restarted: it has a `problem`, and its id is null.
 With --connections: [{program (id), name, local, peer, side: client | server, transport: unix | tcp | egress}];
-local and peer are virtual addresses, "ip:port".
+local and peer are virtual addresses, "ip:port". The table's PEER_NAME names programs of this host, and services of
+all hosts.
 --port shows what the host's `lsof -i`, `fuser` and `ss -p` cannot, because a program's listener is not a TCP socket of
 the host: [{port (of the program), protocol: tcp | udp, pid, command, program (id), uid, name, vip, bound,
 published: ["ip:port"], user}], a line for each process that has the listener open.""",

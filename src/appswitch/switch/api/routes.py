@@ -10,7 +10,7 @@ from typing import Any
 from urllib.parse import parse_qs, unquote
 
 from appswitch.model.event import KINDS
-from appswitch.model.flow import LIMIT, LIMIT_MOST, VERDICTS
+from appswitch.model.flow import LIMIT, LIMIT_MOST, VERDICTS, matches
 from appswitch.model.number import whole
 from appswitch.switch import listings, wire
 from appswitch.switch.api import documents, streams
@@ -80,6 +80,18 @@ def _asking(operation: str, finish: Callable[[Any], Any] = lambda found: found, 
     return lambda ask, arguments: finish(ask({"op": operation} | fixed | arguments))
 
 
+def _services(ask: Ask, arguments: Arguments) -> Any:
+    return [
+        row
+        for row in ask({"op": "services"})
+        if matches(arguments.get("name"), row["name"], row["vip"])
+        and matches(arguments.get("host"), row["host"])
+        and matches(arguments.get("state"), row["state"])
+        and arguments.get("port") in (None, row["port"])
+        and all(matches(tag, *row["tags"], *row["engine_tags"]) for tag in arguments.get("tag", ()))
+    ]
+
+
 def _recorded(name: str, what: str, document: Any, *filters: Parameter, all_hosts: bool = False) -> tuple[Route, Route]:
     """The list and the stream of flows, or of events."""
     parameters = (
@@ -119,7 +131,20 @@ _ALL_HOSTS = Parameter("all_hosts", "Ask all hosts of the cluster.", bool)
 ROUTES = (
     Route("/v1/status", "status", "The switch's status.", documents.Status, _asking("status", listings.status)),
     Route("/v1/programs", "ps", "This host's programs.", list[documents.Program], _asking("ps", listings.programs)),
-    Route("/v1/services", "services", "The instances on all hosts.", list[documents.Service], _asking("services")),
+    Route(
+        "/v1/services",
+        "services",
+        "The instances on all hosts.",
+        list[documents.Service],
+        _services,
+        (
+            Parameter("name", "A name, a pattern such as web-*, or a virtual IP."),
+            Parameter("port", "At this port.", int, 65535),
+            Parameter("host", "On this host; a name or a pattern."),
+            Parameter("state", "In this state, such as up."),
+            Parameter("tag", "With all of these tags, such as tier=db or tier=*.", list[str]),
+        ),
+    ),
     Route("/v1/members", "members", "The hosts of the cluster.", list[documents.Member], _asking("members")),
     Route("/v1/denials", "denials", "The connections that policy denied.", list[documents.Denial], _asking("denials")),
     Route(
