@@ -50,13 +50,20 @@ def test_a_connection_appears_and_a_refusal_with_its_reason(page: Browser, shop:
     assert not any("web → db" in text for text in page.texts(".arrow"))
     assert shop.web("hear('db', 5432)") == "db"
     began = time.monotonic()
-    assert "/s" in page.wait(".arrow:not(.refused)", "web → db")
+    assert "/s" in page.wait(".arrow:not(.denied, .refused)", "web → db")
     print(f"\nThe connection was on the map after {time.monotonic() - began:.2f} s.")
 
     assert shop.guest.errno("call('db', 5432)")
-    assert "1 refused" in page.wait(".arrow.refused", "guest → db")
-    page.wait("[data-key=Refusals]", shop.client.denials()[-1]["rule"])
-    assert page.value("getComputedStyle(document.querySelector('.arrow.refused path')).stroke") == "rgb(201, 37, 45)"
+    assert "1 denied" in page.wait(".arrow.denied", "guest → db")
+    page.wait("[data-key=Failures]", shop.client.denials()[-1]["rule"])
+    assert page.value("getComputedStyle(document.querySelector('.arrow.denied path')).stroke") == "rgb(201, 37, 45)"
+    shop.web("outcome('db', 9)")
+    assert "1 refused" in page.wait(".arrow.refused", "port 9: no instance")
+    assert page.texts(".box.red, .box.amber") == []
+    page.press("f")
+    page.wait("#flow-rows", "allowed")
+    page.click("#verdict option:nth-child(4)")
+    wait_until(lambda: page.texts("#flow-rows td:nth-child(6)") == ["denied"], lambda: "only the denied flow")
     fetched = page.value("performance.getEntriesByType('resource').map((entry) => new URL(entry.name).origin)")
     assert set(fetched) == {page.value("location.origin")}
 
@@ -73,7 +80,7 @@ def test_a_click_shows_details_and_commands_that_work(page: Browser, shop: Shop)
     page.wait(".arrow", "guest → db")
     page.click('.box[data-key="node db"]')
     page.wait("[data-key=Instances]", "5432/tcp")
-    page.wait("[data-key='Last flows']", "guest → db:5432")
+    page.wait("[data-key='Recent flows']", "guest → db:5432")
     assert page.texts(".tag") == ["group=shop", "tier=data"]
     page.picture("map")
     inspect, flows = (shlex.split(line)[1:] for line in page.texts(".command code"))
@@ -123,7 +130,7 @@ class LargeCluster:
             | {"connects": 60, "connects_per_s": draw.lognormvariate(2, 1.5), "refusals": 0, "reason": None}
             for a, b in pairs
         ]
-        links[-1] |= {"connects": 0, "open": 0, "refusals": 17, "reason": "no group in common"}
+        links[-1] |= {"connects": 0, "open": 0, "refusals": 17, "denied": 17, "reason": "no group in common"}
         self.documents: dict[str, Any] = {"status": {"cluster": {"name": "host-0"}}, "services": services}
         self.documents |= {"programs": [], "flows": [], "traffic": {"links": links, "services": [], "warnings": []}}
         self.up = True
@@ -186,6 +193,52 @@ def test_500_services_are_grouped_and_each_can_be_reached(browser: Browser) -> N
         browser.wait("#problem", "no switch is up")
         api.up = True
         wait_until(lambda: browser.texts("#state") == ["live"], lambda: "the page to go on")
+
+
+def test_trouble_outside_names_and_the_table_of_flows(browser: Browser) -> None:
+    api = LargeCluster()
+    states = [("web", "up"), ("cart", "up"), ("cart", "draining"), ("email", "unhealthy"), ("db", "up")]
+    api.documents["status"] |= {"range": "100.64.0.0/10"}
+    api.documents["services"] = [
+        row | {"name": name, "state": state, "state_reason": "GET /health returned 500" * (state == "unhealthy")}
+        for row, (name, state) in zip(api.documents["services"], states, strict=False)
+    ]
+    idle = {"client": "web", "connects": 0, "connects_per_s": 0, "open": 0, "refusals": 0}
+    closed, typo = "no instance is ready at this port", "name not found; did you mean 'email'?"
+    api.documents["traffic"]["links"] = [
+        idle | {"service": "cart", "connects": 600, "connects_per_s": 10},
+        idle | {"service": "email", "connects": 6, "connects_per_s": 0.1, "refusals": 4},
+        idle | {"service": "192.0.2.7", "connects": 60, "connects_per_s": 1, "dns_name": "pay.example"},
+        idle | {"service": "192.0.2.8", "connects": 12, "connects_per_s": 0.2},
+        idle | {"service": "db", "refusals": 2, "denied": 2, "refused_port": 80, "reason": "no group in common"},
+        idle | {"client": "cart", "service": "emial", "refusals": 1, "unresolved": 1, "reason": typo},
+    ]
+    api.documents["traffic"]["links"][1] |= {"refused_port": 25, "reason": closed}
+    flow = {"time": "2030-01-01T12:00:00Z", "client": "web", "port": 80, "protocol": "tcp", "verdict": "allowed"}
+    api.documents["flows"] = [
+        flow | {"service": "cart", "host": "host-1", "setup_us": 240},
+        flow | {"destination": "192.0.2.7", "dns_name": "pay.example", "port": 443, "setup_us": 900},
+        flow | {"service": "db", "verdict": "denied", "rule": "no group in common"},
+        flow | {"service": "email", "port": 25, "verdict": "refused", "rule": closed},
+        flow | {"client": "cart", "destination": "emial", "port": 0, "verdict": "failed", "rule": typo},
+    ]
+    with served(api) as link:
+        browser.driver.get(link)
+        browser.wait(NAMES, "pay.example")
+        assert (browser.texts(".box.red .name"), browser.texts(".box.amber .name")) == (["! email"], ["! cart"])
+        browser.wait(".box.amber .caption", "1/2 draining")
+        assert browser.texts(".box.address .caption") == ["outside", "unresolved name", "outside"]
+        assert browser.texts("[data-key=Busiest] .row")[0].startswith("web → cart")
+        browser.press("f")
+        browser.wait("#flow-count", "5 of the last 5 flows")
+        browser.picture("map-flows")
+        browser.click("#filter")
+        browser.press("PAY 443")
+        assert browser.texts("#flow-rows td:nth-child(3)") == ["pay.example (192.0.2.7)"]
+
+        api.documents["flows"] = [flow | {"destination": "<em>pay</em>", "port": 443}]
+        browser.wait("#flow-rows", "<em>pay</em>")
+        assert browser.errors() == []
 
 
 def test_many_addresses_do_not_crowd_out_a_service(browser: Browser) -> None:

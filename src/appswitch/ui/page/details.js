@@ -1,8 +1,9 @@
 // The panel beside the map: an overview, or all about one service or client.
 
 import { html } from "./dom.js";
-import { load } from "./map.js";
-import { byWeight, collect, merge, unique } from "./model.js";
+import { target, verdictColor } from "./flows.js";
+import { failureColor, failures, load } from "./map.js";
+import { byLoad, byWeight, collect, health, merge, unique } from "./model.js";
 import { clock, commandLine, count, duration, joined, number, rate } from "./words.js";
 
 /** Rows of a section at most. */
@@ -13,34 +14,35 @@ function section(title, items, show) {
   return items.length && html("section", { "data-key": title }, html("h3", {}, title), items.slice(0, ROWS).map(show), more);
 }
 
-function row(left, right, below, { red, select } = {}) {
+function row(left, right, below, { color, select } = {}) {
   return html(
     select ? "button" : "div",
     select ? { class: "row", "data-key": left, "data-select": select } : { class: "row" },
-    html("span", { class: "spread" }, html("span", {}, left), html("span", { class: red ? "red" : "muted" }, right)),
+    html("span", { class: "spread" }, html("span", {}, left), html("span", { class: color || "muted" }, right)),
     below && html("small", {}, below),
   );
 }
 
 function figures(links) {
   const total = merge(links);
-  const figure = (value, what, red) =>
-    html("div", {}, html("b", { class: red ? "red" : "" }, value), html("span", { class: "muted" }, what));
+  const figure = (value, what, color = "") =>
+    html("div", {}, html("b", { class: color }, value), html("span", { class: "muted" }, what));
   return html(
     "div",
     { class: "figures" },
-    figure(rate(total.connects_per_s), "connects/s"),
+    figure(rate(total.connects_per_s), "conn/s"),
     figure(number(total.open), "open"),
-    figure(number(total.refusals), "refused", total.refusals),
+    figure(number(total.denied), "denied", total.denied ? "red" : ""),
+    figure(number(total.refusals - total.denied), "failed", total.refusals > total.denied ? "amber" : ""),
   );
 }
 
 /** Links that share a label are one row; a click on it selects their `end`. */
-function linkSection(title, links, end, labelOf = (link) => link[end]) {
+function linkSection(title, links, end, labelOf = (link) => link[end], order = byWeight) {
   const merged = [...collect(links, labelOf)].map(([label, same]) => ({ label, select: same[0][end], ...merge(same) }));
-  return section(title, merged.sort(byWeight), (link) => {
-    const right = joined(load(link), link.refusals && `${number(link.refusals)} refused`);
-    return row(link.label, right, link.reason, { red: link.refusals, select: link.select });
+  return section(title, merged.sort(order), (link) => {
+    const right = joined(load(link), ...failures(link).map(({ text }) => text));
+    return row(link.label, right, link.reason, { color: failureColor(link), select: link.select });
   });
 }
 
@@ -56,12 +58,19 @@ const scope = (allHosts) => (allHosts ? ["--all-hosts"] : []);
 export function overview(nodes, { status, traffic: { links }, options }, allHosts) {
   const counted = (kind) => count(nodes.filter((node) => node.kind === kind).length, kind);
   const pair = (link) => `${link.client} → ${link.service}`;
+  const busy = links
+    .filter((link) => link.connects || link.open)
+    .map((link) => ({ ...link, refusals: 0, denied: 0, unresolved: 0, reason: null }));
   return [
     html("h2", {}, allHosts ? "All hosts" : (status.cluster?.name ?? "This host")),
     html("p", { class: "muted" }, joined(counted("service"), counted("client"))),
     figures(links),
-    linkSection("Refusals", links.filter((link) => link.refusals), "service", pair),
-    linkSection("Busiest", links.filter((link) => link.connects || link.open), "service", pair),
+    section("Not up", nodes.filter((node) => health(node.instances).text), ({ name, instances }) => {
+      const { text, color } = health(instances);
+      return row(name, text, instances.find((one) => one.state_reason)?.state_reason, { color, select: name });
+    }),
+    linkSection("Failures", links.filter((link) => link.refusals), "service", pair),
+    linkSection("Busiest", busy, "service", pair, byLoad),
     commands([["top", ...scope(allHosts)], ["flows", "-f", ...scope(allHosts)]], options),
   ];
 }
@@ -75,26 +84,26 @@ export function about(node, flows, { traffic, options }, allHosts) {
   const direction = kind === "client" ? "--from" : "--to";
   return [
     html("div", { class: "spread" }, html("h2", {}, name), html("button", { "data-select": "", "aria-label": "Close" }, "✕")),
-    html("p", { class: "muted" }, joined(kind === "address" ? "no instance" : kind, known?.vip, ...unique(node.hosts).slice(0, 3))),
+    html("p", { class: "muted" }, joined(node.role ?? kind, known?.vip, ...(node.addresses ?? []).slice(0, 3), ...unique(node.hosts).slice(0, 3))),
     figures(kind === "client" ? outgoing : incoming),
     section("Tags", unique(node.tags), (tag) => html("button", { class: "tag", "data-search": tag }, tag)),
     linkSection("Called by", incoming, "client"),
     linkSection("Calls", outgoing, "service"),
     section("Instances", instances, instanceRow),
-    section("Time to connect", timed, (load) =>
+    section("Connect latency", timed, (load) =>
       row(load.host ?? "this host", `median ${duration(load.setup_median_us)} · p99 ${duration(load.setup_p99_us)}`)),
     commands([known && ["inspect", name], ["flows", direction, name, ...scope(allHosts)]], options),
-    section("Last flows", [...flows].reverse().slice(0, ROWS), flowRow),
+    section("Recent flows", [...flows].reverse().slice(0, ROWS), flowRow),
     section("Programs on this host", programs, (program) => row(`pid ${program.pid}`, program.user, program.command)),
   ];
 }
 
 function instanceRow({ port, protocol, host, program, state, state_reason }) {
-  return row(joined(`${port}/${protocol}`, host, `program ${program}`), state, state_reason, { red: ["unhealthy", "stalled"].includes(state) });
+  return row(joined(`${port}/${protocol}`, host, `program ${program}`), state, state_reason, { color: health([{ state }]).color });
 }
 
 function flowRow(flow) {
-  const red = !["allowed", "audit"].includes(flow.verdict);
-  const below = joined(clock(flow.time), flow.host, flow.transport, red ? flow.rule : duration(flow.setup_us));
-  return row(`${flow.client} → ${flow.service ?? flow.destination}:${flow.port}`, flow.verdict, below, { red });
+  const color = verdictColor(flow.verdict);
+  const below = joined(clock(flow.time), flow.host, flow.transport, color ? flow.rule : duration(flow.setup_us));
+  return row(`${flow.client} → ${target(flow)}${flow.port ? `:${flow.port}` : ""}`, flow.verdict, below, { color });
 }

@@ -2,8 +2,9 @@
 
 import { ROWS, about, overview } from "./details.js";
 import { byId, html, update } from "./dom.js";
+import { MAX_FLOWS, flowTable } from "./flows.js";
 import { draw, moveFocus } from "./map.js";
-import { groupings, nodesOf, picture } from "./model.js";
+import { groupings, nodesOf, picture, withDnsNames } from "./model.js";
 import { fit, fitAll, zoom } from "./viewport.js";
 import { commandLine, count, joined } from "./words.js";
 
@@ -11,14 +12,14 @@ import { commandLine, count, joined } from "./words.js";
 const TRAFFIC_EVERY = 400;
 const LISTINGS_EVERY = 2000;
 
-const state = { documents: null, nodes: new Map(), boxes: [], flows: [], trail: [], selected: "", paused: false, problem: "" };
+const state = { documents: null, nodes: new Map(), boxes: [], flows: [], table: [], trail: [], selected: "", paused: false, problem: "" };
 let listed = {};
 
 const allHosts = () => Boolean(listed.status?.cluster) && byId("all-hosts").checked;
 
 async function get(path, query = {}) {
   const response = await fetch(`${path}?${new URLSearchParams(query)}`).catch(() => {
-    throw new Error("`appswitch ui` does not answer: start it again, and open its new link");
+    throw new Error("`appswitch ui` is not responding: restart it and open the new link");
   });
   if (!response.ok) throw new Error(await response.text());
   return response.json();
@@ -31,7 +32,7 @@ async function read() {
   if (state.documents && traffic.services.some(isNew)) await readListings();
   else if (performance.now() - listed.at > LISTINGS_EVERY) readListings().catch(() => (listed.at = 0));
   if (state.paused) return;
-  state.documents = { ...listed, traffic };
+  state.documents = { ...listed, traffic: withDnsNames(traffic, listed) };
   state.nodes = nodesOf(state.documents);
 }
 
@@ -41,6 +42,30 @@ async function readListings() {
   const [status, services, programs, options] = await Promise.all(paths.map((path) => get(path)));
   listed = { status, services, programs, options, at: performance.now() };
   readFlows();
+  readTable();
+}
+
+async function readTable() {
+  if (byId("flows").hidden) return;
+  const verdict = byId("verdict").value;
+  const query = { limit: MAX_FLOWS, all_hosts: allHosts(), ...(verdict && { verdict }) };
+  const flows = await get("v1/flows", query).catch(() => state.table); // `follow` reports the error
+  if (verdict !== byId("verdict").value) return;
+  state.table = flows;
+  renderTable();
+}
+
+function renderTable() {
+  const { rows, summary } = flowTable(state.table, byId("filter").value);
+  update(byId("flow-rows"), rows);
+  say("flow-count", summary);
+}
+
+function toggleTable() {
+  byId("flows").hidden = !byId("flows").hidden;
+  byId("show-flows").setAttribute("aria-pressed", !byId("flows").hidden);
+  fit();
+  readTable();
 }
 
 async function readFlows() {
@@ -63,7 +88,7 @@ async function follow() {
 
 function render() {
   const { documents, problem, paused, trail } = state;
-  const word = problem ? "not connected" : paused ? "paused" : "live";
+  const word = problem ? "disconnected" : paused ? "paused" : "live";
   byId("state").className = word === "live" ? "live" : "";
   byId("problem").hidden = !problem;
   say("state", word);
@@ -72,7 +97,7 @@ function render() {
   if (!documents) return;
 
   const nodes = [...state.nodes.values()];
-  const choices = [["auto", "when many"], ["none", "never"], ...groupings(nodes).map((by) => [by, `by ${by.replace(/(.*)=$/, "tag $1")}`])];
+  const choices = [["auto", "automatically"], ["none", "never"], ...groupings(nodes).map((by) => [by, `by ${by.replace(/(.*)=$/, "tag $1")}`])];
   update(byId("grouping"), choices.map(([value, text]) => html("option", { value, "data-key": value }, text)));
   const found = picture(nodes, documents.traffic.links, { grouping: byId("grouping").value, search: byId("search").value, trail });
   state.boxes = found.boxes;
@@ -88,7 +113,7 @@ function render() {
   byId("unmatched").hidden = !nodes.length || found.boxes.length > 0;
   const run = commandLine(["appswitch", "run", ...documents.options]);
   say("examples", `${run} --name web -- python3 -m http.server 80\n${run} --name me -- curl http://web/`);
-  say("note", joined(found.leftOut && `Not drawn: ${count(found.leftOut, "quieter arrow")}. Search, or open a group.`, ...documents.traffic.warnings));
+  say("note", joined(found.leftOut && `${count(found.leftOut, "low-traffic arrow")} hidden. Search or open a group to see more.`, ...documents.traffic.warnings));
 }
 
 const say = (id, text) => update(byId(id), [new Text(text)]);
@@ -157,6 +182,7 @@ const KEYS = {
   "=": () => zoom(1.25),
   "-": () => zoom(0.8),
   0: fitAll,
+  f: toggleTable,
   p: pause,
   t: changeTheme,
   Escape: back,
@@ -169,8 +195,9 @@ const SEARCH_KEYS = { Enter: openFound, ArrowDown: KEYS.ArrowDown, Escape: () =>
 
 function actionFor({ target, key }) {
   if (target.id === "search") return SEARCH_KEYS[key];
+  if (target.id === "filter") return key === "Escape" ? () => target.blur() : null;
   if (target.matches(".box") && (key === "Enter" || key === " ")) return () => act(target);
-  const scrolls = target.closest("aside") && (key === "ArrowUp" || key === "ArrowDown");
+  const scrolls = target.closest("aside, #flows") && (key === "ArrowUp" || key === "ArrowDown");
   return scrolls || target.matches("select") ? null : KEYS[key];
 }
 
@@ -182,9 +209,11 @@ document.addEventListener("keydown", (event) => {
 });
 document.addEventListener("click", (event) => act(event.target));
 for (const id of ["search", "grouping"]) byId(id).addEventListener(id === "search" ? "input" : "change", () => go([]));
-for (const [id, key] of Object.entries({ pause: "p", theme: "t", fit: "0", "zoom-in": "+", "zoom-out": "-" })) {
+for (const [id, key] of Object.entries({ "show-flows": "f", pause: "p", theme: "t", fit: "0", "zoom-in": "+", "zoom-out": "-" })) {
   byId(id).addEventListener("click", KEYS[key]);
 }
+byId("filter").addEventListener("input", renderTable);
+byId("verdict").addEventListener("change", readTable);
 const prefersDark = matchMedia("(prefers-color-scheme: dark)");
 prefersDark.addEventListener("change", () => setDark(prefersDark.matches));
 setDark(prefersDark.matches);

@@ -1,8 +1,8 @@
-// Draws boxes and arrows. They keep their places until one comes or goes.
+// Draws boxes and arrows. They keep their places until one is added or removed.
 
 import { byId, svg, update } from "./dom.js";
 import { layOut } from "./layout.js";
-import { unique } from "./model.js";
+import { health, refused, unique } from "./model.js";
 import { aspect, fits, setContent } from "./viewport.js";
 import { count, joined, number, rate, shorten } from "./words.js";
 
@@ -13,7 +13,7 @@ let layout = null;
 let shape = "";
 
 export function draw({ boxes, arrows }, selected) {
-  for (const box of boxes) Object.assign(box, { label: shorten(box.name, 30), caption: caption(box) });
+  for (const box of boxes) Object.assign(box, describe(box));
   setSizes(boxes, boxes.length > CAPTIONS);
   const next = JSON.stringify([boxes.map((box) => [box.key, box.width]), arrows.map((arrow) => arrow.key)]);
   if (next !== shape) {
@@ -44,9 +44,16 @@ function measure(text, font) {
   return ruler.measureText(text).width;
 }
 
+function describe(box) {
+  const states = box.members.map((node) => health(node.instances)).filter(({ text }) => text);
+  const trouble = box.kind === "group" ? states.length && `${states.length} not up` : states[0]?.text;
+  const color = states.length === box.members.length ? states[0].color : states.length ? "amber" : "";
+  return { label: `${trouble ? "! " : ""}${shorten(box.name, 30)}`, caption: joined(caption(box), trouble), color };
+}
+
 function caption({ kind, members }) {
   if (kind === "group") return count(members.length, "member");
-  if (kind !== "service") return kind === "client" ? "client" : "no instance";
+  if (kind !== "service") return members[0].role ?? kind;
   const { instances } = members[0];
   const ports = unique(instances.map((row) => `:${row.port}`));
   const programs = new Set(instances.map((row) => `${row.host} ${row.program}`)).size;
@@ -55,24 +62,31 @@ function caption({ kind, members }) {
 
 const classes = (flags) => Object.keys(flags).filter((name) => flags[name]).join(" ");
 export const load = (link) => (link.connects ? `${rate(link.connects_per_s)}/s` : link.open ? `${link.open} open` : "");
+export const failureColor = (link) => (link.denied ? "red" : link.refusals ? "amber" : "");
+
+/** The text and color for each kind of refusal that a link has. */
+export const failures = (link) =>
+  [[link.denied, "denied", "red"], [refused(link), "refused", "amber"], [link.unresolved, "unresolved", "amber"]]
+    .filter(([many]) => many > 0)
+    .map(([many, word, color]) => ({ text: `${number(many)} ${word}`, color }));
 
 function drawBox(box, chosen) {
   const { x, y } = layout.places.get(box.key);
-  const { key, width, height, compact, kind, refused, neighbour } = box;
+  const { key, width, height, compact, kind, color, neighbour } = box;
   const outline = (shift) =>
     svg("rect", { x: shift - width / 2, y: -shift - height / 2, width, height, rx: height / (kind === "client" ? 2 : 6) });
   return svg(
     "g",
     {
-      class: classes({ box: true, [kind]: true, refused, neighbour, selected: box === chosen }),
+      class: classes({ box: true, [kind]: true, [color]: color, neighbour, selected: box === chosen }),
       transform: `translate(${x} ${y})`,
       role: "button",
       tabindex: 0,
-      "aria-label": joined(box.name, box.caption, refused && "has refusals"),
+      "aria-label": joined(box.name, box.caption),
       "data-key": key,
       "data-open": key,
     },
-    svg("title", {}, box.name),
+    svg("title", {}, joined(box.name, box.caption)),
     kind === "group" && outline(4),
     outline(0),
     svg("text", { class: "name", y: compact ? 5 : -2 }, box.label),
@@ -82,15 +96,15 @@ function drawBox(box, chosen) {
 
 function drawArrow(arrow, chosen) {
   const { x, y, points } = layout.routes.get(arrow.key);
-  const [flowing, refused] = [load(arrow), arrow.refusals > 0];
+  const lines = [{ text: load(arrow), color: "" }, ...failures(arrow)].filter(({ text }) => text);
+  const [denied, refused] = [arrow.denied > 0, arrow.refusals > 0 && !arrow.denied];
   const faded = chosen && arrow.from !== chosen && arrow.to !== chosen;
   return svg(
     "g",
-    { class: classes({ arrow: true, refused, faded }), "data-key": arrow.key, "data-open": arrow.to.key },
+    { class: classes({ arrow: true, denied, refused, faded }), "data-key": arrow.key, "data-open": arrow.to.key },
     svg("title", {}, joined(`${arrow.from.name} → ${arrow.to.name}`, arrow.reason)),
     svg("path", { d: curve(points), "stroke-width": Math.min(4, 1.2 + 0.7 * Math.log10(1 + arrow.connects_per_s)) }),
-    flowing && svg("text", { x, y: y + (refused ? -4 : 4) }, flowing),
-    refused && svg("text", { class: "refusals", x, y: y + (flowing ? 12 : 4) }, `${number(arrow.refusals)} refused`),
+    lines.map(({ text, color }, place) => svg("text", { class: color, x, y: y + 12 - 8 * lines.length + 16 * place }, text)),
   );
 }
 

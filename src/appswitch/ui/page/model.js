@@ -10,7 +10,7 @@ const ADDRESSES = 5;
 const ARROWS = 60;
 
 const inOrder = new Intl.Collator("en", { numeric: true }).compare;
-export const sum = (rows, key) => rows.reduce((total, row) => total + row[key], 0);
+export const sum = (rows, key) => rows.reduce((total, row) => total + (row[key] ?? 0), 0);
 export const unique = (values) => [...new Set(values)].sort(inOrder);
 
 export function collect(rows, keyOf) {
@@ -25,12 +25,51 @@ export function collect(rows, keyOf) {
 
 /** Several links as one. */
 export function merge(links) {
-  const keys = ["connects", "refusals", "connects_per_s", "refusals_per_s", "open"];
-  const reason = unique(links.map((link) => link.reason).filter((text) => text)).slice(0, 3).join("; ");
+  const keys = ["connects", "refusals", "denied", "unresolved", "connects_per_s", "refusals_per_s", "open"];
+  const withPort = (link) => (link.refused_port ? `port ${link.refused_port}: ${link.reason}` : link.reason);
+  const reason = unique(links.filter((link) => link.reason).map(withPort)).slice(0, 3).join("; ");
   return { ...Object.fromEntries(keys.map((key) => [key, sum(links, key)])), reason };
 }
 
-export const byWeight = (a, b) => b.refusals - a.refusals || b.connects_per_s - a.connects_per_s || b.open - a.open;
+export const byLoad = (a, b) => b.connects_per_s - a.connects_per_s || b.open - a.open;
+export const byWeight = (a, b) => b.refusals - a.refusals || byLoad(a, b);
+
+/** The refusals that neither policy nor DNS caused. */
+export const refused = (link) => link.refusals - link.denied - link.unresolved;
+
+/** How many instances are in each state other than "up", and the color for that: red if none is up and one is ill. */
+export function health(instances) {
+  const troubled = [...collect(instances.filter((row) => row.state !== "up"), (row) => row.state)];
+  const words = ([state, { length }]) => (length === instances.length ? state : `${length}/${instances.length} ${state}`);
+  const isDown = !instances.some((row) => ["up", "slow"].includes(row.state));
+  const isIll = instances.some((row) => ["unhealthy", "stalled"].includes(row.state));
+  return { text: troubled.map(words).sort().join(", "), color: troubled.length ? (isDown && isIll ? "red" : "amber") : "" };
+}
+
+const isAddress = (name) => /^[\d.]+$|:/.test(name);
+
+function isInRange(address, range = "") {
+  const [first, bits] = range.split("/");
+  const block = (text) => Math.floor(text.split(".").reduce((total, part) => 256 * total + Number(part), 0) / 2 ** (32 - bits));
+  return block(address) === block(first);
+}
+
+/** Calls outside addresses by the names that were looked up for them, unless a program has that name. */
+export function withDnsNames(traffic, { services, programs }) {
+  const taken = new Set([...services, ...programs].map((row) => row.name));
+  const nameOf = (name, load) => (load.dns_name && !taken.has(load.dns_name) ? load.dns_name : name);
+  return {
+    ...traffic,
+    links: traffic.links.map((link) => ({ ...link, service: nameOf(link.service, link), address: link.service })),
+    services: traffic.services.map((load) => ({ ...load, name: nameOf(load.name, load) })),
+  };
+}
+
+/** What a destination without instances is. */
+function roleOf(links, range) {
+  if (links.some(({ address }) => isAddress(address) && !isInRange(address, range))) return "outside";
+  return links.every((link) => link.unresolved && link.unresolved === link.refusals && !link.connects) ? "unresolved name" : "no instance";
+}
 
 /** Services, clients and other addresses, by name. */
 export function nodesOf({ status, services, programs, traffic }) {
@@ -46,6 +85,12 @@ export function nodesOf({ status, services, programs, traffic }) {
   for (const row of programs) note(row.name ?? row.vip, "client", status.cluster?.name, row.tags).programs.push(row);
   for (const link of traffic.links) note(link.client, "client", link.client_host);
   for (const link of traffic.links) note(link.service, "address", null);
+  for (const [name, links] of collect(traffic.links, (link) => link.service)) {
+    const node = nodes.get(name);
+    if (node.kind !== "address") continue;
+    node.role = roleOf(links, status.range);
+    node.addresses = unique(links.map((link) => link.address).filter((address) => address !== name));
+  }
   return new Map([...nodes].sort(([a], [b]) => inOrder(a, b)));
 }
 
@@ -86,7 +131,7 @@ function bestGroups(nodes) {
 
 function matches(node, words) {
   const addresses = node.instances.map((row) => `${row.vip}:${row.port}`);
-  const text = [node.name, ...node.tags, ...node.hosts, ...addresses].join("\n").toLowerCase();
+  const text = [node.name, ...node.tags, ...node.hosts, ...addresses, ...(node.addresses ?? [])].join("\n").toLowerCase();
   return words.every((word) => text.includes(word));
 }
 
@@ -95,11 +140,12 @@ const groupBox = (group) => ({ ...group, key: `group ${group.name}`, kind: "grou
 
 /** Visitors from outside and short-lived clients must not crowd out the services. */
 function withAddressesGrouped(nodes) {
-  const groups = Object.entries({ client: "unnamed clients", address: "other addresses" })
-    .map(([kind, name]) => {
-      const has = (node) => node.kind === kind && /^[\d.]+$|:/.test(node.name);
-      return { name, has, members: nodes.filter(has) };
-    })
+  const groups = Object.entries({
+    "unnamed clients": (node) => node.kind === "client" && isAddress(node.name),
+    "other addresses": (node) => node.kind === "address" && isAddress(node.name),
+    "unresolved names": (node) => node.role === "unresolved name" && !isAddress(node.name),
+  })
+    .map(([name, has]) => ({ name, has, members: nodes.filter(has) }))
     .filter(({ members }) => members.length > ADDRESSES && members.length < nodes.length);
   return [...nodes.filter((node) => !groups.some((group) => group.has(node))).map(nodeBox), ...groups.map(groupBox)];
 }
@@ -136,7 +182,6 @@ function connect(boxes, links) {
   const all = [...pairs].map(([key, same]) => (
     { key, from: boxOf.get(same[0].client), to: boxOf.get(same[0].service), ...merge(same) }
   ));
-  for (const arrow of all) arrow.to.refused ||= arrow.refusals > 0;
   const between = all.filter((arrow) => arrow.from !== arrow.to).sort(byWeight);
   const arrows = between.slice(0, Math.min(ARROWS, 3 * boxes.length)).sort((a, b) => inOrder(a.key, b.key));
   return { boxes, arrows, leftOut: between.length - arrows.length };
