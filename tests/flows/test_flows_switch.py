@@ -84,7 +84,7 @@ def test_commands_follow_and_outlive_a_restart(switch, program_on):
     refusals = start(switch, "flows -f --from WEB --to d* --verdict refused,denied --since 1h -o json")
     events, services = start(switch, "events -f --name db"), start(switch, "services --watch --filter name=db")
     refusals.wait_output('"port": 7')
-    events.wait_output("service +db +came +port 80/tcp")
+    events.wait_output("service +db +added +port 80/tcp")
     services.wait_output(" up ")
     before = switch.cli("events", "-o", "json")
     kill(switch, "supervisor")
@@ -101,7 +101,7 @@ def test_commands_follow_and_outlive_a_restart(switch, program_on):
     assert "\nspoofed " in switch.cli("status", "--all")
     switch.cli("tag", "db", "a=b")
     db.close()
-    events.wait_output(r"(?s)is draining.*has the tags: a=b.*service +db +went.*program +db +went")
+    events.wait_output(r"(?s)is draining.*has the tags: a=b.*service +db +removed.*program +db +removed")
     assert " web " not in events.output()
     for program in (refusals, events, services):
         program.send_signal(signal.SIGINT)

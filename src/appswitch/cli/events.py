@@ -8,7 +8,12 @@ from appswitch.cli.options import Command, Option, Values, either
 from appswitch.cli.output import short_time
 from appswitch.model.event import KINDS
 
-_COLUMNS = Columns("TIME HOST KIND NAME ACTION DETAIL", "", {"TIME": lambda row: short_time(row["time"])})
+_ACTIONS = {"came": "added", "went": "removed"}
+_COLUMNS = Columns(
+    "TIME HOST KIND NAME ACTION DETAIL",
+    "",
+    {"TIME": lambda row: short_time(row["time"]), "ACTION": lambda row: _ACTIONS.get(row["action"], row["action"])},
+)
 
 
 def main(values: Values) -> int:
@@ -36,6 +41,6 @@ COMMAND = Command(
     """
 HOST is where the event was seen. Every host reports a new member, policy or key.
 
-JSON: [{time (ISO 8601), host (null outside a cluster), kind, action (came, went or changed), name, detail}].
-With --follow, one event on each line.""",
+JSON: [{time (ISO 8601), host (null outside a cluster), kind, action, name, detail}]. The action is came (added),
+went (removed) or changed. With --follow, one event on each line.""",
 )

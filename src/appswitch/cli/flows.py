@@ -8,7 +8,7 @@ from appswitch.cli import following
 from appswitch.cli.listing import Columns, Row
 from appswitch.cli.options import Command, Option, Values, either
 from appswitch.cli.output import short_time
-from appswitch.model.flow import ALLOWED, VERDICTS
+from appswitch.model.flow import ALLOWED, FAILED, VERDICTS
 from appswitch.model.identity import DOMAIN
 from appswitch.model.service import program_of
 
@@ -38,8 +38,8 @@ def main(values: Values) -> int:
         {
             "TIME": lambda row: short_time(row["time"]),
             "HOST": lambda row: row["client_host"],
-            "SERVICE": lambda row: row["service"] or row["destination"],
-            "PORT": lambda row: f"{row['port']}/{row['protocol']}",
+            "SERVICE": lambda row: row["service"] or row.get("dns_name") or row["destination"],
+            "PORT": lambda row: f"{row['port']}/{row['protocol']}" if row["port"] or row["verdict"] != FAILED else None,
             "INSTANCE": _instance,
             "SETUP": _setup,
             "RULE": lambda row: row["rule"] if all_rules or row["verdict"] != ALLOWED else None,
@@ -71,9 +71,11 @@ COMMAND = Command(
     main,
     """
 Denied: policy forbade it. Refused: nothing accepted it. Failed: another error. Audit: an audit rule allowed it.
+A name that did not resolve is a failed flow without a port (0 in JSON); destination holds the name.
 INSTANCE is the server's program and its host. SETUP is how long the switch took to answer the connect().
 --wide also shows the rules that allowed flows.
 
 JSON: [{time (ISO 8601), client, program (its id), client_host, service, destination, port, protocol, instance, host,
-transport, verdict, rule (or the reason), setup_us}]; null where there is none. With --follow, a line for each.""",
+transport, verdict, rule (or the reason), setup_us, dns_name (of an outside address)}]; null where there is none.
+With --follow, a line for each.""",
 )

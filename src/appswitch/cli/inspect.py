@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import shlex
+from collections import Counter
 
 from appswitch.cli.ask import ask
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, UsageError, Values
-from appswitch.cli.output import age, age_since, local_time, report_all
+from appswitch.cli.output import age, age_since, health, local_time, report_all
 from appswitch.switch.listings import user_name
 
 
@@ -19,6 +20,7 @@ def main(values: Values) -> int:
         row["command"] = shlex.join(row["command"])
     facts = [
         ("name", found["name"]),
+        ("state", health(Counter(row.get("state", "up") for row in found["services"]))),
         ("virtual ip", found["vip"]),
         ("owner", ", ".join(map(user_name, found["owners"]))),
         ("tags", [*found["tags"], *found.get("engine_tags", ())]),
@@ -47,6 +49,11 @@ def main(values: Values) -> int:
         )
         for row in found["services"]
     ]
+    troubled = [
+        (row["port"], row["protocol"], row["host"], row["program"], row["state"], row.get("state_reason"))
+        for row in found["services"]
+        if row.get("state", "up") != "up"
+    ]
     connections = [
         (row["program"], row["local"], row["peer"], row["side"], row["transport"]) for row in found["connections"]
     ]
@@ -67,6 +74,7 @@ def main(values: Values) -> int:
                 ),
                 services,
             ),
+            (("PORT", "PROTOCOL", "HOST", "PROGRAM", "STATE", "REASON"), troubled),
             (("PROGRAM", "LOCAL", "PEER", "SIDE", "TRANSPORT"), connections),
             (("TIME", "CLIENT", "SERVICE", "DESTINATION", "PORT", "RULE"), denials),
         ],
@@ -80,8 +88,8 @@ COMMAND = Command(
     (OUTPUT, RUN_DIR),
     main,
     """
-It shows the identity, the programs and connections on this host, the listeners on all hosts, and the last 20
-denials.
+It shows the identity, the programs and connections on this host, the listeners on all hosts, the state of
+each one that is not up, and the last 20 denials.
 
 JSON: {name, vip, owners: [uid], tags: [text], programs: [as `ps`, with options], services: [as `services`],
 connections: [as `ps --connections`], denials: [as `denials`]}.""",

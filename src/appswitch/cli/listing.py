@@ -34,7 +34,8 @@ _CLEAR = "\x1b[H\x1b[J"
 
 
 class Columns(NamedTuple):
-    """`header` and `spare` are names with spaces between. A narrow terminal loses the spare ones, in their order.
+    """`header` and `spare` are names with spaces between. A narrow terminal loses the spare ones, in their order,
+    and the `optional` ones if they are empty. `order` sorts the rows of the table, but not those of JSON.
 
     A cell is the row's value under the column's name, unless `computed` has a function for it.
     """
@@ -42,6 +43,8 @@ class Columns(NamedTuple):
     header: str
     spare: str
     computed: dict[str, Callable[[Row], object]]
+    optional: str = ""
+    order: Callable[[Row], Any] | None = None
 
     def cell(self, row: Row, name: str) -> object:
         return self.computed[name](row) if name in self.computed else row[name.lower()]
@@ -51,7 +54,9 @@ class Columns(NamedTuple):
         return [[self.cell(row, name) for name in names] for row in rows]
 
     def table(self, rows: Sequence[Row], width: int | None) -> str:
-        return output.table(*output.narrowed(self.header.split(), self.cells(rows), self.spare.split(), width), width)
+        cells = self.cells(sorted(rows, key=self.order) if self.order else rows)
+        fitted = output.narrowed(self.header.split(), cells, self.spare.split(), width, self.optional.split())
+        return output.table(*fitted, width)
 
 
 def width(values: Values) -> int | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import datetime
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -14,6 +14,8 @@ from appswitch.model.documents import indented
 
 #: Last columns that are never cut.
 _TEXTS = ("VALUE", "RULE", "PROBLEM", "DETAIL")
+#: Last columns that continue on further lines. Beside REASON, other cells may be cut.
+_WRAPPED = (*_TEXTS, "REASON")
 #: Columns that a sentence must have, else it gets lines of its own; how far those are indented.
 _LEAST_FOR_TEXT, _INDENT = 16, 4
 #: Columns that a cell keeps when it is cut.
@@ -46,13 +48,21 @@ def table(header: Sequence[str], rows: Sequence[Sequence[object]], width: int | 
 
 
 def narrowed(
-    header: Sequence[str], rows: Sequence[Sequence[object]], spare: Sequence[str], width: int | None
+    header: Sequence[str],
+    rows: Sequence[Sequence[object]],
+    spare: Sequence[str],
+    width: int | None,
+    optional: Sequence[str] = (),
 ) -> tuple[Sequence[str], Sequence[Sequence[object]]]:
-    """The table without the `spare` columns that find no room: empty ones go first. Then the widest cells are cut."""
+    """The table without the `spare` columns that find no room: empty ones go first. Then the widest cells are cut.
+
+    The `optional` columns are spare only if they are empty.
+    """
     if width is None:
         return header, rows
     cells = [list(map(printable, row)) for row in rows]
     empty = {name for at, name in enumerate(header) if all(row[at] == "-" for row in cells)}
+    spare = [*(name for name in optional if name in empty), *spare]
     sizes = _fitted(header, _widths([header, *cells]), sorted(spare, key=lambda name: name not in empty), width)
     return [header[at] for at in sizes], [_cut(row, sizes) for row in cells]
 
@@ -62,7 +72,7 @@ def _fitted(header: Sequence[str], widths: Sequence[int], spare: Sequence[str], 
     sizes, last = dict(enumerate(widths)), len(header) - 1
     if width is None:
         return sizes
-    elastic = header[last] in (*_TEXTS, "COMMAND")  # `_lines` sees to these
+    elastic = header[last] in (*_WRAPPED, "COMMAND")  # `_lines` sees to these
     if elastic:
         sizes[last] = min(sizes[last], _LEAST_FOR_TEXT)
     going = [header.index(name) for name in spare if name in header]
@@ -74,7 +84,7 @@ def _fitted(header: Sequence[str], widths: Sequence[int], spare: Sequence[str], 
             sizes[widest] -= 1
         else:
             break
-    return sizes | {last: widths[last]} if elastic else sizes
+    return sizes | {last: widths[last]} if elastic and last in sizes else sizes
 
 
 def _cut(row: Sequence[str], sizes: dict[int, int]) -> list[str]:
@@ -107,7 +117,7 @@ def _lines(header: Sequence[str], cells: Sequence[Sequence[str]], widths: Sequen
     lines = [_aligned(row, widths) for row in cells]
     if width is None or max(map(len, lines), default=0) <= width:
         return "\n".join(lines)
-    if header[-1] in _TEXTS:
+    if header[-1] in _WRAPPED:
         return "\n".join(_continued(row, widths, width) for row in cells)
     return "\n".join(line if len(line) <= width else line[: width - 1] + "…" for line in lines)
 
@@ -146,6 +156,14 @@ def terminal_width() -> int | None:
         return os.get_terminal_size(1).columns or None
     except (OSError, ValueError):
         return None
+
+
+def health(states: Mapping[str, int]) -> str | None:
+    """Summarize how many instances are in each state: `up`, `unhealthy`, or `1/3 draining`. None if there are none."""
+    total = sum(states.values())
+    if len(states) < 2:
+        return next(iter(states), None)
+    return ", ".join(f"{count}/{total} {state}" for state, count in sorted(states.items()) if state != "up")
 
 
 def age(seconds: float) -> str:

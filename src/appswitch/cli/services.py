@@ -18,17 +18,23 @@ def _problem(row: Row) -> str:
     return "; ".join(f"gateway {one['host']}: {one['problem']}" for one in row.get("gateways", ()) if one["problem"])
 
 
+def _by_name(row: Row) -> tuple[bool, str]:
+    return row["name"] is None, row["name"] or ""
+
+
 COLUMNS = Columns(
     "NAME VIP PORT PROTOCOL HOST PROGRAM BOUND ADDRESS PUBLISHED TAGS BALANCE AGE STATE REASON",
-    "BALANCE BOUND ADDRESS PROGRAM AGE VIP PUBLISHED REASON PROTOCOL STATE",
+    "BALANCE BOUND ADDRESS PROGRAM AGE VIP PROTOCOL",
     {
         "STATE": lambda row: row.get("state", "up"),  # a switch of version 0.1.0 tells none
         "PUBLISHED": _published,
         "AGE": lambda row: age(row["since_s"]),
         "REASON": lambda row: row.get("state_reason"),
     },
+    optional="HOST TAGS PUBLISHED REASON",
+    order=_by_name,
 )
-_PROBLEMS = Columns("NAME PORT PROBLEM", "", {"PROBLEM": _problem})
+_PROBLEMS = Columns("NAME PORT PROBLEM", "", {"PROBLEM": _problem}, order=_by_name)
 
 
 def main(values: Values) -> int:

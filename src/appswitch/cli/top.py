@@ -34,8 +34,8 @@ def main(values: Values) -> int:
     loads = top_table.in_order(found["services"], order)
     document = found | {"services": loads} if values.flag("--sort") else found
     columns = top_table.COLUMNS.values()
-    rows = [[column.cell(load) for column in columns] for load in loads]
-    return report(values, document, [column.title for column in columns], rows)
+    rows = [[*(column.cell(load) for column in columns), top_table.state(load)] for load in loads]
+    return report(values, document, [*(column.title for column in columns), "STATE"], rows)
 
 
 _ORDERS = tuple(top_table.COLUMNS)
@@ -55,7 +55,8 @@ COMMAND = Command(
 On a terminal it refreshes every second. Left and right choose the sort column, r reverses the order, up and down
 scroll, and q quits. With -o, or into a pipe, it prints one snapshot.
 
-JSON: {warnings: [text], services: [{name, host, instances, LOAD}], links: [{client, client_host,
-service, LOAD}]}. LOAD: connects, refusals, connects_per_s, refusals_per_s, open,
-reason (of the last refusal), setup_median_us, setup_p99_us. See docs/map.md.""",
+JSON: {warnings: [text], services: [{name, host, instances, states: {STATE: count}, LOAD}], links: [{client,
+client_host, service, LOAD}]}. LOAD: connects, refusals, connects_per_s, refusals_per_s, open,
+reason and refused_port (of the last refusal), denied and unresolved (both part of refusals), dns_name,
+setup_median_us, setup_p99_us. See docs/map.md.""",
 )

@@ -20,12 +20,14 @@ from rich.table import Table
 from rich.text import Text
 
 from appswitch.cli.main import one_line
-from appswitch.cli.top_table import COLUMNS, Row, in_order, rate
+from appswitch.cli.top_table import COLUMNS, Row, in_order, is_troubled, rate, state
 from appswitch.switch.paths import SwitchError
 
 _EVERY = 1.0
 #: Lines that hold no service: the summary, warnings, the header, the keys.
 _FRAME = 4
+#: In a narrower terminal, STATE takes the place of a latency column.
+_WIDE = 110
 #: A key is a character, or a terminal's sequence for an arrow or a page.
 _KEY = re.compile(r"\x1b[\[O][0-9;]*[A-Z~]|.", re.DOTALL)
 _SIDEWAYS = {"\x1b[D": -1, "<": -1, "\x1b[C": 1, ">": 1}
@@ -49,7 +51,7 @@ class Screen:
         self.reverse ^= key == "r"
         self.first = self.first + _DOWNWARD[key] if key in _DOWNWARD else 0
 
-    def draw(self, found: Row, height: int) -> Group:
+    def draw(self, found: Row, height: int, width: int = 80) -> Group:
         rows = in_order(found["services"], self.order)[:: -1 if self.reverse else 1]
         room = max(1, height - _FRAME)
         self.first = max(0, min(self.first, len(rows) - room))
@@ -58,26 +60,34 @@ class Screen:
             sum(row[key] for row in rows) for key in ("connects_per_s", "refusals_per_s", "open")
         )
         summary = f"{rate(connects)} connects/s, {rate(refusals)} refusals/s, {held} open"
+        if troubled := sum(map(is_troubled, rows)):
+            summary += f", {troubled} not up"
         place = f"{self.first + 1}-{self.first + len(shown)} of {len(rows)}" if rows else "no services yet"
         return Group(
             _line(f"{time.strftime('%X')}  last {self.seconds} s: {summary}", "bold"),
             _line("; ".join(found["warnings"]), "yellow"),
-            self._table(shown),
+            self._table(shown, bool(troubled), width),
             *[Text()] * (room - len(shown)),
             _line(f"left/right sort   r reverse   up/down scroll   q quit   {place}", "dim"),
         )
 
-    def _table(self, rows: list[Row]) -> Table:
+    def _table(self, rows: list[Row], with_state: bool, width: int) -> Table:
+        columns = dict(COLUMNS)
+        if with_state and width < _WIDE:
+            del columns["p99" if self.order == "median" else "median"]
         table = Table(box=None, expand=True, pad_edge=False)
-        for name, column in COLUMNS.items():
+        for name, column in columns.items():
             title = Text(column.title, "reverse" if name == self.order else "")
             if column.number is None:
                 table.add_column(title, no_wrap=True, ratio=3 if name == "name" else 2)
             else:
                 table.add_column(title, no_wrap=True, justify="right", width=max(7, len(title)))
+        if with_state:
+            table.add_column("STATE", no_wrap=True, width=13 if width < _WIDE else 26)
         for row in rows:
             style = "red" if row["refusals"] else "" if row["connects"] or row["open"] else "dim"
-            table.add_row(*(Text(column.cell(row)) for column in COLUMNS.values()), style=style)  # Text: no markup
+            cells = [column.cell(row) for column in columns.values()] + [state(row)] * with_state
+            table.add_row(*map(Text, cells), style="yellow" if is_troubled(row) else style)  # Text: no markup
         return table
 
 
@@ -91,7 +101,7 @@ def run(found: Row, read: Callable[[], Row], screen: Screen) -> None:
     due = time.monotonic() + _EVERY
     with _single_keys(), Live(console=console, screen=True, auto_refresh=False) as live:
         while True:
-            live.update(screen.draw(found, console.height), refresh=True)
+            live.update(screen.draw(found, console.height, console.width), refresh=True)
             if select.select([0], [], [], max(0.0, due - time.monotonic()))[0]:
                 for key in _KEY.findall(os.read(0, 256).decode(errors="replace") or "q"):
                     if key in _ENDS:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from appswitch.cli.output import printable
+from appswitch.cli.output import health, printable
 
 Row = dict[str, Any]
 
@@ -30,7 +30,7 @@ class Column(NamedTuple):
     number: Callable[[Any], str] | None = None
 
     def cell(self, row: Row) -> str:
-        value = row[self.key]
+        value = (self.key == "name" and row.get("dns_name")) or row[self.key]
         return printable(value) if value is None or self.number is None else self.number(value)
 
 
@@ -47,9 +47,18 @@ COLUMNS = {
 USUAL_ORDER = "connects"
 
 
+def state(row: Row) -> str:
+    """The STATE cell. A switch of version 0.2.0 reports no states."""
+    return printable(health(row.get("states", {})))
+
+
+def is_troubled(row: Row) -> bool:
+    return any(name != "up" for name in row.get("states", ()))
+
+
 def in_order(rows: list[Row], order: str) -> list[Row]:
     """Text by the alphabet, numbers from the largest."""
     column = COLUMNS[order]
     if column.number is None:
-        return sorted(rows, key=lambda row: row[column.key] or "")
+        return sorted(rows, key=column.cell)
     return sorted(rows, key=lambda row: (-(row[column.key] or 0), -row["refusals"], -row["open"]))

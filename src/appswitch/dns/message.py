@@ -210,6 +210,11 @@ def truncated(answer: bytes, size: int = 0) -> bytes:
     return head + answer[HEADER.size : kept[-1] if kept else end] + b"".join(opts)
 
 
+def question(message: bytes) -> tuple[tuple[bytes, ...], int]:
+    """The labels and type of the first question. Raises Malformed if it cannot be read."""
+    return _question(message)[:2]
+
+
 def question_end(message: bytes) -> int:
     """The offset after the first question. Raises Malformed when that cannot be read."""
     return _question(message)[3]

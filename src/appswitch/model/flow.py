@@ -10,7 +10,7 @@ from typing import NamedTuple
 from appswitch.model.address import unpack
 from appswitch.model.policy import Verdict
 from appswitch.model.resolve import Reach
-from appswitch.model.service import Service
+from appswitch.model.service import UDP, Service
 
 ALLOWED, AUDIT, DENIED, REFUSED, FAILED = VERDICTS = "allowed", "audit", "denied", "refused", "failed"
 PASSED = ALLOWED, AUDIT
@@ -34,6 +34,11 @@ class Flow(NamedTuple):
     instance: int | None = None
     host: str | None = None
 
+    @property
+    def is_lookup(self) -> bool:
+        """Whether it stands for a name that did not resolve. Then `destination` is that name."""
+        return self.port == 0 and self.verdict == FAILED and self.protocol == UDP and self.transport is None
+
     def judged(self, verdict: Verdict, transport: str) -> Flow:
         """Policy has let it pass."""
         return self._replace(verdict=AUDIT if verdict.audit else ALLOWED, rule=verdict.rule, transport=transport)
@@ -52,6 +57,11 @@ class Flow(NamedTuple):
         if code in (0, errno.EINPROGRESS):
             return self
         return self._replace(verdict=REFUSED if code == errno.ECONNREFUSED else FAILED, rule=os.strerror(code))
+
+
+def unresolved(client: str, program: int, name: str, reason: str) -> Flow:
+    """A failed DNS lookup. It has no `service`, so the name never becomes a label of a metric."""
+    return Flow(client, program, None, name, 0, UDP, FAILED, reason)
 
 
 def to_instance(client: str, row: Service, transport: str | None = None) -> Flow:

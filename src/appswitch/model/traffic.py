@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
+
+_DETAILS: dict[str, Any] = {"denied": int, "unresolved": int, "refused_port": int | None, "dns_name": str | None}
 
 
 @dataclass(slots=True)
 class Load:
-    """`setups`: how many connects took so many microseconds. `reason`: of the last refusal."""
+    """`setups`: how many connects took so many microseconds. `reason`, `refused_port`: of the last refusal.
+
+    `denied` and `unresolved` are parts of `refusals`.
+    """
 
     connects: int = 0
     connects_per_s: float = 0.0
@@ -19,6 +24,10 @@ class Load:
     open: int = 0
     reason: str | None = None
     setups: Counter[int] = field(default_factory=Counter)
+    denied: int = 0
+    unresolved: int = 0
+    refused_port: int | None = None
+    dns_name: str | None = None
 
     def add(self, other: Load) -> None:
         self.connects += other.connects
@@ -26,12 +35,27 @@ class Load:
         self.refusals += other.refusals
         self.refusals_per_s += other.refusals_per_s
         self.open += other.open
-        self.reason = other.reason or self.reason
+        self.denied += other.denied
+        self.unresolved += other.unresolved
+        self.dns_name = other.dns_name or self.dns_name
+        if other.reason:
+            self.reason, self.refused_port = other.reason, other.refused_port
         self.setups.update(other.setups)
 
     def packed(self) -> list[Any]:
         counts = self.connects, self.connects_per_s, self.refusals, self.refusals_per_s, self.open
         return [*counts, self.reason, list(self.setups.items())]
+
+    def details(self) -> dict[str, Any]:
+        """What hosts send beside `packed`, whose form version 0.2.0 fixes."""
+        return {key: getattr(self, key) for key in _DETAILS}
+
+    def with_details(self, details: dict[str, Any]) -> Load:
+        """Raises TypeError if they are malformed."""
+        known = {key: details[key] for key in _DETAILS if key in details}
+        if not all(isinstance(value, _DETAILS[key]) for key, value in known.items()):
+            raise TypeError("the load's details are malformed")
+        return replace(self, **known)
 
     @classmethod
     def of(cls, packed: object) -> Load:
@@ -62,4 +86,5 @@ class Load:
             "open": self.open,
             "setup_median_us": self.quantile(0.5),
             "setup_p99_us": self.quantile(0.99),
+            **self.details(),
         }

@@ -14,6 +14,7 @@ from appswitch.dns.answers import Decision, Directory, Drop, Expecting, Reply
 from appswitch.dns.forward import Answer, Stats
 from appswitch.linux.timers import Timers
 from appswitch.model.address import unpack
+from appswitch.relay.dns_recording import DnsRecording
 from appswitch.relay.program import Program
 from appswitch.relay.refusals import Refusals
 from appswitch.relay.resolvers import Resolvers
@@ -60,6 +61,7 @@ class DnsQueries:
         self._timers, self._directory, self._table = timers, directory, table
         self._resolvers, self._stats, self._decide = resolvers, stats, decide
         self._logged = Refusals()
+        self._recording = None if table is None else DnsRecording(timers, table)
 
     def resolve(
         self, query: bytes, number: int, asker: Program | None, server: bytes | None, over_tcp: bool, deliver: Deliver
@@ -83,12 +85,17 @@ class DnsQueries:
         if isinstance(decision, Drop):
             deliver(None)
         elif not isinstance(decision, Reply):
-            submit(query, deliver=deliver)
+            submit(query, deliver=self._watched(asker, query, deliver))
         elif is_fallback:
-            self._ask_engine_first(query, decision.message, submit, deliver)
+            self._ask_engine_first(query, decision.message, submit, self._watched(asker, query, deliver))
         else:
             self._stats.add("dns_answered")
             deliver(decision.message)
+            if self._recording is not None and asker is not None:
+                self._recording.answered(asker, query, decision.message)
+
+    def _watched(self, asker: Program | None, query: bytes, deliver: Answer) -> Answer:
+        return deliver if self._recording is None or asker is None else self._recording.watch(asker, query, deliver)
 
     def _view(self, asker: Program | None, find: Callable[[Program, str], names.Match | None]) -> Directory:
         if asker is None:

@@ -230,14 +230,15 @@ class Policy(TypedDict):
 
 
 class Flow(TypedDict):
-    """One connect, or the start of one conversation over UDP."""
+    """One connect, or the start of one conversation over UDP, or a name that did not resolve (port 0, failed)."""
 
     time: Time
     client: str
     program: int | None
     client_host: Host
     service: Annotated[str | None, "Null for an outside address, and for one that no program has."]
-    destination: str
+    destination: Annotated[str, "The address, or the name that did not resolve."]
+    dns_name: Annotated[str | None, "The name that the client last looked up to get this outside address."]
     port: int
     protocol: str
     instance: int | None
@@ -273,6 +274,10 @@ class Load(TypedDict):
     refusals: int
     refusals_per_s: float
     reason: Annotated[str | None, "Of the last refusal."]
+    refused_port: Annotated[int | None, "Of the last refusal."]
+    denied: Annotated[int, "The refusals that policy caused. Hosts of version 0.2.0 do not report it."]
+    unresolved: Annotated[int, "The refusals that are failed DNS lookups."]
+    dns_name: Annotated[str | None, "The name that a client looked up to get this outside address."]
     open: int
     setup_median_us: int | None
     setup_p99_us: int | None
@@ -284,6 +289,7 @@ class ServiceLoad(Load):
     name: str
     host: Host
     instances: int
+    states: Annotated[dict[str, int], "The number of instances in each state."]
 
 
 class Link(Load):

@@ -19,6 +19,7 @@ from appswitch.model.service import PROTOCOLS
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.queries.parts import field, gather
 from appswitch.switch.queries.view import Row, View, iso
+from appswitch.table import dns_names
 from appswitch.table import events as event_file
 from appswitch.table import flows as flow_files
 from appswitch.table.history import Reading
@@ -29,24 +30,30 @@ _TEXT, _NUMBER = str | None, int | None
 _SHAPES: dict[str, dict[str, Any]] = {
     "flows": {"client": str, "program": _NUMBER, "client_host": _TEXT, "service": _TEXT, "destination": str}
     | {"port": int, "protocol": str, "instance": _NUMBER, "host": _TEXT, "transport": _TEXT, "verdict": str}
-    | {"rule": _TEXT, "setup_us": _NUMBER},
+    | {"rule": _TEXT, "setup_us": _NUMBER, "dns_name": _TEXT},
     "events": {"host": _TEXT, "kind": str, "action": str, "name": str, "detail": str},
 }
+#: Keys that hosts of version 0.2.0 do not send.
+_DEFAULTS = {"dns_name": None}
 
 
 def flows(view: View, table: Table, message: Row) -> Row:
     client, service = field(message, "client", str), field(message, "service", str)
     verdicts = _some_of(message, "verdicts", VERDICTS)
     layouts = tuple({flow_files.OF_ALLOWED if one == ALLOWED else flow_files.OF_OTHERS for one in verdicts})
+    looked_up = dns_names.read(view.run_dir.table)
 
     def select(fields: Sequence[Any]) -> Row | None:
         flow = Flow(*fields)
         address = f"[{flow.destination}]" if ":" in flow.destination else flow.destination
-        names = flow.service, flow.destination, f"{flow.service or address}:{flow.port}", f"{address}:{flow.port}"
+        dns_name = None if flow.service else looked_up.get((flow.client, flow.destination))
+        label = flow.service or dns_name or address
+        names = flow.service, dns_name, flow.destination, f"{label}:{flow.port}", f"{address}:{flow.port}"
         if flow.verdict not in verdicts or not matches(client, flow.client) or not matches(service, *names):
             return None
         host = view.host if flow.host == "" else flow.host
-        return flow._asdict() | {"client_host": view.host, "host": host, "protocol": PROTOCOLS[flow.protocol]}
+        row = flow._asdict() | {"client_host": view.host, "host": host, "protocol": PROTOCOLS[flow.protocol]}
+        return row | {"dns_name": dns_name}
 
     def part(request: Row) -> Row:
         found = _part("flows", flow_files.read(view.run_dir.table, _seen(request), layouts), select, request)
@@ -110,9 +117,10 @@ def _merged(what: str, view: View, table: Table, message: Row, part: Callable[[R
         nonlocal lost
         # A host whose clock is plainly not ours has its times moved to ours.
         shift = 0 if asked <= found["now"] <= time.time() else asked - found["now"]
-        if not all(isinstance(row[key], kind) for row in found["rows"] for key, kind in shape.items()):
+        theirs = [_DEFAULTS | row for row in found["rows"]]
+        if not all(isinstance(row[key], kind) for row in theirs for key, kind in shape.items()):
             raise TypeError(what)
-        rows.extend([{"time": iso(row["time"] + shift)} | {key: row[key] for key in shape} for row in found["rows"]])
+        rows.extend([{"time": iso(row["time"] + shift)} | {key: row[key] for key in shape} for row in theirs])
         cursor[host] = _seen(found)
         lost += int(found["lost"])
         warnings.extend(f"{host}: {text}" if host else text for text in found["warnings"])

@@ -10,13 +10,13 @@ from typing import Any
 
 from appswitch.linux import clock
 from appswitch.model.address import pack, unpack
-from appswitch.model.flow import PASSED, Flow
+from appswitch.model.flow import DENIED, PASSED, Flow
 from appswitch.model.resolve import where
 from appswitch.model.traffic import Load
 from appswitch.switch.queries.connections import connections
 from appswitch.switch.queries.parts import field, gather
 from appswitch.switch.queries.view import Row, View
-from appswitch.table import flows
+from appswitch.table import dns_names, flows
 from appswitch.table.history import Reading
 from appswitch.table.store import Table
 
@@ -34,30 +34,35 @@ def traffic(view: View, table: Table, message: Row) -> Row:
 
     def take(_: str, part: Any) -> None:
         for what, keys in _KEYS.items():
-            for names, packed in part[what]:
+            details = part["details"][what] if "details" in part else [{}] * len(part[what])
+            for (names, packed), more in zip(part[what], details, strict=True):
                 if len(names) != len(keys) or not all(isinstance(name, str | None) for name in names):
                     raise TypeError(what)
-                sums[what][tuple(names)].add(Load.of(packed))
+                sums[what][tuple(names)].add(Load.of(packed).with_details(more))
 
     found: Row = {"warnings": gather(view, table, lambda _: message, lambda _: _part(view, table, message), take)}
-    instances = Counter((row.name or unpack(row.vip), row.host or view.host) for row in table.all_services())
-    for service in instances:
+    states: defaultdict[tuple[str, str | None], Counter[str]] = defaultdict(Counter)
+    for instance in table.all_services():
+        states[instance.name or unpack(instance.vip), instance.host or view.host][instance.state] += 1
+    for service in states:
         sums["services"].setdefault(service, Load())
     for what, keys in _KEYS.items():
         loads = sums[what]
         found[what] = [dict(zip(keys, key, strict=True)) | loads[key].document() for key in sorted(loads, key=str)]
     for row in found["services"]:
-        row["instances"] = instances[row["name"], row["host"]]
+        counts = states[row["name"], row["host"]]
+        row |= {"instances": counts.total(), "states": dict(counts)}
     return found
 
 
 def _part(view: View, table: Table, message: Row) -> Row:
     seconds = field(message, "seconds", int | float) or _SECONDS
     sums: _Sums = {what: defaultdict(Load) for what in _KEYS}
-    now = clock.now()
+    now, looked_up = clock.now(), dns_names.read(view.run_dir.table)
     for reading in flows.read(view.run_dir.table, {}):
         for flow, load in loads(reading, now, seconds):
             service = flow.service or flow.destination
+            load.dns_name = looked_up.get((flow.client, service))
             sums["links"][flow.client, view.host, service].add(load)
             sums["services"][service, view.host if flow.host == "" else flow.host].add(load)
     identities, names_of = {entry.number: entry.identity for entry in view.entries}, cache(table.names_of)
@@ -73,8 +78,12 @@ def _part(view: View, table: Table, message: Row) -> Row:
         if end["side"] == "server":
             sums["services"][end["name"], view.host].open += 1
         else:
-            sums["links"][end["name"], view.host, service_at(end["program"], end["peer"])].open += 1
-    return {what: [(key, load.packed()) for key, load in found.items()] for what, found in sums.items()}
+            service = service_at(end["program"], end["peer"])
+            sums["links"][end["name"], view.host, service].add(
+                Load(open=1, dns_name=looked_up.get((end["name"], service)))
+            )
+    part: Row = {what: [(key, load.packed()) for key, load in found.items()] for what, found in sums.items()}
+    return part | {"details": {what: [load.details() for load in found.values()] for what, found in sums.items()}}
 
 
 def loads(reading: Reading, now: int, seconds: float) -> Iterator[tuple[Flow, Load]]:
@@ -92,7 +101,10 @@ def loads(reading: Reading, now: int, seconds: float) -> Iterator[tuple[Flow, Lo
         if flow.verdict in PASSED:
             yield flow, Load(count, count / seconds, setups=Counter(filter(None, values)))
         else:
-            yield flow, Load(refusals=count, refusals_per_s=count / seconds, reason=flow.rule)
+            load = Load(refusals=count, refusals_per_s=count / seconds, reason=flow.rule)
+            load.denied, load.unresolved = count * (flow.verdict == DENIED), count * flow.is_lookup
+            load.refused_port = flow.port or None
+            yield flow, load
 
 
 def flow_totals(view: View, _: Table) -> list[Row]:

@@ -1,0 +1,102 @@
+"""Groups a program's DNS queries into lookups, to find the names that did not resolve. The caller supplies the time.
+
+One getaddrinfo() sends A and AAAA queries for the name and for each search domain, and may retry them. All of these
+begin with the same label. The lookup has failed if none was answered and no further query follows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from dataclasses import dataclass, field
+from typing import Generic, TypeVar
+
+#: Seconds to wait for a further query: in general, and after the name without a search domain, which is tried last.
+QUIET, QUIET_AT_END = 1.0, 0.02
+#: Seconds after which a failure is reported even if queries keep coming, or one is never answered.
+MAX_AGE = 30.0
+#: More queries than one lookup sends: a client that retries without a pause must not postpone the report.
+MAX_QUERIES = 128
+MAX_GROUPS, MAX_NAMES = 1024, 32
+
+Client = TypeVar("Client", bound=Hashable)
+
+
+def _within(name: str, stem: str) -> bool:
+    return name == stem or name.startswith(stem + ".")
+
+
+@dataclass(slots=True)
+class Group:
+    """One program's overlapping queries with the same first label.
+
+    `suffix` is the search domain that the program tries first, with a leading dot; None if that is unknown.
+    """
+
+    suffix: str | None
+    began: float
+    due: float = 0.0
+    queries: int = 0
+    in_flight: int = 0
+    #: Response codes by name, in the order of the queries.
+    failed: dict[str, int] = field(default_factory=dict)
+    resolved: set[str] = field(default_factory=set)
+
+    def failures(self) -> dict[str, int]:
+        """The response code for each name that the program looked up in vain."""
+        if self.suffix is None and self.resolved:
+            return {}
+        stems = {name.removesuffix(self.suffix or "") for name in self.failed}
+        found = {}
+        for stem in stems:
+            is_variant = any(other != stem and _within(stem, other) for other in stems)
+            if not is_variant and not any(_within(name, stem) for name in self.resolved):
+                name = min((name for name in self.failed if _within(name, stem)), key=len)
+                found[name] = self.failed[name]
+        return found
+
+
+class Lookups(Generic[Client]):
+    """Holds at most MAX_GROUPS groups, and drops the oldest for a new one."""
+
+    def __init__(self) -> None:
+        self.groups: dict[tuple[Client, str], Group] = {}
+
+    def asked(self, client: Client, name: str, suffix: str | None, now: float) -> Group:
+        key = client, name.partition(".")[0]
+        group = self.groups.get(key)
+        if group is None:
+            if len(self.groups) >= MAX_GROUPS:
+                del self.groups[next(iter(self.groups))]
+            group = self.groups[key] = Group(suffix, now)
+        group.queries += 1
+        group.in_flight += 1
+        group.due = group.began + MAX_AGE
+        return group
+
+    def answered(self, client: Client, name: str, group: Group, code: int | None, now: float) -> float | None:
+        """Note a response code: 0 if the name exists, None if it says nothing. Returns when to call `take_failures`."""
+        key = client, name.partition(".")[0]
+        if self.groups.get(key) is not group:
+            return None
+        group.in_flight -= 1
+        if code == 0 and len(group.resolved) < MAX_NAMES:
+            group.resolved.add(name)
+        elif code and len(group.failed) < MAX_NAMES:
+            group.failed[name] = code
+        if group.in_flight:
+            return group.due if group.failed else None
+        if not group.failed or (group.resolved and not group.failures()):
+            del self.groups[key]
+            return None
+        is_last = next(iter(group.failed)).startswith(name + ".")
+        wait = 0.0 if group.queries >= MAX_QUERIES else QUIET_AT_END if is_last else QUIET
+        group.due = min(group.due, now + wait)
+        return group.due
+
+    def take_failures(self, now: float) -> list[tuple[Client, str, int]]:
+        """Remove the groups that are due. Returns the client, name and response code of each failed lookup."""
+        due = [(key[0], self.groups.pop(key)) for key, group in list(self.groups.items()) if group.due <= now]
+        return [(client, *failure) for client, group in due for failure in sorted(group.failures().items())]
+
+    def next_due(self) -> float | None:
+        return min((group.due for group in self.groups.values() if group.failed), default=None)

@@ -1,0 +1,140 @@
+"""Records what DNS answers reveal: names that did not resolve, as flows, and the names of outside addresses."""
+
+from __future__ import annotations
+
+import difflib
+import math
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cached_property, lru_cache
+
+from appswitch.dns import message as dns
+from appswitch.dns.lookups import Lookups
+from appswitch.linux.timers import Timer, Timers
+from appswitch.model.flow import unresolved
+from appswitch.model.identity import DOMAIN
+from appswitch.relay.program import Program
+from appswitch.relay.refusals import Refusals
+from appswitch.table import dns_names, flows, names
+from appswitch.table.store import Table
+
+#: In INTERVAL seconds a program gets one flow for a name, and MAX_FLOWS in all.
+INTERVAL, MAX_FLOWS = 2.0, 10
+#: Names that are compared with all known names in INTERVAL seconds. Further flows get no suggestion.
+MAX_SEARCHES = 10
+_SUFFIX = f".{DOMAIN}"
+_ERRORS = {dns.NXDOMAIN: "name not found", dns.REFUSED: "name not resolved: the DNS query was refused"}
+_OTHER_ERROR = "name not resolved: the DNS server failed or did not respond"
+_ADDRESS_SIZES = {dns.A: 4, dns.AAAA: 16}
+
+
+class DnsRecording:
+    """Its flows have a file of their own, so they never displace denials."""
+
+    def __init__(self, timers: Timers, table: Table) -> None:
+        self._table = table
+        self._lookups: Lookups[Program] = Lookups()
+        self._timer, self._due = Timer(timers, self._report), math.inf
+        self._limits_since = -math.inf
+        self._limits = Refusals(INTERVAL, MAX_FLOWS)
+        self._similar: dict[str, list[str]] = {}
+        self._similar_until = -math.inf
+
+    @cached_property
+    def _flows(self) -> flows.Recorder:
+        return flows.Recorder(self._table.directory)
+
+    @cached_property
+    def _addresses(self) -> dns_names.Writer:
+        return dns_names.Writer(self._table.directory)
+
+    def answered(self, asker: Program, query: bytes, answer: bytes) -> None:
+        """The switch has answered from its table."""
+        if answer[3] & 15 or self._lookups.groups:
+            self.watch(asker, query, lambda _: None, outside=False)(answer)
+
+    def watch(
+        self, asker: Program, query: bytes, deliver: Callable[[bytes], None], *, outside: bool = True
+    ) -> Callable[[bytes], None]:
+        """Wrap `deliver`, so that the answer is recorded after the program has got it."""
+        question = _question(bytes(query[dns.HEADER.size :])) if len(query) <= dns.CLASSIC else None
+        if question is None or asker.identity is None:
+            return deliver
+        (name, kind), client = question, asker.identity.label
+        group = self._lookups.asked(asker, name, None if asker.container else _SUFFIX, time.monotonic())
+
+        def record(answer: bytes) -> None:
+            deliver(answer)
+            code = answer[3] & 15
+            # Some servers fail all AAAA queries, also for names that they know.
+            counts = kind == dns.A or code in (dns.NOERROR, dns.NXDOMAIN)
+            self._wake_at(self._lookups.answered(asker, name, group, code if counts else None, time.monotonic()))
+            if outside and code == dns.NOERROR:
+                with suppress(dns.Malformed):
+                    for each in dns.records(answer, dns.question_end(answer), dns.HEADER.unpack_from(answer)[3]):
+                        if _ADDRESS_SIZES.get(each.rtype) == each.end - each.data:
+                            self._addresses.add(client, bytes(answer[each.data : each.end]), name)
+
+        return record
+
+    def _wake_at(self, due: float | None) -> None:
+        if due is not None and due < self._due:
+            self._due = due
+            self._timer.start(max(0.0, due - time.monotonic()))
+
+    def _report(self) -> None:
+        now, self._due = time.monotonic(), math.inf
+        failures = self._lookups.take_failures(now)
+        self._wake_at(self._lookups.next_due())
+        if now - self._limits_since > 30 * INTERVAL:  # forget the programs that have ended
+            self._limits, self._limits_since = Refusals(INTERVAL, MAX_FLOWS), now
+        for asker, name, code in failures:
+            assert asker.identity is not None
+            if self._limits.worth_a_line(asker.id, name, now):
+                nearest = self._nearest(asker, name.removesuffix(_SUFFIX), now)
+                reason = _ERRORS.get(code, _OTHER_ERROR) + (f"; did you mean {nearest!r}?" if nearest else "")
+                self._flows.add(unresolved(asker.identity.label, asker.id, name, reason))
+
+    def _nearest(self, asker: Program, name: str, now: float) -> str | None:
+        """The most similar name of a service that the asker may connect to."""
+        assert asker.identity is not None
+        if now >= self._similar_until:
+            self._similar, self._similar_until = {}, now + INTERVAL
+        if name not in self._similar and len(self._similar) < MAX_SEARCHES:
+            known = _known_names(self._table, self._table.version())
+            self._similar[name] = difflib.get_close_matches(name, known, 8, 0.7)
+        access = self._table.policy.access()
+        client = access.party(asker.identity)
+        for other in self._similar.get(name, ()):
+            vip = names.vip_for(self._table, other, asker.identity, asker.container) if other != name else None
+            rows = self._table.under(vip) if vip else []
+            if any(
+                not row.own_only and access.verdict(client, access.party(row), row.port, row.proto).allowed
+                for row in rows
+            ):
+                return other
+        return None
+
+
+@lru_cache(maxsize=1)
+def _known_names(table: Table, version: int) -> list[str]:
+    """The names of services, and their first labels, by which scoped containers are known in their project."""
+    full = {row.name for row in table.all_services() if row.name}
+    return sorted(full | {name.partition(".")[0] for name in full})
+
+
+@lru_cache(maxsize=1024)
+def _question(body: bytes) -> tuple[str, int] | None:
+    """The name and type that a query without its header asks for; None unless it asks for an address."""
+    try:
+        labels, kind = dns.question(bytes(dns.HEADER.size) + body)
+    except dns.Malformed:
+        return None
+    if kind not in _ADDRESS_SIZES or not labels:
+        return None
+    # Other bytes are written as in a zone file (RFC 1035, 5.1).
+    texts = (
+        "".join(chr(c) if 32 < c < 127 and c not in b".\\" else f"\\{c:03}" for c in one.lower()) for one in labels
+    )
+    return ".".join(texts), kind
