@@ -154,7 +154,7 @@ def test_one_host_answers_for_all(appswitch_command: Command, actor_file: Path, 
             assert [link["client"] for link in client.traffic(seconds=3600, all_hosts=True)["links"]] == ["far"]
             assert {event["kind"] for event in client.events(name="far")} == {"program", "service"}
         hosts[1].namespace.drop("meta l4proto tcp", verdict="reject with tcp reset")
-        with pytest.warns(GapWarning, match="left out"):
+        with pytest.warns(GapWarning, match="is omitted"):
             assert client.flows(all_hosts=True) == []
 
 

@@ -23,7 +23,7 @@ def test_one_look_counts_and_sorts(shop: Shop) -> None:
     assert (web["name"], web["connects"], web["refusals"]) == ("web", 0, 2)
     assert (db["name"], db["host"], db["connects"], db["open"]) == ("db", "one", 6, 1)
     assert 0 < db["setup_median_us"] <= db["setup_p99_us"]
-    lines = shop.switch.cli("top", "--seconds", "3600").splitlines()
+    lines = shop.switch.cli("top", "--seconds", "1h").splitlines()
     assert [line.split()[0] for line in lines[:3]] == ["SERVICE", "db", "web"]
 
 

@@ -104,8 +104,8 @@ def test_what_hosts_do_not_answer(hosts, program_on, appswitch_command, public):
 
     b.namespace.drop(f"ip saddr {a.address} ip protocol tcp")
     silent, former = a.control("flows", "--all-hosts", status=0).stderr.splitlines()
-    assert "host b is left out: it does not answer" in silent
-    assert "host old is left out: its version" in former
+    assert "host b is omitted: it does not answer" in silent
+    assert "host old is omitted: its version" in former
 
 
 def test_only_the_switchs_user_asks_for_another():

@@ -119,7 +119,7 @@ def test_other_hosts_answers_are_checked_and_their_clocks_do_not_count(ask, monk
     found = ask(history.events, all_hosts=True)
     [shown] = found["events"]
     assert 3599 < time.time() - datetime.fromisoformat(shown["time"]).timestamp() < 4200
-    assert found["warnings"] == [f"host {host} is left out: its response is malformed" for host in "abc"]
+    assert found["warnings"] == [f"host {host} is omitted: its response is malformed" for host in "abc"]
     assert len(ask(traffic.traffic, all_hosts=True)["warnings"]) == 4
 
 

@@ -10,17 +10,15 @@ from appswitch.cli.ask import ask
 from appswitch.cli.main import warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, either
 from appswitch.cli.output import report
-from appswitch.model.number import whole
 
 #: Seconds that rates and times are of.
 USUAL, LONGEST = 10, 3600
 
 
 def main(values: Values) -> int:
-    text = values.one("--seconds")
-    seconds = USUAL if text is None else whole(text.strip().removesuffix("s"), 1, LONGEST)
-    if seconds is None:
-        raise UsageError(f"--seconds takes a number from 1 to {LONGEST}, not {text!r}")
+    seconds = round(values.seconds("--seconds", USUAL, LONGEST))
+    if seconds < 1:
+        raise UsageError(f"--seconds takes a time from 1s to {LONGEST}s, not {values.one('--seconds')!r}")
     read = partial(ask, values, {"op": "traffic", "seconds": seconds, "all_hosts": values.flag("--all-hosts")})
     found, order = read(), values.one("--sort") or top_table.USUAL_ORDER
     on_terminal = os.isatty(0) and os.isatty(1) and os.environ.get("TERM") not in ("dumb", "unknown")
@@ -45,7 +43,7 @@ COMMAND = Command(
     "Show services by host: connections and refusals per second, open connections, and connect latency.",
     (
         Option("--sort", "COLUMN", f"{either(_ORDERS)} (default: {top_table.USUAL_ORDER})", _ORDERS),
-        Option("--seconds", "N", f"compute rates and latency over the last N seconds (default: {USUAL})"),
+        Option("--seconds", "TIME", f"compute rates and latency over this period (default: {USUAL})"),
         Option("--all-hosts", "", "count the clients of all hosts, not only this one's"),
         OUTPUT,
         RUN_DIR,
