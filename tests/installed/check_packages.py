@@ -6,6 +6,7 @@ import tarfile
 import zipfile
 
 import pytest
+from packages.python import manylinux_tag
 
 from appswitch import __version__
 from appswitch.cli.main import COMMANDS
@@ -40,6 +41,24 @@ def test_nothing_is_missing(kind: str) -> None:
     wanted += ["core.h", "runc.c"] if kind == "tar.gz" else ["_core.abi3.so", "appswitch-runc", "appswitch-init"]
     found = listing(kind)
     assert [name for name in wanted if name not in found] == []
+
+
+def test_lintian_finds_no_errors() -> None:
+    subprocess.run([CHECKOUT / "tools/debian-packages.sh", "lintian"], check=True)
+    done = subprocess.run(["lintian", "--fail-on", "error", package("deb")], capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_the_licence_of_the_static_libc_is_named() -> None:
+    assert subprocess.check_output(["dpkg-deb", "-f", package("deb"), "Built-Using"]).startswith(b"glibc (= 2.")
+    copyright_file = 'dpkg-deb --fsys-tarfile "$0" | tar -xO ./usr/share/doc/appswitch/copyright'
+    assert b"LGPL-2.1" in subprocess.check_output(["sh", "-c", copyright_file, package("deb")])
+    assert b"LGPL-2.1" in subprocess.check_output(["rpm", "-qp", "--qf", "%{LICENSE}", package("rpm")])
+    assert "doc/appswitch/copyright" in listing("whl")
+
+
+def test_the_wheel_has_the_tag_that_auditwheel_confirms() -> None:
+    assert package("whl").name.endswith(f"-{manylinux_tag(package('whl'))}.whl")
 
 
 def status(system: System) -> dict:

@@ -1,5 +1,6 @@
 """The sdist and the wheel."""
 
+import re
 import shutil
 import subprocess
 import sys
@@ -29,7 +30,17 @@ def build(work: Path, out: Path) -> Path:
     _write_data(source / "data")
     run(sys.executable, "-m", "build", "--outdir", out, source)
     [wheel] = out.glob("*.whl")
-    return wheel
+    tag = manylinux_tag(wheel)
+    return out / run(sys.executable, "-m", "wheel", "tags", "--remove", f"--platform-tag={tag}", wheel).strip()
+
+
+def manylinux_tag(wheel: Path) -> str:
+    """The most widely compatible platform tag that auditwheel finds the wheel consistent with."""
+    report = " ".join(run(sys.executable, "-m", "auditwheel", "show", wheel).split())
+    found = re.search(r'consistent with the following platform tag: "(manylinux\w+)"', report)
+    if found is None:
+        sys.exit(f"No manylinux tag fits the wheel: {report}")
+    return found[1]
 
 
 def _write_data(prefix: Path) -> None:
@@ -40,6 +51,7 @@ def _write_data(prefix: Path) -> None:
         write(prefix / "share/man/man1" / name, text)
     shutil.copytree("packaging/systemd", prefix / "lib/systemd")
     shutil.copytree("packaging/examples", prefix / "share/doc/appswitch/examples")
+    shutil.copy("packaging/copyright", prefix / "share/doc/appswitch")
 
 
 def write(path: Path, text: str, mode: int = 0o644) -> None:

@@ -2,10 +2,12 @@
 
 import gzip
 import hashlib
+import platform
 import re
 import shutil
 import sys
 import tomllib
+from email.utils import formatdate
 from pathlib import Path
 from string import Template
 
@@ -26,19 +28,30 @@ from appswitch.__main__ import main
 
 sys.exit(main())
 """
+_CHANGELOG = """appswitch ({version}) unstable; urgency=medium
+
+  * See CHANGELOG.md in this directory.
+
+ -- The AppSwitch developers <appswitch@example.invalid>  {date}
+"""
 
 
 def deb(wheel: Path, root: Path, release: str, out: Path) -> None:
     site = root / "usr/lib/python3/dist-packages"
     _lay_out(wheel, root, site, _COMMAND.format(path=""))
     (root / "usr/share/zsh/site-functions").rename(root / "usr/share/zsh/vendor-completions")
+    write(root / "usr/share/lintian/overrides/appswitch", Path("packaging/lintian-overrides").read_text())
+    changelog = _CHANGELOG.format(version=f"{__version__}-{release}", date=formatdate(localtime=True))
+    (root / "usr/share/doc/appswitch/changelog.Debian.gz").write_bytes(gzip.compress(changelog.encode(), mtime=0))
     files = {path.relative_to(root): path.read_bytes() for path in sorted(root.glob("usr/**/*")) if path.is_file()}
     shutil.copytree("packaging/deb", root / "DEBIAN")
+    architecture = run("dpkg", "--print-architecture").strip()
     control = _filled(
         "deb/control",
         site,
         release=release,
-        architecture=run("dpkg", "--print-architecture").strip(),
+        architecture=architecture,
+        built_using=run("dpkg-query", "-Wf", "${source:Package} (= ${source:Version})", f"libc6-dev:{architecture}"),
         size=sum(map(len, files.values())) // 1024,
         libraries=", ".join(f"python3-{name} (>= {oldest})" for name, oldest in _LIBRARIES.items()),
     )
@@ -87,7 +100,6 @@ def _lay_out(wheel: Path, root: Path, site: Path, command: str) -> None:
     shutil.copytree("docs", documents / "docs")
     for page in Path().glob("*.md"):
         shutil.copy(page, documents)
-    shutil.copy("LICENSE", documents / "copyright")
     write(root / "usr/bin/appswitch", command, 0o755)
     write(root / "usr/libexec/appswitch/hook", Path("packaging/hook.sh").read_text(), 0o755)
     write(root / "etc/appswitch/appswitch.toml", Path("packaging/appswitch.toml").read_text())
@@ -107,4 +119,5 @@ def _filled(template: str, site: Path, **more: object) -> str:
         description=_PROJECT["description"],
         python=_PROJECT["requires-python"].removeprefix(">="),
         libc=f"2.{libc}",
+        static_libc=platform.libc_ver()[1],
     )
