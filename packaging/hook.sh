@@ -11,8 +11,11 @@ case $1 in
     if has_systemd; then systemctl daemon-reload || true; fi
     if is_up; then
       appswitch up --upgrade --keep-settings ||
-        echo 'The old switch goes on. Mend the above, then run: appswitch up --upgrade' >&2
+        echo 'The old switch keeps running. Fix the error above, then run: appswitch up --upgrade' >&2
     fi
+    ;;
+  apparmor)
+    appswitch apparmor "$2" || true
     ;;
   removing)
     if has_systemd; then systemctl stop appswitch.service || true; fi

@@ -95,6 +95,15 @@ def clean_up(run_dir: Path) -> None:
         subprocess.run([APPSWITCH, "down", "--force"], capture_output=True, timeout=DEADLINE)
 
 
+def diagnose() -> None:
+    """Print the problems that `appswitch doctor` finds, with their fixes."""
+    done = subprocess.run([APPSWITCH, "doctor", "-o", "json"], capture_output=True, text=True, timeout=DEADLINE)
+    problems = [row for row in json.loads(done.stdout or "[]") if row["state"] == "problem"]
+    for text, fix in dict.fromkeys((row["text"], row["mend"]) for row in problems):
+        print(f"\n`appswitch doctor` found a problem: {text}" + (f"\nFix: {fix}" if fix else ""), file=sys.stderr)
+    print(done.stderr, end="", file=sys.stderr)
+
+
 def demo(base: Path, cleaning: ExitStack) -> None:
     curl = ["--", "curl", "--silent", "--show-error", "--max-time", "60", "http://web/"]
     sites = [base / f"site{number}" for number in (1, 2)]
@@ -147,6 +156,7 @@ def main() -> int:
             demo(base, cleaning)
         except (Broken, subprocess.TimeoutExpired) as problem:
             print(f"\nNot as promised: {problem}", file=sys.stderr)
+            diagnose()
             return 1
         except KeyboardInterrupt:
             return 130

@@ -35,6 +35,7 @@ def test_faults_of_a_host(hosts: Callable[..., Hosts]) -> None:
     with host.namespace.call(lambda: socket.create_server(("", 7942))):
         found = doctor(host, faults, **env)
     assert "use Linux 5.14" in found.pop("kernel")
+    assert "use Linux 5.14" in found.pop("run")
     assert "--run-dir" in found.pop("permissions")
     assert "0 MiB free" in found.pop("disk")
     assert "add dns" in found.pop("resolver")

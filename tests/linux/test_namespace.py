@@ -814,17 +814,12 @@ def _read_only_sysctl() -> None:
 
 
 @pytest.mark.parametrize("user", USERS)
-def test_a_read_only_proc_matters_to_ordinary_users_alone(user: bool, child: Inside, folder: str) -> None:
+def test_a_read_only_sysctl_stops_nobody(user: bool, child: Inside, folder: str) -> None:
     if user:
         child.call(_drop)
     child.call(_read_only_sysctl)
     number, sentence = child.call(_refusal, plan_for(Case(user, ""), folder, [V4]))
-    assert number == (errno.EROFS if user else 0)
-    if user:
-        assert sentence == (
-            "cannot give the program ports below 1024 (Read-only file system): "
-            "mount /proc/sys writable, or run appswitch as root"
-        )
+    assert number == 0, sentence
 
 
 @pytest.mark.parametrize(
@@ -906,7 +901,7 @@ FULL = {"user.max_user_namespaces": "5", "user.max_net_namespaces": "7"}
     ("number", "user", "sysctls", "part"),
     [
         (errno.EPERM, True, OFF, "as root, run `sysctl -w kernel.unprivileged_userns_clone=1`"),
-        (errno.EPERM, True, APPARMOR, "`sysctl -w kernel.apparmor_restrict_unprivileged_userns=0`"),
+        (errno.EPERM, True, APPARMOR, "/appswitch apparmor install`"),
         (errno.EACCES, True, APPARMOR, "kernel.apparmor_restrict_unprivileged_userns is 1 on this system"),
         (errno.EPERM, True, {}, "a container's seccomp profile"),
         (errno.EINVAL, True, {}, "CONFIG_USER_NS"),

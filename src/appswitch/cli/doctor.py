@@ -1,4 +1,4 @@
-"""`appswitch doctor`: what is wrong here, and how to mend it."""
+"""`appswitch doctor`: what is wrong here, and how to fix it."""
 
 from __future__ import annotations
 
@@ -7,7 +7,19 @@ from collections.abc import Iterator
 
 from appswitch.cli import config, plan
 from appswitch.cli.ask import ask
-from appswitch.cli.checks import NOTE, OK, PROBLEM, Facts, Finding, containers, host, network, of_sentence, policy
+from appswitch.cli.checks import (
+    NOTE,
+    OK,
+    PROBLEM,
+    Facts,
+    Finding,
+    containers,
+    host,
+    network,
+    of_sentence,
+    policy,
+    trial,
+)
 from appswitch.cli.main import leave_out_features
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Values
 from appswitch.cli.output import report
@@ -16,7 +28,7 @@ from appswitch.switch import client
 from appswitch.switch.paths import SwitchError
 
 _CHECKS = (
-    *(host.kernel, host.permissions, host.switch, host.disk, policy.policy, containers.containers),
+    *(host.kernel, host.permissions, host.switch, trial.run, host.disk, policy.policy, containers.containers),
     *(network.resolver, network.addresses, network.ports, network.firewall),
 )
 
@@ -28,7 +40,7 @@ def main(values: Values) -> int:
     found = list(_findings(values))
     rows = []
     for check, finding in found:
-        rows += [(check, finding.state, finding.text), *([(" ", "mend", finding.mend)] if finding.mend else [])]
+        rows += [(check, finding.state, finding.text), *([(" ", "fix", finding.mend)] if finding.mend else [])]
     document = [{"check": check} | finding._asdict() for check, finding in found]
     failed = report(values, document, ("CHECK", "STATE", "VALUE"), rows)
     return failed or int(any(finding.state == PROBLEM for _, finding in found))
@@ -66,11 +78,15 @@ COMMAND = Command(
     (config.CONFIG, OUTPUT, RUN_DIR),
     main,
     f"""
-It works with and without a switch. A problem keeps something from working; a note is good to know.
-It sends one question to each of the host's DNS servers. In a cluster it tries up to {network.MEMBERS} members: it
-connects to the gossip port and to one service's port, which that member may count as a stranger. It waits
-{network.PATIENCE} seconds for each. It sends members no UDP. Run it on both hosts, for a firewall may block one way.
+It runs a test program that makes a connection. If no switch is up, it starts a temporary one and removes it again.
+It also checks the settings, the kernel, permissions, disk space, the policy, container runtimes, addresses and ports.
+A problem stops something from working; a note is for your information.
+
+It sends one query to each of the host's DNS servers. In a cluster it tests up to {network.MEMBERS} members by
+connecting to the gossip port and to one service's port, with a timeout of {network.PATIENCE} seconds. The member may
+count that as an unauthenticated connection. UDP between members is not tested. Run it on both hosts, because a
+firewall may block only one direction.
 
 Exit code: 1 when there is a problem, else 0.
-JSON: [{{check, state: ok | note | problem, text, mend (or null)}}].""",
+JSON: [{{check, state: ok | note | problem, text, mend (the fix, or null)}}].""",
 )

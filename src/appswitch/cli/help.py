@@ -25,7 +25,7 @@ GROUPS = {
     "Operate the switch": ("up", "down", "status", "config", "logs", "doctor", "daemon"),
     "Connect hosts": ("token", "join", "members", "leave", "key"),
     "Run containers": ("container", "kubernetes"),
-    "Other": ("completion", "version"),
+    "Other": ("apparmor", "completion", "version"),
 }
 #: By command: the words after its name.
 EXAMPLES = {
@@ -54,6 +54,7 @@ EXAMPLES = {
     "config": ("show",),
     "logs": ("--level warning --follow",),
     "doctor": ("",),
+    "apparmor": ("install", "show"),
     "daemon": ("",),
     "token": ("",),
     "join": ("TOKEN",),

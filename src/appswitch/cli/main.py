@@ -45,6 +45,7 @@ COMMANDS = {
     "kubernetes": "run the node agent, or the DaemonSet's installer",
     "config": "show the settings, and where each comes from",
     "doctor": "diagnose problems, and say how to fix them",
+    "apparmor": "allow AppSwitch to use user namespaces on Ubuntu",
     "daemon": "run the switch as a systemd service",
     "completion": "print a completion script for bash, zsh or fish",
     "version": "print the version",

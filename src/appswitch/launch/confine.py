@@ -55,8 +55,12 @@ def check_nested() -> None:
 
 
 _NESTED = (
-    "`appswitch run` inside a program that is already under AppSwitch (or another seccomp supervisor) cannot "
-    "work, because the kernel allows a program only one supervisor: start this one from outside"
+    "`appswitch run` inside a program that is already under AppSwitch cannot work, because the kernel allows a "
+    "program only one supervisor: start this one from outside"
+)
+_FOREIGN_LISTENER = (
+    "this process is already under AppSwitch or another seccomp supervisor, and the kernel allows only one: on WSL2, "
+    "set networkingMode=nat in .wslconfig and run `wsl --shutdown`; elsewhere, start appswitch outside that supervisor"
 )
 
 
@@ -74,7 +78,7 @@ def confine(plan: Plan) -> Handover:
         diags = [sock_diag.open_socket().detach() for _ in range(3)]
         landlock.deny_tcp_connect()
     except namespace_setup.SetupError as error:
-        raise LaunchError(str(error)) from None
+        raise LaunchError(_explain(error)) from None
     except OSError as error:
         otherwise = "check that Landlock and sock_diag are allowed here, or run appswitch outside of this container"
         raise LaunchError(
@@ -83,13 +87,22 @@ def confine(plan: Plan) -> Handover:
     try:
         listener = seccomp.install(filter.build())
     except seccomp.AlreadyFiltered:
-        raise LaunchError(_NESTED) from None
+        raise LaunchError(_FOREIGN_LISTENER) from None
     except OSError as error:
         raise LaunchError(
             f"system calls cannot be trapped ({error.strerror}): the kernel must have seccomp user notification "
             "(Linux 5.14 or later), and a container around this must allow seccomp(2)"
         ) from None
     return handover(listener, around, diags)
+
+
+def _explain(error: namespace_setup.SetupError) -> str:
+    """For a permission error, name everything that is missing, not only what this step needed."""
+    if error.errno not in (errno.EPERM, errno.EACCES):
+        return str(error)
+    from appswitch.linux import privileges  # here, because a successful start should not wait for it
+
+    return privileges.with_remedy(str(error), privileges.current())
 
 
 def handover(listener: int, around: namespace_setup.ProgramNamespace, diags: list[int]) -> Handover:

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.launch import engine_addresses, host_files
-from appswitch.linux import device, namespace, netlink, rules
+from appswitch.linux import device, device_settings, namespace, netlink, rules
 
 DEVICE = "as0"
 """Name of the point-to-point device in the program's namespace."""
@@ -31,6 +31,7 @@ _DNS_ADDRESSES = ("127.0.0.1", "127.0.0.53", "::1")
 _DOCKER_DNS = "127.0.0.11"
 # What the host may have tuned, programs meet, and a new network namespace does not take over.
 _TAKEN_OVER = ("net/unix/max_dgram_qlen", "net/ipv4/ip_local_port_range")
+_RP_FILTER = "net/ipv4/conf/all/rp_filter"
 # With no virtual IPv6 address, queries to IPv6 resolvers need a source to which answers can come back. It is
 # a deprecated one, so that getaddrinfo(3) does not take IPv6 for the better way to anywhere.
 _LINK_LOCAL = "fe80::1"
@@ -123,7 +124,10 @@ def build(plan: Plan) -> ProgramNamespace:
 def furnish(plan: Plan) -> ProgramNamespace:
     """Give the empty network namespace that this process is in its devices, addresses and sockets. SetupError."""
     with _Step("give the program ports below 1024", "mount /proc/sys writable, or run appswitch as root"):
-        _write_sysctl("net/ipv4/ip_unprivileged_port_start", "0", needed=plan.user)  # root may anyway
+        try:
+            _write_sysctl("net/ipv4/ip_unprivileged_port_start", "0", needed=plan.user)  # root may anyway
+        except OSError:  # /proc/sys is read-only
+            namespace.keep_bind_capability()
     with _Step("create a network device", "check that this kernel has the tun or veth module"):
         name = ENGINE_DEVICE if plan.as_engine else DEVICE
         end = device.open_device(name)
@@ -151,7 +155,7 @@ def furnish(plan: Plan) -> ProgramNamespace:
                 route.ask(netlink.alternative_name_message(end.ifindex, DEVICE))
             _connect_device(route, name, end.ifindex, plan, ipv6=ipv6)
             engine = [address for address, _ in plan.engine or () if ":" not in address]
-            routes = _let_out(route, name, end.ifindex, list(dict.fromkeys([*plan.addresses, *engine])))
+            routes = _let_out(route, end.ifindex, list(dict.fromkeys([*plan.addresses, *engine])))
     with _Step("listen for DNS queries on the program's loopback", _NO_REMEDY):
         addresses = [address for address in _DNS_ADDRESSES if ipv6 or ":" not in address]
         if plan.engine is not None:
@@ -192,7 +196,7 @@ def _connect_device(route: netlink.Route, name: str, index: int, plan: Plan, *, 
     if not source:
         # With no other IPv4 address loopback's own must do; by this the kernel lets it cross the device.
         source = "127.0.0.1"
-        _write_sysctl(f"net/ipv4/conf/{name}/route_localnet", "1")
+        route.ask(device_settings.ipv4_message(index, route_localnet=1))
     if plan.as_engine:
         engine_addresses.update(route, index, (), engine)
         if plan.gateway:
@@ -205,7 +209,7 @@ def _connect_device(route: netlink.Route, name: str, index: int, plan: Plan, *, 
         messages += (netlink.address_message(index, address) for address in (*addresses, plan.source4) if address)
         messages.append(netlink.default_route_message(index, socket.AF_INET, source))
     if ipv6:
-        _write_sysctl(f"net/ipv6/conf/{name}/accept_ra", "0")  # else it would ask for a router
+        _write_sysctl(f"net/ipv6/conf/{name}/accept_ra", "0", needed=False)  # else it would ask for a router
         source = next((address for address in addresses if ":" in address), "")
         if not source:
             source = _LINK_LOCAL
@@ -220,13 +224,12 @@ def _connect_device(route: netlink.Route, name: str, index: int, plan: Plan, *, 
             route.ask(netlink.no_multicast_message(index))
 
 
-def _let_out(route: netlink.Route, device_name: str, index: int, addresses: list[str]) -> list[int]:
+def _let_out(route: netlink.Route, index: int, addresses: list[str]) -> list[int]:
     """Prepare the way by which datagrams to the program's own addresses can leave, and come from outside."""
     try:
-        for name in (f"{device_name}/route_localnet", f"{device_name}/accept_local"):
-            _write_sysctl(f"net/ipv4/conf/{name}", "1")
-        for name in ("all", device_name):
-            _write_sysctl(f"net/ipv4/conf/{name}/rp_filter", "0")
+        route.ask(device_settings.ipv4_message(index, route_localnet=1, accept_local=1, rp_filter=0))
+        # Netlink cannot set this one. Only strict filtering (1) drops those datagrams.
+        _write_sysctl(_RP_FILTER, "0", needed=_read_sysctl(_RP_FILTER).strip() == "1")
         route.ask(*rules.routes(index, ["127.0.0.1", *addresses]))
     except OSError:
         return []

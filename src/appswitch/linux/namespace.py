@@ -5,14 +5,16 @@ namespaces(7), user_namespaces(7), mount_namespaces(7).
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import fcntl
 import os
 import socket
+import struct
 import sys
 
 from appswitch.linux import features, libc
-from appswitch.linux.capabilities import SIOCGSKNS
+from appswitch.linux.capabilities import NET_BIND_SERVICE, SIOCGSKNS
 
 _CLONE_NEWNS, _CLONE_NEWUTS, _CLONE_NEWUSER, _CLONE_NEWNET = 0x00020000, 0x04000000, 0x10000000, 0x40000000
 _MS_NOSUID, _MS_NODEV, _MS_REC, _MS_SLAVE = 0x2, 0x4, 0x4000, 0x80000
@@ -20,11 +22,12 @@ _MS_NOSUID, _MS_NODEV, _MS_REC, _MS_SLAVE = 0x2, 0x4, 0x4000, 0x80000
 _OPEN_TREE, _MOVE_MOUNT, _MOUNT_SETATTR = 428, 429, 442
 _OPEN_TREE_CLONE, _MOVE_MOUNT_F_EMPTY_PATH, _MOUNT_ATTR_RDONLY = 0x1, 0x4, 0x1
 _AT_FDCWD, _AT_EMPTY_PATH = -100, 0x1000
+_CAPABILITY_VERSION_3, _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE = 0x20080522, 47, 2
 
+APPARMOR_RESTRICTION = "kernel.apparmor_restrict_unprivileged_userns"
 # What each switches off, with the value that does, and what to do about it.
 _USER_SWITCHES = (
     ("kernel.unprivileged_userns_clone", "0", "1"),
-    ("kernel.apparmor_restrict_unprivileged_userns", "1", "0"),
     ("user.max_user_namespaces", "0", "10000"),
 )
 _LIMITS = ("user.max_user_namespaces", "user.max_net_namespaces", "user.max_mnt_namespaces")
@@ -57,9 +60,19 @@ def enter(*, user: bool) -> None:
             _write("/proc/self/uid_map", f"{uid} {uid} 1")
         _follow_the_host()
     except OSError as error:
-        names = [name for name, _, _ in _USER_SWITCHES] + list(_LIMITS)
+        names = [name for name, _, _ in _USER_SWITCHES] + [*_LIMITS, APPARMOR_RESTRICTION]
         number = error.errno or 0
         raise NamespaceError(number, explain(number, user, {name: sysctl(name) for name in names})) from None
+
+
+def keep_bind_capability() -> None:
+    """After `enter(user=True)`: keep CAP_NET_BIND_SERVICE across execve(2). It counts only in the new namespaces."""
+    header = ctypes.create_string_buffer(struct.pack("=Ii", _CAPABILITY_VERSION_3, 0))
+    sets = ctypes.create_string_buffer(24)  # effective, permitted, inheritable: the low words, then the high ones
+    libc.call("capget", header, sets)
+    struct.pack_into("=I", sets, 8, 1 << NET_BIND_SERVICE)
+    libc.call("capset", header, sets)
+    libc.call("prctl", _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE, NET_BIND_SERVICE, 0, 0)
 
 
 def of_socket(sock: int) -> int:
@@ -138,6 +151,13 @@ def explain(number: int, user: bool, sysctls: dict[str, str]) -> str:
                 )
     if number == errno.EINVAL:
         return "cannot create a user namespace: this kernel has none (CONFIG_USER_NS); run appswitch as root"
+    if number in (errno.EPERM, errno.EACCES) and sysctls.get(APPARMOR_RESTRICTION) == "1":
+        from appswitch.linux import apparmor  # here, because a successful start should not wait for it
+
+        return (
+            f"cannot create a user namespace, because {APPARMOR_RESTRICTION} is 1 on this system: run "
+            f"`{apparmor.install_command()}` to allow it for the `appswitch` command alone, or run appswitch as root"
+        )
     if number in (errno.EPERM, errno.EACCES):
         return (
             "cannot create a user namespace: this system refuses it (a chroot, a container's seccomp profile or a "

@@ -9,7 +9,7 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 
-from appswitch.linux import access, bpf_objects, device, features, landlock, libc, namespace, pidfd, seccomp
+from appswitch.linux import access, bpf_objects, device, features, landlock, libc, namespace, pidfd, privileges, seccomp
 from appswitch.linux.bpf import ALLOW, Assembler
 from appswitch.linux.features import FEATURES, left_out
 from appswitch.linux.sockopt import SO_PASSRIGHTS
@@ -43,7 +43,7 @@ def missing() -> dict[str, str]:
 
 
 def _try_all() -> dict[str, str]:
-    calls = access.refused()  # first, for what follows changes this process
+    have, calls = privileges.current(), access.refused()  # first, because what follows changes this process
     notify, send, sync = _seccomp()
     there: dict[str, bool] = {
         features.NOTIFY: notify,
@@ -58,8 +58,8 @@ def _try_all() -> dict[str, str]:
     }
     found = {name: FEATURES[name].without for name in FEATURES if left_out(name) or not there.get(name, True)}
     if calls:
-        found[features.ACCESS] = features.refusal(calls)
-    refusal = _user_namespaces()
+        found[features.ACCESS] = privileges.with_remedy(features.refusal(calls), have)
+    refusal = _user_namespaces(have)
     if refusal:
         found[features.USER_NAMESPACES] = refusal
     return found
@@ -96,7 +96,7 @@ def _pass_rights() -> None:
         sock.setsockopt(socket.SOL_SOCKET, SO_PASSRIGHTS, 0)
 
 
-def _user_namespaces() -> str:
+def _user_namespaces(have: privileges.Privileges) -> str:
     """Why an ordinary user, this one or any, cannot make them; "" when that works."""
     try:
         if os.geteuid() == 0:
@@ -109,5 +109,6 @@ def _user_namespaces() -> str:
     try:
         namespace.enter(user=True)
     except namespace.NamespaceError as error:
-        return str(error)
+        denied = error.errno in (errno.EPERM, errno.EACCES) and not have.root
+        return privileges.with_remedy(str(error), have) if denied else str(error)
     return ""

@@ -1,4 +1,4 @@
-"""The checks of `appswitch doctor`: those of the `host`, and those of the `network`. None changes anything."""
+"""The checks of `appswitch doctor`: those of the `host`, and those of the `network`. None leaves anything behind."""
 
 from __future__ import annotations
 

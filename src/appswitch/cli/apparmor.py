@@ -1,0 +1,83 @@
+"""`appswitch apparmor`: install or remove the profile that allows user namespaces."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+from appswitch.cli.main import show, tell
+from appswitch.cli.options import Command, UsageError, Values
+from appswitch.linux import apparmor
+from appswitch.switch.paths import SwitchError
+
+_PROFILES = Path("/etc/apparmor.d")
+
+
+def main(values: Values) -> int:
+    if values.words not in (["install"], ["remove"], ["show"]):
+        raise UsageError("expected one subcommand: appswitch apparmor install | remove | show")
+    [action], command = values.words, apparmor.command_path()
+    try:
+        text = apparmor.profile(command)
+    except ValueError as error:
+        raise SwitchError(f"{error}: install AppSwitch in another directory") from None
+    if action == "show":
+        return show(text.rstrip())
+    if os.geteuid() != 0:
+        again = f"{apparmor.install_command().removesuffix('install')}{action}"
+        raise SwitchError(f"only root can change AppArmor profiles: run `{again}`")
+    file = _PROFILES / apparmor.profile_name(command)
+    try:
+        return _install(file, text, command) if action == "install" else _remove(file)
+    except OSError as error:
+        raise SwitchError(f"cannot {action} {file} ({error.strerror}): check that {_PROFILES} is writable") from None
+
+
+def _install(file: Path, text: str, command: str) -> int:
+    if not os.path.isfile(command):
+        raise SwitchError(f"there is no command {command} to attach a profile to: run this through `appswitch` itself")
+    if not (_PROFILES / "abi/4.0").exists():
+        raise SwitchError("AppArmor 4 is not installed, and older versions need no profile: run `appswitch doctor`")
+    # Load it first: a file that the parser rejects would make apparmor.service fail at the next boot.
+    if error := _parser("--replace", text):
+        raise SwitchError(f"AppArmor did not load the profile ({error}): check `aa-status`, or run appswitch as root")
+    file.write_text(text, encoding="utf-8")
+    file.chmod(0o644)
+    return tell(f"Installed and loaded {file}. {command} can now create user namespaces.")
+
+
+def _remove(file: Path) -> int:
+    if not file.exists():
+        return tell(f"{file} is not installed.")
+    error = _parser("--remove", file.read_text(encoding="utf-8", errors="replace"))
+    file.unlink()
+    return tell(f"Removed {file}." + (f" It could not be unloaded ({error}); a reboot does that." if error else ""))
+
+
+def _parser(option: str, text: str) -> str:
+    """Pass a profile to apparmor_parser. Returns its error, or nothing."""
+    parser = shutil.which("apparmor_parser", path=f"{os.environ.get('PATH') or os.defpath}:/usr/sbin:/sbin")
+    if parser is None:
+        return "apparmor_parser is not installed"
+    done = subprocess.run([parser, option, "--skip-cache"], input=text.encode(), capture_output=True)
+    reason = " ".join(done.stderr.decode(errors="replace").split()) or f"exit code {done.returncode}"
+    return reason if done.returncode else ""
+
+
+COMMAND = Command(
+    "apparmor",
+    "install | remove | show",
+    "Install, remove or print the AppArmor profile that lets ordinary users run AppSwitch on Ubuntu 24.04 and later.",
+    (),
+    main,
+    f"""
+Ubuntu lets a program use user namespaces only if its profile allows them. This profile applies to the `appswitch`
+command that you run it with, and to what that command starts. Other Python programs stay restricted.
+
+install writes the profile to {_PROFILES} and loads it; remove undoes that. Both need root.
+The deb runs them for you.""",
+    words=True,
+    mixed=True,
+)

@@ -1,0 +1,74 @@
+"""Lists everything that a container withholds from AppSwitch, so that one error can give the whole fix."""
+
+from __future__ import annotations
+
+import os
+from typing import NamedTuple
+
+from appswitch.linux import namespace
+
+#: What root needs, with the numbers of capabilities(7). NET_RAW is for the veth pair that replaces a TUN device.
+_CAPABILITIES = {"SYS_ADMIN": 21, "NET_ADMIN": 12, "SYS_PTRACE": 19, "NET_RAW": 13}
+_CONTAINER_MARKERS = ("/.dockerenv", "/run/.containerenv")
+#: The engines' default AppArmor profiles, which deny mount(2).
+_ENGINE_PROFILES = ("docker-default", "containers-default", "cri-containerd")
+_AS_ROOT = "--user 0 --cap-add SYS_ADMIN --cap-add NET_ADMIN --cap-add SYS_PTRACE"
+
+
+class Privileges(NamedTuple):
+    root: bool
+    capabilities: int
+    container: bool = False
+    seccomp: bool = False
+    apparmor_profile: str = ""
+    has_tun: bool = False
+    userns_restricted: bool = False
+
+
+def current() -> Privileges:
+    """Those of this process."""
+    status = dict(line.split(":", 1) for line in _read("/proc/self/status").splitlines() if ":" in line)
+    return Privileges(
+        root=os.geteuid() == 0,
+        capabilities=int(status.get("CapEff", "-1"), 16),
+        container=any(map(os.path.exists, _CONTAINER_MARKERS)),
+        seccomp=status.get("Seccomp", "").strip() == "2",
+        apparmor_profile=_read("/proc/self/attr/current"),
+        has_tun=os.path.exists("/dev/net/tun"),
+        userns_restricted=namespace.sysctl(namespace.APPARMOR_RESTRICTION) == "1",
+    )
+
+
+def remedy(have: Privileges) -> str:
+    """All that must change, as one clause; empty if nothing is known to be missing."""
+    apparmor = ["--security-opt apparmor=unconfined"] if have.apparmor_profile.startswith(_ENGINE_PROFILES) else []
+    options = []
+    if have.root:
+        missing = [
+            name
+            for name, bit in _CAPABILITIES.items()
+            if not have.capabilities >> bit & 1 and not (name == "NET_RAW" and have.has_tun)
+        ]
+        options = [*(f"--cap-add {name}" for name in missing), *apparmor]
+        if missing and not have.container:
+            names = ", ".join(f"CAP_{name}" for name in missing)
+            return f"give root {names} (in Docker, `{' '.join(options)}`), or run appswitch as an ordinary user"
+    elif have.container and have.userns_restricted:  # a container cannot load the AppArmor profile that lifts it
+        options = [_AS_ROOT, "--security-opt apparmor=unconfined"]
+    elif have.container:
+        options = [*(["--security-opt seccomp=unconfined"] if have.seccomp else []), *apparmor]
+    return f"start this container with `{' '.join(options)}`, or run appswitch outside it" if options else ""
+
+
+def with_remedy(error: str, have: Privileges) -> str:
+    """Replace the advice after the last colon of a permission error with the whole remedy, if there is one."""
+    fix = remedy(have)
+    return f"{error.rpartition(': ')[0] or error}: {fix}" if fix else error
+
+
+def _read(path: str) -> str:
+    try:
+        with open(path, encoding="utf-8", errors="replace") as file:
+            return file.read()
+    except OSError:
+        return ""
