@@ -96,6 +96,19 @@ def test_the_life_of_the_deb_on_a_bare_system(release: str) -> None:
         system.until(f"{leftovers} | wc -l", "0")
 
 
+def test_the_deb_loads_the_apparmor_profile_only_where_it_is_needed() -> None:
+    """Ubuntu's sysctl and parser are imitated: nothing is loaded into the kernel."""
+    with systems.running(systems.bare("bookworm")) as system:
+        system.write("/usr/sbin/apparmor_parser", '#!/bin/sh\necho "$1" >>/calls; cat >/dev/null\n')
+        system.write("/etc/apparmor.d/abi/4.0", "")
+        system(f"chmod +x /usr/sbin/apparmor_parser; {INSTALL} /mnt/*.deb; test ! -e /calls")
+        system("mount -t tmpfs none /proc/sys/kernel; echo 1 >/proc/sys/kernel/apparmor_restrict_unprivileged_userns")
+        system("dpkg -i /mnt/*.deb")
+        assert 'profile appswitch "/usr/bin/appswitch" ' in system("cat /etc/apparmor.d/appswitch")
+        system("dpkg --remove appswitch; test ! -e /etc/apparmor.d/appswitch")
+        assert system("cat /calls").split() == ["--replace", "--remove"]
+
+
 def test_the_life_of_the_rpm() -> None:
     """On Debian, whose packages rpm does not know: so it cannot check what the rpm requires."""
     with systems.running(systems.furnished("bookworm")) as system:
