@@ -121,7 +121,7 @@ def test_others_are_refused_and_so_is_nobody(new_switch: NewSwitch, python: str)
         "appswitch: only root can run a program as another user: leave --user out, or run this as root\n"
     )
     refused = switch.check(["true"], user=MYSELF, options=["--user", "no-such-user"], status=125)
-    assert refused.stderr.startswith("appswitch: --user: there is unknown user 'no-such-user': ")
+    assert refused.stderr.startswith("appswitch: --user: unknown user 'no-such-user': ")
     assert not switch.run_dir.exists(), "no switch was started for that"
 
 

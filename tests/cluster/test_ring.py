@@ -50,8 +50,8 @@ def test_a_key_is_added_used_and_the_old_one_removed() -> None:
 @pytest.mark.parametrize(
     ("change", "words"),
     [
-        (lambda ring: ring.use("0" * 12), "no key '0{12}'"),
-        (lambda ring: ring.remove("../"), "no key '../'"),
+        (lambda ring: ring.use("0" * 12), "unknown key '0{12}'"),
+        (lambda ring: ring.remove("../"), "unknown key '../'"),
         (lambda ring: ring.remove(ring.primary), "the primary key"),
         (lambda ring: _after(ring, [("add", secret) for secret in SECRETS]).add(NEW), f"there are {MOST} keys"),
     ],

@@ -66,6 +66,6 @@ def test_the_kernel_is_asked_for_a_source_address():
 
 def test_the_kernel_tells_its_addresses_and_their_changes():
     found = addresses.assigned()
-    assert Assigned("lo", "127.0.0.1", True, False) in found
+    assert Assigned("lo", "127.0.0.1", True, False, 8) in found
     with addresses.watch() as watched, pytest.raises(BlockingIOError):
         watched.recv(1, socket.MSG_PEEK)

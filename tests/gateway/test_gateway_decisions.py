@@ -171,7 +171,7 @@ def test_settings_of_up(tmp_path):
     [
         ("--egress-gateway", "add --join"),
         ("--gateway-allow root", "add --gateway"),
-        ("--gateway lo --gateway-allow no-such", "unknown user"),
+        ("--gateway lo --gateway-allow no-such", "no user"),
         ("--gateway nosuch0 --node-interface lo", "no interface nosuch0"),
     ],
 )

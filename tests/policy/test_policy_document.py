@@ -76,7 +76,7 @@ def test_a_file_without_end_is_refused():
         (
             rule("deny") + "name = '''\n[[rule]]\n''' # [[rule]]\n" + "[[rule]]\naction='deny'\n[rule.'to']\n tag=1",
             (11, 2),
-            "text",
+            "quoted string",
         ),
         ("rule = [\n {action='deny'},\n {action='deny', to.port=0},\n]", (3, 21), "not a port"),
         ("[[test]]\nexpect='deny'\nfrom.name='a*'\nto.port=1", (3, 6), "not a list, pattern"),

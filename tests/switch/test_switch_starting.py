@@ -48,7 +48,7 @@ def test_a_relay_that_hangs_is_not_waited_for(caplog: pytest.LogCaptureFixture) 
     desk.timers.run_timers(moment + RELAY_PATIENCE)
     assert desk.begun == [ONE]  # the other has no worker yet
     assert desk.timers.next_timeout() is None
-    assert [record.getMessage()[:24] for record in caplog.records] == ["the relay (process 99) h"] * 2
+    assert [record.getMessage()[:24] for record in caplog.records] == ["the relay (process 99) t"] * 2
     desk.beginnings.taken(2, "worker")
     assert desk.begun == [ONE, TWO]
 
