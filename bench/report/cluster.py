@@ -98,14 +98,14 @@ def _news(results: Results) -> str:
 
 {table(["ms until all five know", "median", "99 of 100", "longest", "times"], rows)}
 
-A service can be used everywhere some milliseconds after `listen()`. That a listener was closed is told a second later,
+A service can be used everywhere some milliseconds after `listen()`. A closed listener is announced a second later,
 when the switch looks for it.
 """
 
 
 def _failure(results: Results) -> str:
     return f"""
-## How soon is a dead host given up?
+## How soon is a failed host detected?
 
 The other four drop its services {spread(results.get("failure", "killed host", OWN), 1)} s after all of its switch was
 killed. Connects in between pass on to the next instance, so a service that must not pause needs two hosts.

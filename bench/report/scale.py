@@ -86,14 +86,14 @@ def markdown(run: Run) -> str:
         ),
     ]
     deaths = [
-        row("until somebody suspects it", "detection", lambda f: statistics.fmean(f["took"]), 1, loss=losses[0]),
+        row("until one host suspects it", "detection", lambda f: statistics.fmean(f["took"]), 1, loss=losses[0]),
         row(f"… {lost}", "detection", lambda f: statistics.fmean(f["took"]), 1, loss=losses[-1]),
-        row("until all have given it up, at most", "everybody", lambda f: max(f["whole"]), 1),
+        row("until all mark it as failed, max", "everybody", lambda f: max(f["whole"]), 1),
         ["Serf: suspected for at least", *(figure(suspicion(size), 1) for size in sizes)],
     ]
     costs = [
         row("at rest, bytes/s", "idle", octets, 0, whole=False),
-        row("… if it told whole states, as Serf does", "idle", octets, 0, whole=True),
+        row("… if it sent whole states, as Serf does", "idle", octets, 0, whole=True),
         row("10 changes a second, kB/s", "load", lambda f: octets(f) / 1000, 1),
         row("… processor time, % of a core", "load", lambda f: 100 * f["cpu"], 1),
         row("to let a host join, kB", "joining", lambda f: f["seed"] / 1000, 1),
@@ -109,7 +109,7 @@ How soon the hosts of a large cluster know of each other, and what that costs ea
 as they do in the product; the network and the clock are simulated: a datagram takes 0.2 to 2 ms. *Serf*: what its own
 formulas say of it.
 
-`make sim` simulates this{minutes}, and writes this page; it keeps every figure in `build/bench/scale.json`. All chance
+`make sim` simulates this{minutes}, and writes this page; it keeps every figure in `build/bench/scale.json`. All randomness
 comes from seeds: another run gives the same figures, but for processor time. Simulated on {run.date}:
 {machine(run.machine)}.
 
@@ -121,13 +121,13 @@ comes from seeds: another run gives the same figures, but for processor time. Si
 
 A service can be used everywhere within a second of `listen()`, in a large cluster as in a small one.
 
-## How soon is a dead host given up?
+## How soon is a failed host detected?
 
 {table(["seconds from its death", *head], deaths)}
 
-A silent host has the longer to object, the larger the cluster is; connects in between pass on to the next instance.
-Healthy hosts taken for dead: {lossy} of 100 while {percent(losses[-1])} of datagrams were lost; {slow} of 50 while
-every tenth host heard everything up to 30 s late, or stood still for up to 16 s.
+The suspicion timeout grows with the cluster. Until it expires, connections fail over to the next instance.
+Healthy hosts marked as failed: {lossy} of 100 while {percent(losses[-1])} of datagrams were lost; {slow} of 50 while
+every tenth host received everything up to 30 s late, or was paused for up to 16 s.
 
 ## What does it cost each host?
 
@@ -138,7 +138,7 @@ What a host sends does not grow with the cluster while nothing changes. *Changes
 ## What is not simulated
 
 - The kernel, its buffers and bandwidth; writing the table; the time that Python takes.
-- From 1,000 hosts on, the comparisons of tables that would bring lost news sooner.
+- From 1,000 hosts on, the comparisons of tables that would repair lost updates sooner.
 - Thousands of hosts that join at once.
 """)
         + "\n"

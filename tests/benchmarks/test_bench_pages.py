@@ -170,7 +170,7 @@ def test_the_page_of_simulated_clusters() -> None:
     assert row(text, "99.99 %, 0 % of datagrams lost") == ["0.50", "0.50"]
     assert row(text, "99.99 %, 30 % of datagrams lost") == ["inf", "inf"], "some never knew"
     assert row(text, "Serf: 99.99 %, 0 % lost") == ["1.60", "2.20"], "as Serf publishes it"
-    assert row(text, "until somebody suspects it") == ["1.5", "1.5"]
-    assert row(text, "until all have given it up, at most") == ["9.0", "9.0"]
+    assert row(text, "until one host suspects it") == ["1.5", "1.5"]
+    assert row(text, "until all mark it as failed, max") == ["9.0", "9.0"]
     assert row(text, "at rest, bytes/s") == ["110", "1,100"]
     ElementTree.fromstring(scale_plot.svg(run))
