@@ -109,8 +109,8 @@ How soon the hosts of a large cluster know of each other, and what that costs ea
 as they do in the product; the network and the clock are simulated: a datagram takes 0.2 to 2 ms. *Serf*: what its own
 formulas say of it.
 
-`make sim` simulates this{minutes}, and writes this page; it keeps every figure in `build/bench/scale.json`. All randomness
-comes from seeds: another run gives the same figures, but for processor time. Simulated on {run.date}:
+`make sim` simulates this{minutes}, and writes this page; it keeps every figure in `build/bench/scale.json`. All
+randomness comes from seeds: another run gives the same figures, but for processor time. Simulated on {run.date}:
 {machine(run.machine)}.
 
 ![Time until all know, and bytes per host, by the number of hosts](scale.svg)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 EPIPE = "When the peer has closed or has shut both directions, poll adds `POLLHUP`; the first send gives `EPIPE`"
-LINGER = "Closing with `SO_LINGER {1, 0}` set after connect() is a clean end, not a reset."
+LINGER = "Closing with `SO_LINGER {1, 0}` set after connect() is a clean close, not a reset."
 ADDRESS = "`sendto()` with an address on a connected socket gives `EISCONN` (TCP ignores the address)."
 ROOM = "`SO_SNDBUF` and `SO_RCVBUF` read back as they were set, and limit nothing"
 
