@@ -72,6 +72,7 @@ def test_a_read_only_proc_sys_stops_no_program(machine: Machine, uid: int) -> No
     machine.sh(f"mount --bind -o ro /proc/sys /proc/sys; chown {uid} .")
     user = f"APPSWITCH_WORKERS=1 setpriv --reuid {uid} --regid {uid} --clear-groups"
     assert machine.sh(f"{user} {APPSWITCH} run --name web -- {sys.executable} low.py").endswith("hello 1")
+    assert "/proc/sys is read-only" in machine.sh(f"{user} {APPSWITCH} doctor || true")
 
 
 def test_the_apparmor_profile_is_installed_and_removed(machine: Machine) -> None:

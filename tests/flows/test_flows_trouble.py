@@ -7,7 +7,8 @@ from rich.console import Console
 from appswitch.cli.output import health
 from appswitch.cli.services import COLUMNS
 from appswitch.cli.top_screen import Screen
-from flows.asking import request
+from appswitch.model.flow import NO_LISTENER
+from flows.asking import flows, request
 from support import modes
 from support.program import wait_until
 from support.switch import Switch
@@ -26,6 +27,11 @@ def test_inspect_top_and_services_show_a_draining_instance(appswitch_command, pr
         wait_until(lambda: switch.services("email")[0]["state"] == "draining", lambda: "the drain")
         assert "draining" in switch.cli("inspect", "email")
         assert "draining" in switch.cli("top")
+        assert "as 'emial' (did you mean email?)" in switch.control("drain", "emial", status=1).stderr
+        client = program_on(switch, "client")
+        for port in (80, 81):
+            client(f"outcome_of(lambda: call({switch.services('email')[0]['vip']!r}, {port}))")
+        assert flows(switch, 2, "port rule") == [(80, "all instances are draining"), (81, NO_LISTENER)]
         console = Console(width=80, color_system=None)
         with console.capture() as capture:
             console.print(Screen("connects", 10).draw(request(switch, "traffic"), 10))

@@ -90,7 +90,7 @@ def test_mistakes_get_one_sentence(shared: Switch) -> None:
         ("stop", 2, "`appswitch down` stops the switch"),
         ("stop 7", 2, "--program 7"),
         ("stop web --drain soon", 2, "such as 500ms"),
-        ("drain nobody", 1, "no such program"),
+        ("drain nobody", 1, "no such program as 'nobody'"),
         ("drain --host far", 1, "unknown member 'far'"),
         ("run --health http://localhost/ true", 125, "such as http:8080:/ready"),
     ):

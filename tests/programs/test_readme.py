@@ -1,14 +1,11 @@
-"""The README's tour: every command of its marked blocks, in order, in one shell, as a reader would type them.
+"""The README's tour: every command of its marked blocks, in order, in one shell, without pauses, as if pasted.
 
-A line whose comment begins with "refused" must fail, every other must succeed. After a line that starts a
-service in the background the test waits for the service, where a reader would take time to type.
+A line whose comment begins with "refused" must fail, every other must succeed.
 """
 
 import os
 import re
 import select
-import shlex
-from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
@@ -27,12 +24,6 @@ _BLOCK = re.compile(r"^<!-- tested -->\n```sh\n(.*?)^```$", re.MULTILINE | re.DO
 def tour() -> list[str]:
     """The commands of all marked blocks."""
     return [line for block in _BLOCK.findall(README.read_text()) for line in block.splitlines() if line]
-
-
-def background_name(line: str) -> str | None:
-    """The service name given in a command that goes to the background."""
-    words = shlex.split(line, comments=True)
-    return words[words.index("--name") + 1] if words[-1] == "&" and "--name" in words else None
 
 
 class Shell:
@@ -82,15 +73,11 @@ def test_the_tour_goes_as_told(new_switch: Callable[..., Switch], appswitch_comm
     if not switch.virtual:
         pytest.skip("the tour is about AppSwitch itself")
     shell = Shell(switch, f"{appswitch_command(switch.mode.program_owner).parent}:{PATH}")
-    started: Counter[str] = Counter()
     lines = tour()
     assert lines
     for line in lines:
         comment = line.partition("#")[2].strip()
         status = shell.run(line)
         assert (status != 0) == comment.startswith("refused"), f"exit status {status} of {line!r}: {shell.program}"
-        if name := background_name(line):
-            started[name] += 1
-            switch.wait_service(name, 80, started[name])
     shell.close()
     assert not switch.run_dir.exists()

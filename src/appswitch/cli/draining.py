@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from appswitch.cli.ask import ask
 from appswitch.cli.fanout import Fanout, Row
-from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values
+from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, suggestion
 from appswitch.cli.output import report
 from appswitch.model.address import pack, unpack
 from appswitch.model.draining import STOP, Request
@@ -45,8 +46,16 @@ class Selection(Fanout):
             rows = self.send(self.host(given), request)
         if not rows and not self.problems:
             where = f" on {given}" if given not in (None, ".") else ""
-            raise SwitchError(f"there is no such program{where}: `appswitch services` and `appswitch ps` list them")
+            raise SwitchError(
+                f"there is no such program{where}{self._hint()}: `appswitch services` and `appswitch ps` list them"
+            )
         return rows
+
+    def _hint(self) -> str:
+        if not (name := self._request.name):
+            return ""
+        known = {row["name"] for op in ("services", "ps") for row in ask(self._values, {"op": op})} - {None, name}
+        return f" as {name!r}{suggestion(name, sorted(known))}"
 
     def send(self, host: str | None, request: Request) -> list[Row]:
         return self._rows(self.ask([host], _message(request)))

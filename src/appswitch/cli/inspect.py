@@ -49,11 +49,11 @@ def main(values: Values) -> int:
         )
         for row in found["services"]
     ]
-    troubled = [
+    troubled = dict.fromkeys(  # a program may listen on one port with IPv4 and with IPv6
         (row["port"], row["protocol"], row["host"], row["program"], row["state"], row.get("state_reason"))
         for row in found["services"]
         if row.get("state", "up") != "up"
-    ]
+    )
     connections = [
         (row["program"], row["local"], row["peer"], row["side"], row["transport"]) for row in found["connections"]
     ]
@@ -74,7 +74,7 @@ def main(values: Values) -> int:
                 ),
                 services,
             ),
-            (("PORT", "PROTOCOL", "HOST", "PROGRAM", "STATE", "REASON"), troubled),
+            (("PORT", "PROTOCOL", "HOST", "PROGRAM", "STATE", "REASON"), list(troubled)),
             (("PROGRAM", "LOCAL", "PEER", "SIDE", "TRANSPORT"), connections),
             (("TIME", "CLIENT", "SERVICE", "DESTINATION", "PORT", "RULE"), denials),
         ],
@@ -89,7 +89,7 @@ COMMAND = Command(
     main,
     """
 It shows the identity, the programs and connections on this host, the listeners on all hosts, the state of
-each one that is not up, and the last 20 denials.
+each one that is not up, and the last 20 denials. Only an instance's own host shows the reason for its state.
 
 JSON: {name, vip, owners: [uid], tags: [text], programs: [as `ps`, with options], services: [as `services`],
 connections: [as `ps --connections`], denials: [as `denials`]}.""",

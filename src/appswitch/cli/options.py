@@ -155,10 +155,10 @@ def read(command: Command, argv: Sequence[str]) -> Values | None:
 
 def suggestion(word: str, known: Iterable[str], prefix: str = "") -> str:
     """` (did you mean …?)` if one of the known words is like it, else nothing; `prefix`: what all begin with."""
-    import difflib  # here, for it is only mistakes that wait for its import
+    from appswitch.model.similar import similar_names  # only mistakes should pay for importing difflib
 
     rests = {name.removeprefix(prefix).lower(): name for name in known}
-    like = difflib.get_close_matches(word.removeprefix(prefix)[:80].lower(), rests, 1)
+    like = similar_names(word.removeprefix(prefix)[:80].lower(), rests)
     return f" (did you mean {rests[like[0]]}?)" if like else ""
 
 

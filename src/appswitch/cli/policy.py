@@ -34,7 +34,7 @@ from appswitch.switch.paths import SwitchError
 _USAGE = "suggest | check FILE | apply FILE | show [VERSION] | history | rollback [VERSION] | test CLIENT SERVICE:PORT"
 _NONE = "There is no policy: the group rule decides."
 #: Lines of one kind that are printed.
-_LINES = 50
+_LINES, _FEW_CHANGES = 50, 10
 _LENIENT = "--allow-unknown-keys"
 _DEFAULT_SINCE, _MAX_SINCE = "1h", 1e9
 
@@ -187,6 +187,8 @@ def _review(values: Values, source: str, text: str, *, live: bool, stored: bool 
         none = "It changes nothing for the programs that run now." if live else "No switch is up to compare it with."
         for line in _first(lines) or [none]:
             _say(values, line)
+        if len(lines) > _FEW_CHANGES:
+            _say(values, "These are possible connections of running programs; `appswitch flows` shows which were made.")
     return found
 
 

@@ -90,7 +90,10 @@ def late_hosts(uptime: float, members: list[Row], flows: list[Row], start: float
         elif host["state"] == "alive":
             since = min([since, *(_moment(row["time"]) for row in flows if row["client_host"] == host["name"])])
             if since > start:
-                yield f"{who} is known to be up for only {max(0, now - since):,.0f} s of the last {now - start:,.0f} s"
+                yield (
+                    f"{who} has been up for only {max(0, now - since):,.0f} s of the last {now - start:,.0f} s, "
+                    "so flows may be missing: exercise your programs first, or use a shorter --since"
+                )
 
 
 def _moment(text: str) -> float:

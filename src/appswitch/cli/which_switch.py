@@ -47,7 +47,10 @@ def barred(uid: int) -> str:
         return ""
     import grp  # here, for most runs do not come so far
 
-    mend = "root can give a group access with `appswitch up --socket-group GROUP`"
+    mend = (
+        "root can restart it with `appswitch down` and `appswitch up --socket-group GROUP`, and add you to that "
+        "group; then log in again"
+    )
     try:
         if gid := os.stat(control).st_gid:
             mend = f"ask root to add you to the group {grp.getgrgid(gid).gr_name}, then log in again"

@@ -8,7 +8,7 @@ from functools import partial
 from appswitch.gateway.context import Context
 from appswitch.model import publication, states
 from appswitch.model.address import is_v4, unpack
-from appswitch.model.flow import Flow
+from appswitch.model.flow import Flow, refusal_reason
 from appswitch.model.publication import Publication
 from appswitch.model.service import Service
 from appswitch.peer.balancer import Balancer
@@ -63,10 +63,11 @@ class Target:
     def order(self, client: bytes) -> list[Service]:
         """Those that policy allows it. When there is none, that is recorded."""
         context = self._context
-        rows = [row for row in self.instances(client) if row.state in states.OPEN]
+        instances = self.instances(client)
+        rows = [row for row in instances if row.state in states.OPEN]
         if not rows:
             context.counters.add("gateway_refused")
-            context.flows.add(self._flow(client).refused())
+            context.flows.add(self._flow(client).refused(refusal_reason(instances)))
             return []
         rows = context.flows.admit_outsider(client, rows, context.before_rules)
         if not rows:

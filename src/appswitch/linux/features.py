@@ -25,6 +25,8 @@ class Feature(NamedTuple):
     without: str
     needed: bool = False
     guard: bool = False
+    #: What to do about it, if a newer kernel is not the answer.
+    fix: str = ""
 
 
 def refusal(calls: Sequence[str]) -> str:
@@ -73,10 +75,14 @@ FEATURES = {
     SYNC_WAKE_UP: Feature("Linux 6.6", "each trapped call takes some 50 µs more"),
     PIDFD_THREAD: Feature("Linux 6.9", "a program whose first thread has exited can no longer connect"),
     TUN: Feature(
-        "/dev/net/tun that this user may open", "programs get a veth pair instead: they start some 10 ms later"
+        "/dev/net/tun that this user may open",
+        "programs get a veth pair instead, and start about 10 ms later",
+        fix="as root, run `modprobe tun` and `chmod 0666 /dev/net/tun`; for Docker, add --device /dev/net/tun",
     ),
     UDP_OFFLOAD: Feature(
-        "Linux 6.6, for root", "a datagram from one program to another takes some 40 µs more, through the relay"
+        "Linux 6.6, for root",
+        "a datagram from one program to another takes some 40 µs more, through the relay",
+        fix="run the switch and its programs as root, on Linux 6.6 or later",
     ),
 }
 #: What there is no use in telling of, but can be left out.

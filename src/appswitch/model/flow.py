@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+from collections.abc import Sequence
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
@@ -11,12 +12,14 @@ from appswitch.model.address import unpack
 from appswitch.model.policy import Verdict
 from appswitch.model.resolve import Reach
 from appswitch.model.service import UDP, Service
+from appswitch.model.states import OPEN
 
 ALLOWED, AUDIT, DENIED, REFUSED, FAILED = VERDICTS = "allowed", "audit", "denied", "refused", "failed"
 PASSED = ALLOWED, AUDIT
 #: Flows or events in one answer: by default, and at most.
 LIMIT, LIMIT_MOST = 100, 10_000
 NO_LISTENER, NO_OWNER = "no instance is ready at this port", "no program has this address"
+ALL_DRAINING = "all instances are draining"
 
 
 class Flow(NamedTuple):
@@ -85,3 +88,8 @@ def matches(pattern: str | None, *texts: object) -> bool:
         return True
     plain = pattern.lower().replace("[", "[[]")  # brackets belong to addresses
     return any(text is not None and fnmatchcase(str(text).lower(), plain) for text in texts)
+
+
+def refusal_reason(rows: Sequence[Service]) -> str:
+    """Return why a port refused a client, given all its instances."""
+    return ALL_DRAINING if rows and not any(row.state in OPEN for row in rows) else NO_LISTENER

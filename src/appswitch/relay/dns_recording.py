@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import math
 import time
 from collections.abc import Callable
@@ -14,6 +13,7 @@ from appswitch.dns.lookups import Lookups
 from appswitch.linux.timers import Timer, Timers
 from appswitch.model.flow import unresolved
 from appswitch.model.identity import DOMAIN
+from appswitch.model.similar import similar_names
 from appswitch.relay.program import Program
 from appswitch.relay.refusals import Refusals
 from appswitch.table import dns_names, flows, names
@@ -103,7 +103,7 @@ class DnsRecording:
             self._similar, self._similar_until = {}, now + INTERVAL
         if name not in self._similar and len(self._similar) < MAX_SEARCHES:
             known = _known_names(self._table, self._table.version())
-            self._similar[name] = difflib.get_close_matches(name, known, 8, 0.7)
+            self._similar[name] = similar_names(name, known, 8, 0.7)
         access = self._table.policy.access()
         client = access.party(asker.identity)
         for other in self._similar.get(name, ()):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from appswitch.linux import clock
 from appswitch.model.address import unpack
-from appswitch.model.flow import NO_LISTENER, NO_OWNER, Flow, reached
+from appswitch.model.flow import NO_OWNER, Flow, reached, refusal_reason
 from appswitch.model.policy import Verdict
 from appswitch.model.resolve import Deny, Reach, where
 from appswitch.model.sandbox import Routed
@@ -49,8 +49,12 @@ class Recording:
     def refused(self, program: Program, packet: Packet, reason: Reason) -> None:
         if reason is Reason.POLICY:
             self._recorder.add(self._flow(program, packet).denied("the policy of the server's host"))
+        elif reason is Reason.PORT:
+            assert program.identity is not None
+            rows, _ = self._table.lookup(where(program.identity, stored(packet.destination))[0], packet.port, UDP)
+            self._recorder.add(self._flow(program, packet).refused(refusal_reason(rows)))
         else:
-            self._recorder.add(self._flow(program, packet).refused(NO_LISTENER if reason is Reason.PORT else NO_OWNER))
+            self._recorder.add(self._flow(program, packet).refused(NO_OWNER))
 
     def _flow(self, program: Program, packet: Packet) -> Flow:
         who, destination = program.identity, stored(packet.destination)

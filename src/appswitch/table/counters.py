@@ -21,7 +21,7 @@ MEANING = {
     "passed_over": "failovers from a backend that refused",
     "dns_answered": "DNS queries answered from the table",
     "dns_forwarded": "DNS queries sent to the host's resolvers",
-    "dns_failed": "DNS queries no resolver answered",
+    "dns_failed": "unanswered DNS queries",
     "datagrams_refused": "packets refused that are neither UDP nor ICMP errors",
     "spoofed": "packets with a source that is not the program's",
     "faults": "errors inside the switch, see its log",

@@ -25,9 +25,12 @@ def kernel(facts: Facts) -> Iterator[Finding]:
         if feature.needed or name == features.USER_NAMESPACES:
             yield of_sentence(PROBLEM if feature.needed or facts.uid else NOTE, without)
         else:
-            yield Finding(NOTE, f"no {name}: {without}", f"it requires {feature.since}")
+            yield Finding(NOTE, f"no {name}: {without}", feature.fix or f"use a kernel that has it: {feature.since}")
     if not missing:
         yield Finding(OK, f"Linux {os.uname().release} has every feature that AppSwitch uses")
+    if os.statvfs("/proc/sys").f_flag & os.ST_RDONLY:
+        text = "/proc/sys is read-only, so programs get the kernel's default network settings instead of the host's"
+        yield Finding(NOTE, text, "mount it writable; for Docker, add --security-opt systempaths=unconfined")
 
 
 def permissions(facts: Facts) -> Iterator[Finding]:

@@ -54,7 +54,7 @@ def unmatched_selectors(document: Document, programs: Iterable[Party]) -> Iterat
             if rule.client.matches(party, unknown=False):
                 left.pop(rule.client, None)
     for selector, at in left.items():
-        hint = "; addresses outside need outside = true" if selector.networks else ""
+        hint = "; if it means an address outside AppSwitch, add outside = true" if selector.networks else ""
         yield Problem(*at, f"this selector matches no program that runs now{hint}")
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import signal
 from collections.abc import Iterable
 from random import Random
@@ -19,6 +18,7 @@ from appswitch.model.party import outsider
 from appswitch.model.resolve import Decision, Deny, Reach, Refuse, where
 from appswitch.model.sandbox import Routed, way_out
 from appswitch.model.service import TCP, Service
+from appswitch.model.similar import similar_names
 from appswitch.peer.handoff import Buffers
 from appswitch.switch import short_names
 from appswitch.switch.paths import SwitchError
@@ -61,7 +61,7 @@ def resolution(view: View, table: Table, live: list[Service], message: dict[str,
 
 def unknown(what: str, names: Iterable[str]) -> SwitchError:
     """Nobody has that name; perhaps another was meant."""
-    near = difflib.get_close_matches(what, sorted(set(names)), 1)
+    near = similar_names(what, sorted(set(names)))
     meant = f"did you mean {near[0]!r}?" if near else "`appswitch services` and `appswitch ps` list the known names"
     return SwitchError(f"unknown name {what!r}: {meant}")
 
@@ -117,7 +117,7 @@ def _client(entries: list[Entry], message: dict[str, Any]) -> tuple[Identity, En
         if wanted in (entry.identity.name, unpack(entry.identity.vip), str(entry.number)):
             return entry.identity, entry
     names = [entry.identity.name for entry in entries if entry.identity.name]
-    near = difflib.get_close_matches(str(wanted), names, 1)
+    near = similar_names(str(wanted), names)
     raise SwitchError(
         f"no program {wanted!r} runs on this host: "
         + (f"did you mean {near[0]!r}?" if near else "give its tags with --tag instead")

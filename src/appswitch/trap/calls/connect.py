@@ -24,10 +24,10 @@ from appswitch.model import cluster_ip
 from appswitch.model.address import is_loopback, is_v4, pack, unpack
 from appswitch.model.container import DOCKER_DNS
 from appswitch.model.egress import OUTSIDE, Nobody, Outside, leave
-from appswitch.model.flow import NO_OWNER, Flow
+from appswitch.model.flow import NO_OWNER, Flow, refusal_reason
 from appswitch.model.gateway import ALL_DRAINED, NO_WAY_OUT
 from appswitch.model.party import outsider
-from appswitch.model.resolve import Audited, Decision, Deny, Reach, Refuse
+from appswitch.model.resolve import Audited, Decision, Deny, Reach, Refuse, where
 from appswitch.model.sandbox import Routed, way_out
 from appswitch.model.service import Service
 from appswitch.model.states import STALLED
@@ -328,7 +328,8 @@ def _refuse_unless_new(attempt: Attempt, destination: bytes, port: int) -> None:
 
 def _refuse(attempt: Attempt, destination: bytes, port: int, service: str = "") -> None:
     attempt.worker.counters.add("refused")
-    flow = attempt.flow(destination, port).refused()
+    rows, _ = attempt.worker.table.lookup(where(attempt.program.identity, destination)[0], port, IPPROTO_TCP)
+    flow = attempt.flow(destination, port).refused(refusal_reason(rows))
     attempt.record(flow._replace(service=service) if service else flow)
     nobody = inside(attempt.family, _NOBODY_PORT, v4=is_v4(destination))
     code = attempt.connect_native(nobody) if attempt.is_native else errno.ECONNREFUSED
