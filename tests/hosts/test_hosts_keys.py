@@ -199,5 +199,5 @@ def test_who_may_and_what_is_said_otherwise(hosts: Callable[..., Hosts]) -> None
     for words in ((), ("list", "x"), ("use",), ("grow",)):
         assert one.control("key", *words).returncode == 2
     table = one.control("key", "list").stdout.splitlines()
-    assert table[0].split() == ["KEY", "DOES", "WORN", "HOSTS", "MISSING"]
-    assert table[1].split() == [primary(one), "seal,", "open", "0", "%", "1/1", "-"]
+    assert table[0].split() == ["KEY", "DOES", "USED", "HOSTS", "MISSING"]
+    assert table[1].split() == [primary(one), "encrypt,", "decrypt", "0", "%", "1/1", "-"]

@@ -84,11 +84,11 @@ def test_who_outlives_the_switch_is_named_by_the_next_one(switch: Switch, python
     assert set(found) == {first.pid, child}
     assert found[first.pid]["name"] == "web"
     assert python in found[first.pid]["command"]
-    assert all("start it again" in row["problem"] for row in found.values())
+    assert all("restart it" in row["problem"] for row in found.values())
     assert [row["pid"] for row in switch.cli("ps", "-o", "json") if "problem" not in row] == [second.pid]
     assert {row["pid"] for row in switch.cli("status", "-o", "json")["unserved"]} == {first.pid, child}
     for text in (switch.cli("ps"), switch.cli("status"), (switch.run_dir / "switch.log").read_text()):
-        assert text.count("start it again") == 2
+        assert text.count("restart it") == 2
         assert str(child) in text
     # They are still without after an orderly end; the one that was left by force is adopted.
     switch.control("down", "--force", status=0)

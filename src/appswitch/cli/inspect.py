@@ -91,8 +91,8 @@ COMMAND = Command(
 It shows the identity, the programs and connections on this host, the listeners on all hosts, the state of
 each one that is not up, and the last 20 denials. Only an instance's own host shows the reason for its state.
 
-JSON: {name, vip, owners: [uid], tags: [text], programs: [as `ps`, with options], services: [as `services`],
-connections: [as `ps --connections`], denials: [as `denials`]}.""",
+JSON: {name, vip, owners: [uid], tags: [text], engine_tags: [text], programs: [as `ps`, with options],
+services: [as `services`], connections: [as `ps --connections`], denials: [as `denials`]}.""",
     words=True,
     mixed=True,
 )

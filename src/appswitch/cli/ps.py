@@ -79,7 +79,8 @@ COMMAND = Command(
     ),
     main,
     """
-JSON: [{id, pid, uid, user, name, vip, tags: [text], command, since (ISO 8601), services: [port], fenced}].
+JSON: [{id, pid, uid, user, name, vip, tags: [text], engine_tags: [text], command, since (ISO 8601),
+services: [port], fenced}].
 `fenced` is why a program has its own worker, or null. A program that needs attention also has a `problem`. One that
 has outlived its switch must be restarted: it has a `problem`, and its id is null.
 With --connections: [{program (id), name, local, peer, side: client | server, transport: unix | tcp | egress}];
