@@ -68,7 +68,8 @@ def test_a_cluster_ip_works_without_kube_proxy(lab: Lab, space: Namespace) -> No
 
         wait_until(lambda: ask() == expected, lambda: f"{expected}, not {ask()}", TIMEOUT)
         assert ask() == expected
-        assert space.sh("control", f"timeout 2 {endpoint(f'ask {address} 80 1')} | grep -c {address}").endswith("0")
+        control = space.sh("control", f"timeout 2 {endpoint(f'ask {address} 80 1')} | grep -c {address}")
+        assert "0" in control.splitlines()  # the shell may add "Terminated"
     ways = {flow["service"]: flow["transport"] for flow in space.flows("client")}
     assert ways[f"web-near.{space.name}.pod"] in ("unix", "tcp")
     assert (ways[f"web-far.{space.name}.pod"], ways[None]) == ("remote", "egress")
