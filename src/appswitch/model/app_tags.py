@@ -1,0 +1,46 @@
+"""Tags that make a program a part of an application (docs/apps.md), and what `strict` lets it reach. Pure."""
+
+from __future__ import annotations
+
+import re
+
+Tags = tuple[tuple[str, str], ...]
+
+#: `shop/api`. It counts only if it begins with the program's own name.
+PART = "app.part"
+#: What a part of a strict application may reach: `api` in its own application, `shop/db` or `pay.shop/*` in another.
+NEEDS = "app.needs"
+#: A digest of the application file's path. Programs of different files never share a virtual IP on one host.
+FILE = "app.file"
+#: `app up` started the program, so `app down` ends it.
+MANAGED = "app.managed"
+KEYS = (PART, NEEDS, FILE, MANAGED)
+
+PART_NAME = re.compile(r"(?!-)[a-z0-9_-]{1,63}(?<!-)")
+
+
+def part_of(name: str | None, tags: Tags) -> str | None:
+    """`api` for the part `shop/api`; None if the program is not a part."""
+    for key, value in tags:
+        if key == PART:
+            application, _, part = value.partition("/")
+            if application == name and PART_NAME.fullmatch(part):
+                return part
+    return None
+
+
+def label(name: str | None, tags: Tags) -> str | None:
+    """`shop/api` for a part, else the name."""
+    part = part_of(name, tags)
+    return name if part is None else f"{name}/{part}"
+
+
+def not_needed(client_name: str | None, client_tags: Tags, server_name: str | None, server_tags: Tags) -> str | None:
+    """Why `strict` forbids a connection between two programs; None if it does not."""
+    needs = {value if "/" in value else f"{client_name}/{value}" for key, value in client_tags if key == NEEDS}
+    if not needs or part_of(client_name, client_tags) is None:
+        return None
+    server = label(server_name, server_tags)
+    if server_name and needs & {server, f"{server_name}/*"}:
+        return None
+    return f"{label(client_name, client_tags)} is strict, and {server or 'that program'} is not in its needs"
