@@ -53,7 +53,9 @@ def deb(wheel: Path, root: Path, release: str, out: Path) -> None:
         architecture=architecture,
         built_using=run("dpkg-query", "-Wf", "${source:Package} (= ${source:Version})", f"libc6-dev:{architecture}"),
         size=sum(map(len, files.values())) // 1024,
-        libraries=", ".join(f"python3-{name} (>= {oldest})" for name, oldest in _LIBRARIES.items()),
+        libraries=", ".join(
+            f"python3-{name.removeprefix('python-')} (>= {oldest})" for name, oldest in _LIBRARIES.items()
+        ),
     )
     write(root / "DEBIAN/control", control)
     write(

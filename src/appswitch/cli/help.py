@@ -19,7 +19,7 @@ ABOUT = (
 FIRST_STEPS = ("appswitch run --name web -- python3 -m http.server 80", "appswitch run -- curl http://web/")
 #: The commands by task.
 GROUPS = {
-    "Run programs": ("run", "ps", "tag", "drain", "undrain", "stop"),
+    "Run programs": ("run", "app", "ps", "tag", "drain", "undrain", "stop"),
     "See services and traffic": ("services", "inspect", "flows", "events", "top", "ui"),
     "Control access": ("policy", "denials", "resolve"),
     "Operate the switch": ("up", "down", "status", "config", "logs", "doctor", "daemon"),
@@ -34,6 +34,7 @@ EXAMPLES = {
         "--wait-for web -- curl http://web/",
         "--name api --health http:/ready --expose 8080:80 -- ./api",
     ),
+    "app": ("up -d", "run -- pytest", "logs -f api", "up --only web api", "down"),
     "ps": ("", "--connections", "--port 80"),
     "tag": ("web tier=front", "web tier- --all-hosts"),
     "drain": ("web", "--host ."),

@@ -18,6 +18,7 @@ from appswitch.switch.paths import SwitchError
 #: Command → what it is for. Each has its module here, with a `COMMAND`.
 COMMANDS = {
     "run": "run a program with its own name, virtual IP and tags",
+    "app": "run an application from app.toml or a Procfile",
     "up": "start the switch (run does that automatically)",
     "down": "stop the switch",
     "status": "show the switch's state, problems and counters",
@@ -63,7 +64,14 @@ _ELSEWHERE = {
 }
 _DEBUG = f"{VARIABLES}DEBUG"
 #: Those that are no setting's.
-OTHER_VARIABLES = frozenset({paths.ENVIRONMENT, features.ENVIRONMENT, f"{VARIABLES}CONFIG", _DEBUG})
+OTHER_VARIABLES = frozenset(
+    {
+        paths.ENVIRONMENT,
+        features.ENVIRONMENT,
+        _DEBUG,
+        *(VARIABLES + name for name in ("CONFIG", "APP", "PART", "INSTANCE")),
+    }
+)
 #: Characters that are shown of a word of an error message.
 _WORD = 300
 

@@ -116,7 +116,7 @@ def _runner(spec: ProgramSpec) -> Runner | None:
 def _register(run_dir: str | None, request: wire.Message, user: User | None) -> tuple[Connection, wire.Message]:
     """(the switch, the identity that it gave); begun anew when the switch's supervisor dies over it."""
     for _ in range(_TRIES):
-        switch = _switch(run_dir, request)
+        switch = find_or_start_switch(run_dir, request)
         try:
             _check_master(switch, user)
             client.require(switch.run_dir, capabilities.needed_to_run(request))
@@ -217,14 +217,15 @@ def _check_readable(path: str, switch: Connection) -> None:
         )
 
 
-def _switch(run_dir: str | None, request: wire.Message) -> Connection:
+def find_or_start_switch(run_dir: str | None, request: wire.Message | None = None) -> Connection:
     """The switch to run under; started in the background when none is up, unless it would refuse the request."""
     uid = os.geteuid()
     found = client.find(run_dir, os.environ, uid)
     if found is not None:
         return found
     home = client.home(run_dir, os.environ, uid)
-    _check(request)
+    if request is not None:
+        _check(request)
     _start(home.path)
     found = client.connect(home, uid=uid)
     if found is None:

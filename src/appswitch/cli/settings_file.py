@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 import stat
@@ -12,19 +11,12 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
+from appswitch.model import saved_text
 from appswitch.model.toml_limits import check_limits
 from appswitch.switch.paths import SwitchError
 
 _SIZE = 1 << 20
 _OTHERS_READ = stat.S_IRGRP | stat.S_IROTH
-#: utf-32 first, whose mark begins as that of utf-16 does.
-_MARKS = (
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
 
 
 class File(NamedTuple):
@@ -70,14 +62,10 @@ def read(path: str, must: bool) -> File:
 
 
 def decoded(path: str, data: bytes) -> str:
-    encoding = next((name for mark, name in _MARKS if data.startswith(mark)), "utf-8")
-    if encoding == "utf-8" and b"\0" in data[:2]:  # no text of TOML has a zero: it is one of UTF-16 without a mark
-        encoding = "utf-16-be" if data[0] == 0 else "utf-16-le"
     try:
-        return data.decode(encoding)
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise SwitchError(f"{path} is not TOML: line {line} is not in UTF-8; save it as UTF-8") from None
+        return saved_text.decode(data)
+    except saved_text.NotText as error:
+        raise SwitchError(f"{path} is not TOML: {error}; save it as UTF-8") from None
 
 
 def _explained(text: str, error: str) -> str:

@@ -34,7 +34,7 @@ class Process(NamedTuple):
 def scan() -> list[Process]:
     """All live processes that we may inspect, except those in our own network namespace."""
     own = procfs.network_namespace(os.getpid())
-    found = (_read(pid) for pid in procfs.processes() if procfs.network_namespace(pid) != own)
+    found = (find(pid) for pid in procfs.processes() if procfs.network_namespace(pid) != own)
     return [process for process in found if process and process.namespace != own]
 
 
@@ -51,8 +51,8 @@ def select(processes: list[Process], namespaces: Collection[int], known: Collect
     return found
 
 
-def terminate(process: Process, uid: int) -> bool:
-    """Send SIGTERM, and SIGCONT in case it is suspended. Returns whether it got the signal.
+def terminate(process: Process, uid: int, number: int = signal.SIGTERM) -> bool:
+    """Send a signal, and SIGCONT in case it is suspended. Returns whether it got the signal.
 
     Only if user `uid` could send it too, because that user's client told us which namespace is the program's.
     """
@@ -61,14 +61,21 @@ def terminate(process: Process, uid: int) -> bool:
         pidfd = os.pidfd_open(process.pid)
         try:
             real_and_saved = status_numbers(process.pid, b"Uid:")[::2]
-            current = _read(process.pid)
+            current = find(process.pid)
             if current and current.key == process.key and uid in (0, *real_and_saved):
-                signal.pidfd_send_signal(pidfd, signal.SIGTERM)
+                signal.pidfd_send_signal(pidfd, number)
                 sent = True
                 signal.pidfd_send_signal(pidfd, signal.SIGCONT)
         finally:
             os.close(pidfd)
     return sent
+
+
+def cpu_ticks(pid: int) -> int:
+    """The processor time of a process and the children that it has waited for; 0 if it has exited."""
+    with suppress(OSError), open(f"/proc/{pid}/stat", "rb") as file:
+        return sum(map(int, file.read().rpartition(b")")[2].split()[11:15]))
+    return 0
 
 
 def status_numbers(pid: int, field: bytes) -> list[int]:
@@ -78,7 +85,8 @@ def status_numbers(pid: int, field: bytes) -> list[int]:
     return []
 
 
-def _read(pid: int) -> Process | None:
+def find(pid: int) -> Process | None:
+    """None if it has exited, or we may not inspect it."""
     for thread in procfs.threads(pid):
         if namespace := procfs.network_namespace(thread):
             with suppress(OSError), open(f"/proc/{pid}/stat", "rb") as file:

@@ -271,10 +271,7 @@ def memory_path(run_dir: RunDir, environ: Mapping[str, str], uid: int) -> str:
         return f"{run_dir}.cluster"
     if uid == 0:
         return f"{_STATE}/cluster.json"
-    base = environ.get("XDG_STATE_HOME", "")
-    if not os.path.isabs(base):
-        base = os.path.join(environ.get("HOME", "/nonexistent"), ".local/state")
-    return f"{base}/appswitch/cluster.json"
+    return f"{paths.user_state(environ)}/cluster.json"
 
 
 def recall(path: str) -> Membership | None:

@@ -119,6 +119,14 @@ def own(environ: Mapping[str, str], uid: int) -> RunDir:
     return RunDir(f"/tmp/appswitch-{uid}")
 
 
+def user_state(environ: Mapping[str, str]) -> str:
+    """The directory for a user's files that outlive a switch."""
+    base = environ.get("XDG_STATE_HOME", "")
+    if not os.path.isabs(base):
+        base = os.path.join(environ.get("HOME", "/nonexistent"), ".local/state")
+    return f"{base}/appswitch"
+
+
 def named(option: str | None, environ: Mapping[str, str]) -> RunDir | None:
     """The directory that the user named, by `--run-dir` or in the environment. SwitchError."""
     if option == "":

@@ -22,7 +22,7 @@ from appswitch.switch import capabilities, logfile, member_list, other_hosts, pu
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.policy import exchange
 from appswitch.switch.policy import health as policy_health
-from appswitch.switch.queries import history, inspection, port_owners, resolution, traffic
+from appswitch.switch.queries import apps, history, inspection, port_owners, resolution, traffic
 from appswitch.switch.queries.connections import connections
 from appswitch.switch.queries.gateways import Gateways
 from appswitch.switch.queries.problems import problems
@@ -309,5 +309,6 @@ _WITH_ARGUMENTS: dict[str, Callable[[View, Table, Row], object]] = {
     "flows": history.flows,
     "events": history.events,
     "traffic": traffic.traffic,
+    "app": apps.application,
 }
 OPERATIONS = frozenset({*_LISTINGS, *_WITH_ARGUMENTS})

@@ -36,6 +36,8 @@ class View:
     #: The user who asks.
     asker: int = -1
     cluster_problems: tuple[str, ...] = ()
+    #: The last programs that `appswitch stop` was applied to. Their runner must not restart them.
+    stopped: tuple[int, ...] = ()
 
     @property
     def host(self) -> str | None:

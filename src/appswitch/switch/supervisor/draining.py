@@ -27,6 +27,8 @@ from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
 
+_MAX_REMEMBERED = 1000
+
 
 class Draining:
     """`view` shows the supervisor's state. `save_host` makes the host's drain survive a reboot."""
@@ -35,6 +37,7 @@ class Draining:
         self._context, self._view, self._save_host = context, view, save_host
         #: Programs that a process of `stopping` attends to.
         self._attended: set[int] = set()
+        self.stopped: list[int] = []
 
     def handle(self, client: Client, message: wire.Message) -> None:
         """The result lists the programs that were meant, as they are now. SwitchError.
@@ -51,6 +54,7 @@ class Draining:
             with closing(Table(context.run_dir.table)) as table:
                 if request.action != draining.SHOW:
                     _mark(table, request, entries)
+                    self._remember(request.action, [entry.number for entry in entries])
                 result = [_row(table, None)] if request.of_host else [_row(table, entry) for entry in entries]
         except Refusal as refusal:
             raise SwitchError(str(refusal)) from None
@@ -64,6 +68,12 @@ class Draining:
             result += [{"skipped": why} for why in skipped]
         context.control.reply(client, {"ok": True, "result": result})
         context.control.drop(client)
+
+    def _remember(self, action: str, numbers: list[int]) -> None:
+        if action == draining.STOP:
+            self.stopped = [*self.stopped, *numbers][-_MAX_REMEMBERED:]
+        elif action == draining.UNDRAIN:
+            self.stopped = [number for number in self.stopped if number not in numbers]
 
     def _chosen(self, request: Request, uid: int | None) -> tuple[list[Entry], list[str]]:
         registry = self._context.registry

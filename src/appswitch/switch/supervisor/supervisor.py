@@ -394,4 +394,5 @@ class Supervisor:
             self._settings.network,
             self._settings.missing,
             cluster_problems=self._cluster.problems(),
+            stopped=tuple(self._draining.stopped),
         )

@@ -1,0 +1,16 @@
+"""The command line that starts a program under the switch."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Sequence
+
+from appswitch.switch.paths import RunDir
+
+
+def run_command(run_dir: RunDir, options: Sequence[str], command: Sequence[str]) -> list[str]:
+    """`appswitch run` of this installation. It gets the part's environment, but ignores PYTHONPATH and its like."""
+    path = [os.path.abspath(entry) for entry in sys.path if entry]
+    code = f"import sys; sys.path[:] = {path!a}; from appswitch.__main__ import main; sys.exit(main())"
+    return [sys.executable, "-I", "-S", "-c", code, "run", f"--run-dir={run_dir}", *options, "--", *command]

@@ -1,0 +1,102 @@
+"""What one application file says, before its includes are resolved."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+
+from appswitch.model.app_tags import PART_NAME
+from appswitch.switch.paths import SwitchError
+
+#: The kinds of entries. EXTERNAL is `app = { name = … }`.
+RUN, ONCE, INCLUDE, EXTERNAL = "run", "once", "app", "external"
+NEVER, ON_FAILURE, ALWAYS = RESTARTS = "no", "on-failure", "always"
+#: When a part is ready. With AUTO it may or may not be a server.
+LISTEN, START, AUTO = "listen", "start", "auto"
+
+MAX_PARTS, MAX_INSTANCES = 500, 100
+#: Bytes of one argument or environment variable; execve(2) allows 128 KiB.
+MAX_VALUE = 100_000
+
+_PLAIN_WORDS = re.compile(r"[\w./+-]+( +[\w@%+=:,./-]+)*")
+_SHELL_WORDS = re.compile(r"\.|cd|command|eval|exec|exit|export|read|set|source|time|trap|ulimit|umask|unset|wait")
+
+
+class FileError(SwitchError):
+    def __init__(self, path: str, line: int, text: str) -> None:
+        super().__init__(f"{path}:{line}: {text}")
+        self.path, self.line, self.text = path, line, text
+
+
+@dataclass(slots=True)
+class Entry:
+    """A table of app.toml, or a line of a Procfile.
+
+    `target`: an include's path, or an external application's name. `options`: of `appswitch run`, without `--`.
+    `opens_any`: each port that it listens on is opened. `lines`: of its keys.
+    """
+
+    name: str
+    line: int
+    kind: str
+    command: list[str] = field(default_factory=list)
+    target: str = ""
+    needs: list[str] = field(default_factory=list)
+    dir: str = "."
+    env: dict[str, str] = field(default_factory=dict)
+    instances: int = 1
+    restart: str = NEVER
+    ready: str | int = AUTO
+    opens_any: bool = False
+    options: dict[str, list[str]] = field(default_factory=dict)
+    lines: dict[str, int] = field(default_factory=dict)
+
+    def line_of(self, key: str) -> int:
+        return self.lines.get(key, self.line)
+
+
+@dataclass(slots=True)
+class Document:
+    """`path`: as errors show it."""
+
+    path: str
+    entries: dict[str, Entry]
+    name: str | None = None
+    ip: str | None = None
+    strict: bool = False
+    env: dict[str, str] = field(default_factory=dict)
+    lines: dict[str, int] = field(default_factory=dict)
+
+
+def shown(value: object) -> str:
+    text = repr(value)
+    return text if len(text) <= 80 else text[:80] + "…"
+
+
+def part_name(word: str, others: dict[str, Entry]) -> str:
+    """The name of a new entry in lower case. Raises ValueError if it is invalid or taken."""
+    name = word.lower()
+    if not PART_NAME.fullmatch(name):
+        raise ValueError(f"{shown(word)} cannot name a part: use up to 63 letters, digits, '_' and inner '-'")
+    if name in others:
+        raise ValueError(f"the part {name} is already defined at line {others[name].line}: rename one")
+    if len(others) >= MAX_PARTS:
+        raise ValueError(f"an application has at most {MAX_PARTS} parts")
+    return name
+
+
+def check_value(text: str) -> str:
+    """Raises ValueError, with a message that continues a key's name, if execve(2) would reject it."""
+    if "\0" in text:
+        raise ValueError("contains a NUL character: remove it")
+    if len(text.encode(errors="replace")) > MAX_VALUE:
+        raise ValueError(f"is longer than {MAX_VALUE:,} bytes: put it into a file")
+    return text
+
+
+def shell_command(text: str) -> list[str]:
+    """The arguments for a command line. One that needs no shell gets none, so that signals reach it directly."""
+    words = text.split()
+    if _PLAIN_WORDS.fullmatch(text.strip()) and not _SHELL_WORDS.fullmatch(words[0]):
+        return words
+    return ["/bin/sh", "-c", text]

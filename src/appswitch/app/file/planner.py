@@ -1,0 +1,233 @@
+"""Turns a tree of application files into a plan: names, links, order and what `strict` allows. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from graphlib import CycleError, TopologicalSorter
+from typing import NamedTuple
+
+from appswitch.app.file import run_options
+from appswitch.app.file.document import AUTO, EXTERNAL, INCLUDE, LISTEN, ONCE, RUN, Document, Entry, FileError, shown
+from appswitch.app.plan import Part, Plan, digest, identity_options, link_options
+from appswitch.model import app_tags
+from appswitch.model.address import pack
+from appswitch.model.identity import Refusal, check_name
+from appswitch.model.similar import similar_names
+
+#: Leaves room for a part's name in a tag, and for a marker's name.
+MAX_NAME = 128
+
+
+class Source(NamedTuple):
+    """A file that was read. `name`: its own, or its default. `folders` and `included` are by entry."""
+
+    document: Document
+    name: str
+    folder: str
+    dotenv: dict[str, str]
+    folders: dict[str, str]
+    included: dict[str, Source]
+
+
+class _Scope(NamedTuple):
+    """A file at its place in the tree, with what it gets from the entries that include it.
+
+    `prefix`: of its keys. `reach`: what it may reach outside itself; None unless an including file is strict.
+    """
+
+    source: Source
+    host: str
+    prefix: str
+    needs: list[str]
+    env: dict[str, str]
+    links: dict[str, str]
+    reach: list[str] | None
+
+    @property
+    def entries(self) -> dict[str, Entry]:
+        return self.source.document.entries
+
+    def host_of(self, entry: Entry) -> str:
+        """An included application, and a part with its own name or address, is a virtual host below this one."""
+        if entry.kind == EXTERNAL:
+            return entry.target
+        if entry.kind == INCLUDE or entry.options.keys() & {"name", "ip"}:
+            return f"{entry.options.get('name', [entry.name])[0].lower()}.{self.host}"
+        return self.host
+
+    def target(self, entry: Entry) -> str:
+        """As a value of the tag `app.needs`."""
+        return f"{self.host_of(entry)}/{entry.name if entry.kind in (RUN, ONCE) else '*'}"
+
+
+def build(source: Source, file: str, name: str) -> Plan:
+    """Raises FileError."""
+    return _Planner(source, file, name).plan()
+
+
+class _Planner:
+    def __init__(self, source: Source, file: str, name: str) -> None:
+        self._root = _Scope(source, name, "", [], {}, {}, None)
+        self._file, self._digest = file, digest(file, name)
+        self._parts: dict[str, Part] = {}
+        self._addresses: dict[bytes, str] = {}
+        #: The names that the main checkout has lead to this copy's hosts.
+        self._own_copy = {host.removesuffix(name) + source.name: host for host in _hosts(self._root)}
+
+    def plan(self) -> Plan:
+        root, source = self._root, self._root.source
+        self._add_file(root)
+        needed = {key for part in self._parts.values() for key in part.needs}
+        parts = {key: part._replace(is_needed=key in needed) for key, part in self._parts.items()}
+        options = identity_options(root.host, self._digest)
+        options += [f"--ip={source.document.ip}"] if source.document.ip else []
+        options += link_options(self._links(root))
+        options += [f"--tag={tag}" for tag in _shared_groups(source.document)]
+        return Plan(root.host, self._file, parts, source.dotenv | source.document.env, options)
+
+    def _add_file(self, scope: _Scope) -> list[str]:
+        """Returns the keys of its parts."""
+        document, links = scope.source.document, self._links(scope)
+        self._check_host(
+            scope.host, document.ip, document.path, document.lines.get("name", 1), document.lines.get("ip")
+        )
+        keys: dict[str, list[str]] = {}
+        for entry in _ordered(document):
+            needs = list(dict.fromkeys([*scope.needs, *(key for name in entry.needs for key in keys[name])]))
+            if entry.kind == INCLUDE:
+                keys[entry.name] = self._add_file(_included(scope, entry, needs))
+            else:
+                part = self._part(scope, entry, needs, links)
+                self._parts[part.key], keys[entry.name] = part, [part.key]
+        return [key for found in keys.values() for key in found]
+
+    def _check_host(self, host: str, ip: str | None, path: str, line: int, ip_line: int | None) -> None:
+        try:
+            if len(check_name(host)) > MAX_NAME:
+                raise Refusal(f"the name {host} is longer than {MAX_NAME} characters: shorten it, or nest less deeply")
+        except Refusal as refusal:
+            raise FileError(path, line, str(refusal)) from None
+        with suppress(ValueError):  # run_options reports an invalid address
+            if ip and (other := self._addresses.setdefault(pack(ip), host)) != host:
+                raise FileError(path, ip_line or line, f"{other} already has the address {ip}: choose another")
+
+    def _links(self, scope: _Scope) -> dict[str, str]:
+        links = self._own_copy | scope.links | {scope.source.name: scope.host}
+        links |= {host.removesuffix(f".{scope.host}"): host for host in _hosts(scope)}
+        for entry in scope.entries.values():
+            if entry.kind != ONCE:
+                links |= dict.fromkeys([entry.name, *entry.options.get("hostname", ())], scope.host_of(entry))
+        return _valid(links)
+
+    def _part(self, scope: _Scope, entry: Entry, needs: list[str], links: dict[str, str]) -> Part:
+        source, document, host = scope.source, scope.source.document, scope.host_of(entry)
+        if entry.kind == EXTERNAL and host in self._own_copy.values():
+            raise FileError(document.path, entry.line_of(INCLUDE), f"{host} belongs to this application: use needs")
+        options = {key: list(values) for key, values in entry.options.items()} | {"name": [host]}
+        if host == scope.host and document.ip:
+            options["ip"] = [document.ip]
+        if entry.kind != EXTERNAL:
+            ip = options.get("ip", [None])[0]
+            self._check_host(host, ip, document.path, entry.line_of("name"), entry.lines.get("ip"))
+        if "hostname" in options and scope.host != self._root.source.name:  # it is a name, so each copy needs its own
+            options["hostname"] = [f"{options['hostname'][0]}.{scope.host}"]
+        chosen = {link.partition("=")[0].lower() for link in options.get("link", ())}
+        tags = [f"{app_tags.PART}={host}/{entry.name}", f"{app_tags.FILE}={self._digest}"]
+        for target in dict.fromkeys(_reach(scope, entry)):
+            tags.append(f"{app_tags.NEEDS}={target if target.endswith('*') else target.removeprefix(f'{host}/')}")
+        arguments = [] if entry.kind == EXTERNAL else run_options.arguments(document.path, entry, options, tags)
+        published = [*options.get("open", ()), *options.get("expose", ())]
+        ports = [int(re.findall(r"\d+", text)[-1]) for text in published]
+        is_server = ports or any(entry.name in other.needs for other in scope.entries.values())
+        return Part(
+            key=scope.prefix + entry.name,
+            kind=entry.kind,
+            host=host,
+            command=entry.command,
+            folder=source.folders.get(entry.name, source.folder),
+            env=source.dotenv | document.env | entry.env | scope.env,
+            options=arguments,
+            links={alias: name for alias, name in links.items() if alias not in chosen},
+            needs=needs,
+            instances=entry.instances,
+            restart=entry.restart,
+            ready=LISTEN if isinstance(entry.ready, int) or (entry.ready == AUTO and is_server) else entry.ready,
+            ports=[entry.ready] if isinstance(entry.ready, int) else ports,
+            health=options.get("health", [""])[0].partition(":")[0].strip().lower(),
+            opens=[int(re.findall(r"\d+", text)[0]) for text in options.get("open", ())],
+            opens_any=entry.opens_any,
+            is_needed=False,
+        )
+
+
+def _included(scope: _Scope, entry: Entry, needs: list[str]) -> _Scope:
+    wanted = [scope.entries[name] for name in entry.needs if name in scope.entries]
+    reach = None
+    if scope.source.document.strict or scope.reach is not None:
+        reach = [scope.target(other) for other in wanted if other.kind != ONCE]
+        reach += [] if scope.source.document.strict else scope.reach or []
+    links = scope.links | {other.name: scope.host_of(other) for other in wanted if other.kind != ONCE}
+    source, prefix = scope.source.included[entry.name], f"{scope.prefix}{entry.name}/"
+    return _Scope(source, scope.host_of(entry), prefix, needs, entry.env | scope.env, links, reach)
+
+
+def _hosts(scope: _Scope) -> Iterator[str]:
+    """Its virtual host, and all those below it."""
+    yield scope.host
+    for entry in scope.entries.values():
+        if entry.kind == INCLUDE:
+            yield from _hosts(_included(scope, entry, []))
+        elif entry.kind != EXTERNAL:
+            yield scope.host_of(entry)
+
+
+def _reach(scope: _Scope, entry: Entry) -> list[str]:
+    """What a part may reach; empty if it is not restricted."""
+    if scope.source.document.strict:
+        wanted = [scope.entries[name] for name in entry.needs]
+        return [scope.target(other) for other in (entry, *wanted) if other is entry or other.kind != ONCE]
+    if scope.reach is None:
+        return []
+    return [f"{scope.host}/*", *(f"{scope.host_of(other)}/*" for other in scope.entries.values()), *scope.reach]
+
+
+def _valid(links: dict[str, str]) -> dict[str, str]:
+    valid = {}
+    for alias, name in links.items():
+        with suppress(Refusal):  # a part may be called "1" or "localhost"
+            if check_name(alias) != check_name(name):
+                valid[check_name(alias)] = name
+    return valid
+
+
+def _shared_groups(document: Document) -> list[str]:
+    """The group tags with which `app run` reaches all parts. There are none if a part has none."""
+    programs = [entry for entry in document.entries.values() if entry.kind == RUN]
+    groups = [{tag for tag in entry.options.get("tag", ()) if tag.startswith("group=")} for entry in programs]
+    return sorted(set().union(*groups)) if all(groups) else []
+
+
+def _ordered(document: Document) -> list[Entry]:
+    """Each entry after those that it needs, and otherwise as in the file."""
+    entries = document.entries
+    for entry in entries.values():
+        for name in entry.needs:
+            if name not in entries:
+                similar = similar_names(name[:80], entries)
+                hint = f"did you mean {similar[0]}?" if similar else f"it has {', '.join(list(entries)[:30])}"
+                reason = f"needs: this file has no part {shown(name)}: {hint}"
+                raise FileError(document.path, entry.line_of("needs"), reason)
+    sorter = TopologicalSorter({name: entry.needs for name, entry in entries.items()})
+    try:
+        sorter.prepare()
+    except CycleError as error:
+        cycle = error.args[1][::-1]
+        reason = f"the needs form a cycle ({' → '.join(cycle)}): remove one"
+        raise FileError(document.path, entries[cycle[0]].line_of("needs"), reason) from None
+    order: list[Entry] = []
+    while ready := sorter.get_ready():
+        order += sorted((entries[name] for name in ready), key=lambda entry: entry.line)
+        sorter.done(*ready)
+    return order

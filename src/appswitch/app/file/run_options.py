@@ -1,0 +1,46 @@
+"""Checks a part's options as the switch will, so that a mistake is reported with its line before anything starts."""
+
+from __future__ import annotations
+
+import re
+
+from appswitch.app.file.document import Entry, FileError
+from appswitch.model import app_tags
+from appswitch.model.identity import Refusal
+from appswitch.model.program_spec import FIELDS, ProgramSpec, Repeated
+from appswitch.switch.program_request import check_request
+
+Options = dict[str, list[str]]
+
+
+def arguments(path: str, entry: Entry, options: Options, tags: list[str]) -> list[str]:
+    """The arguments of `appswitch run`. `tags`: those that make it a part. Raises FileError."""
+    for tag in options.get("tag", ()):
+        if (key := tag.partition("=")[0]) in app_tags.KEYS:
+            raise FileError(path, entry.line_of("tag"), f"the tag {key} is set by AppSwitch: choose another key")
+    if problem := _problem(options):
+        # The messages do not all name their option, so find the key that causes this one.
+        causes = (key for key in entry.options if _problem(_without(options, key)) != problem)
+        raise FileError(path, entry.line_of(next(causes, "")), re.sub(r"(?<![\w'-])--(?=[a-z])", "", problem))
+    options = options | {"tag": [*options.get("tag", ()), *tags]}
+    if problem := _problem(options | {"tag": [*options["tag"], f"{app_tags.MANAGED}=true"]}):
+        reason = f"[{entry.name}] has too many tags, and with strict each of its needs is one ({problem})"
+        raise FileError(path, entry.line_of("needs"), reason)
+    return [f"--{key}={value}" for key, values in options.items() for value in values]
+
+
+def _without(options: Options, key: str) -> Options:
+    return {"name": ["app"]} | {other: values for other, values in options.items() if other != key}
+
+
+def _problem(options: Options) -> str | None:
+    given = {
+        field: options[field.option] if isinstance(field, Repeated) else options[field.option][0]
+        for field in FIELDS
+        if field.option in options
+    }
+    try:
+        check_request(ProgramSpec(given).request())
+    except Refusal as refusal:
+        return str(refusal)
+    return None

@@ -1,0 +1,86 @@
+"""Ends the parts of a copy whose runner is gone."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection
+from contextlib import suppress
+
+from appswitch.app import plan
+from appswitch.app.observation import Program, observe
+from appswitch.app.process_tree import STEP_INTERVAL, ProcessTree
+from appswitch.app.state import Record
+from appswitch.linux import program_processes
+from appswitch.switch.paths import RunDir, SwitchError
+
+#: Seconds that the switch gets to notice that programs have ended.
+_FORGET_TIMEOUT = 3.0
+
+
+def pin(run_dir: RunDir, copy: str, programs: dict[Program, ProcessTree]) -> None:
+    """Give each tree its program's namespace, if the program is still there afterwards. Raises SwitchError."""
+    processes = program_processes.scan()
+    pinned = [
+        program
+        for program, tree in programs.items()
+        if tree.pin(program.namespace, [each.thread for each in processes if each.namespace == program.namespace])
+    ]
+    confirmed: set[int] = set()
+    try:
+        confirmed = {program.number for program in observe(run_dir, copy).programs} if pinned else confirmed
+    finally:
+        for program in pinned:
+            if program.number not in confirmed:  # the number may be another program's by now
+                programs[program].close()
+
+
+def find(run_dir: RunDir, record: Record) -> list[tuple[str, ProcessTree]]:
+    """The programs that still run, each with its part's key. They are known from the switch, or else the record."""
+    keys = {row.label: row.key for row in record.parts}
+    found: dict[int, tuple[str, ProcessTree]] = {}
+    with suppress(SwitchError):
+        programs = [each for each in observe(run_dir, record.digest).own(record.digest) if each.managed]
+        trees = {program: ProcessTree(program.pid, is_child=False) for program in programs}
+        pin(run_dir, record.digest, trees)
+        for program, tree in trees.items():
+            if tree.namespace:
+                found[tree.first] = keys.get(program.label or "", str(program.label)), tree
+    for row in record.parts if record.is_of_this_boot else ():
+        if row.pid and row.pid not in found:
+            tree = ProcessTree(row.pid, is_child=False)
+            tree.pin(row.namespace, [row.pid])
+            if (process := program_processes.find(row.pid)) and process.key == row.process and tree.namespace:
+                found[row.pid] = row.key, tree
+            else:
+                tree.close()
+    return list(found.values())
+
+
+def stop(
+    run_dir: RunDir, record: Record, keys: Collection[str] | None, timeout: float, report: Callable[[str], None]
+) -> list[int]:
+    """Stop these parts, or all, in reverse order. `report` gets each key. Returns the pids that could not be ended."""
+    graph, survivors = {row.key: row.needs for row in record.parts}, []
+    left = [(key, tree) for key, tree in find(run_dir, record) if keys is None or key in keys]
+    pids = {tree.first for _, tree in left}
+    while left:
+        processes, later = program_processes.scan(), plan.needed(graph, (key for key, _ in left))
+        for key, tree in [item for item in left if item[0] not in later] or list(left):
+            if tree.stop_step(processes, time.monotonic(), timeout):
+                left.remove((key, tree))
+                survivors += tree.survivors
+                tree.close()
+                report(key)
+        time.sleep(STEP_INTERVAL)
+    wait_until_forgotten(run_dir, record.digest, pids)
+    return survivors
+
+
+def wait_until_forgotten(run_dir: RunDir, copy: str, pids: Collection[int] | None = None) -> None:
+    """So that their names and ports are free for the next command. `pids`: of the programs meant; None for all."""
+    deadline = time.monotonic() + _FORGET_TIMEOUT
+    with suppress(SwitchError):
+        while time.monotonic() < deadline and any(
+            each.managed and (pids is None or each.pid in pids) for each in observe(run_dir, copy).own(copy)
+        ):
+            time.sleep(STEP_INTERVAL)

@@ -1,0 +1,179 @@
+"""The runner's process: its socket, its requests, and when it exits.
+
+Requests and events are messages of `switch.wire`:
+
+    up       {plan, start, restart, env, distributed, follow}; the command now holds the application
+    hold     the same, and nothing is changed
+    keep     the application stays up when no command holds it
+    release  the command no longer holds it; so does closing the connection
+    down     {keys, timeout}; null means all, and the runner exits
+    watch    {follow}
+
+Each command gets `lines` events, and a `status` event after every request and change.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import socket
+import time
+from contextlib import suppress
+
+from appswitch.app import leftovers
+from appswitch.app.logs import Line, LogFile, clean
+from appswitch.app.plan import Plan
+from appswitch.app.process_tree import STOP_TIMEOUT
+from appswitch.app.runner.clients import Client
+from appswitch.app.runner.runner import Runner
+from appswitch.app.state import Record, StateDir
+from appswitch.linux.event_loop import EventLoop
+from appswitch.switch import processes, wire
+
+
+def spawn(state: StateDir, lock: int, plan: Plan) -> socket.socket:
+    """Start a runner that is no child of this process, and return a connection to it. Raises OSError."""
+    ours, theirs = socket.socketpair()
+    with theirs, state.listen() as listener, open(state.runner_log, "wb") as log:
+        state.write(Record(plan.name, plan.file))
+
+        def detach() -> None:
+            os.setsid()
+            os.chdir("/")
+            with open(os.devnull, "r+b") as null:
+                for source, target in ((null, 0), (null, 1), (log, 2)):
+                    os.dup2(source.fileno(), target)
+            processes.fork("appswitch-app", lambda: _Server(state, plan, listener, theirs).run(), keep, lambda: None)
+
+        keep = [lock, listener.fileno(), theirs.fileno(), log.fileno()]
+        middle = processes.fork("appswitch-app", detach, keep, ours.close)
+        with suppress(ChildProcessError):  # the caller ignores SIGCHLD
+            os.waitpid(middle, 0)
+    return ours
+
+
+class _Server:
+    def __init__(self, state: StateDir, plan: Plan, listener: socket.socket, first: socket.socket) -> None:
+        self._state, self._listener, self._loop = state, listener, EventLoop()
+        self._runner = Runner(self._loop, state.run_dir, plan, self._log)
+        self._clients = [Client(self._loop, first, self._on_request, self._on_close)]
+        self._clients[0].holds = True
+        self._is_started = self._is_kept = self._is_ending = self._is_disk_full = False
+        self._saved: Record | None = None
+        listener.setblocking(False)
+        self._loop.watch(listener.fileno(), select.EPOLLIN, self._on_connection)
+        self._handle_signals()
+
+    def run(self) -> None:
+        runner, deadline = self._runner, None
+        try:
+            while runner.is_active or not (self._is_started or self._is_ending) or runner.is_dirty:
+                self._loop.turn(0 if runner.is_dirty else deadline and max(0.0, deadline - time.monotonic()))
+                if runner.is_dirty or (deadline and time.monotonic() >= deadline):
+                    delay = runner.reconcile()
+                    deadline = None if delay is None else time.monotonic() + delay
+                    self._publish()
+            self._listener.close()
+            self._is_ending = True
+            runner.finish()
+            leftovers.wait_until_forgotten(self._state.run_dir, runner.plan.digest)
+            self._publish(ended=True)
+        finally:
+            for client in self._clients:
+                client.finish()
+
+    def _handle_signals(self) -> None:
+        """Parts must not inherit a signal that is ignored or blocked."""
+        reader, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT):
+            signal.signal(number, lambda *_: None)
+        signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
+
+        def on_signal(_: int) -> None:
+            os.read(reader, 64)
+            self._end(STOP_TIMEOUT)
+
+        self._loop.watch(reader, select.EPOLLIN, on_signal)
+
+    def _on_connection(self, _: int) -> None:
+        with suppress(OSError):
+            sock, _address = self._listener.accept()
+            if wire.credentials(sock)[1] in (0, os.geteuid()):
+                self._clients.append(Client(self._loop, sock, self._on_request, self._on_close))
+            else:
+                sock.close()
+
+    def _on_request(self, client: Client, message: wire.Message) -> None:
+        runner = self._runner
+        client.answered += 1
+        client.follows = message.get("follow", client.follows)
+        match message:
+            case {"op": "up", "plan": fields, "start": start, "restart": restart, "env": env}:
+                plan = Plan.from_json(fields)
+                if not self._is_ending and plan.digest == runner.plan.digest:
+                    self._is_started = client.holds = True
+                    runner.distributed = bool(message.get("distributed"))
+                    runner.apply(plan, start, restart, env)
+            case {"op": "hold"}:
+                client.holds = True
+            case {"op": "keep"}:
+                self._is_kept = True
+            case {"op": "release"}:
+                self._release(client)
+            case {"op": "down", "keys": None, "timeout": timeout}:
+                self._end(timeout)
+            case {"op": "down", "keys": keys, "timeout": timeout}:
+                runner.stop(keys, timeout)
+        runner.is_dirty = True
+
+    def _on_close(self, client: Client) -> None:
+        self._clients.remove(client)
+        self._release(client)
+
+    def _release(self, client: Client) -> None:
+        held, client.holds = client.holds, False
+        if held and not self._is_kept and not any(other.holds for other in self._clients):
+            self._end(STOP_TIMEOUT)
+
+    def _end(self, timeout: float) -> None:
+        self._is_ending = True
+        self._runner.stop(None, timeout)
+
+    def _publish(self, *, ended: bool = False) -> None:
+        runner, rows = self._runner, self._runner.rows()
+        record = Record(runner.plan.name, runner.plan.file, runner.distributed, ended, parts=rows)
+        if record != self._saved:
+            with suppress(OSError):  # `down` then finds the parts by way of the switch
+                self._state.write(record)
+                self._saved = record
+        event = {
+            "event": "status",
+            "file": record.file,
+            "parts": [row._asdict() for row in rows],
+            "kept": self._is_kept,
+            "ending": self._is_ending,
+            "ended": ended,
+            "survivors": runner.stopper.survivors[:],
+        }
+        for client in self._clients:
+            client.send_status(event)
+
+    def _log(self, key: str, lines: list[Line]) -> None:
+        if lines[0].is_note:  # it may quote a path or an error
+            lines = [line._replace(text=clean(line.text)) for line in lines]
+        for client in self._clients:
+            client.send_lines(key, lines)
+        try:
+            LogFile(self._state.logs, key).append(lines)
+            self._is_disk_full = False
+        except OSError as error:
+            if not self._is_disk_full:
+                note = Line(
+                    time.time(), "", f"warning: logs are not saved in {self._state.logs}: {error.strerror}", True
+                )
+                for client in self._clients:
+                    client.send_lines("", [note])
+            self._is_disk_full = True

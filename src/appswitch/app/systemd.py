@@ -1,0 +1,123 @@
+"""systemd units for a plan. Pure.
+
+Each unit runs `appswitch app exec`, which reads the file and waits for what its part needs, on whichever host. So no
+secret from .env is copied into a unit, and a missing host does not hold up the boot.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from appswitch.app.file.document import ONCE
+from appswitch.app.plan import Part, Plan, needed
+
+
+class Site(NamedTuple):
+    """Where the units run. `switch`: the options that choose it. `user`: of system units, if not root."""
+
+    command: Sequence[str]
+    switch: Sequence[str]
+    path: str
+    is_system: bool
+    wants_switch: bool
+    user: str | None = None
+
+
+def header(name: str) -> str:
+    """The first line of every unit, by which a later export knows its own."""
+    return f"# Written by `appswitch app export systemd` for {name}. Use a drop-in to change it.\n"
+
+
+def units(plan: Plan, keys: Sequence[str], site: Site) -> dict[str, str]:
+    """By file name, for these parts."""
+    found: dict[str, list[str]] = {}
+    wanted: list[str] = []
+    for part in (plan.parts[key] for key in keys):
+        found[_name(plan, part, "@" if part.instances > 1 else "")] = _service(plan, part, keys, site)
+        wanted += _instances(plan, part)
+        if part.marker:
+            wanted.append(_name(plan, part, ":ready"))
+            found[wanted[-1]] = _marker(plan, part, site)
+    found[f"{plan.name}.target"] = [
+        "[Unit]",
+        f"Description=Application {plan.name}",
+        "DefaultDependencies=no",
+        *(f"Wants={unit}" for unit in wanted),
+        "",
+        "[Install]",
+        f"WantedBy={'multi-user' if site.is_system else 'default'}.target",
+    ]
+    return {name: header(plan.name) + "\n".join(lines) + "\n" for name, lines in found.items()}
+
+
+def _service(plan: Plan, part: Part, keys: Sequence[str], site: Site) -> list[str]:
+    earlier = needed(plan.graph, [part.key])
+    after = [unit for key in keys if key in earlier for unit in _instances(plan, plan.parts[key])]
+    instance = " --instance %i" if part.instances > 1 else ""
+    if part.kind == ONCE:
+        kind = ["Type=oneshot", "RemainAfterExit=yes"]
+    else:
+        stop = _command_line([*site.command, "stop", *site.switch])
+        kind = ["Type=exec", f"ExecStop=-{stop} --pid $MAINPID", "SuccessExitStatus=143"]
+    return [
+        *_head(plan, part.label, site),
+        *(f"{relation}={unit}" for unit in after for relation in ("Wants", "After")),
+        *_environment(site),
+        f"ExecStart={_exec(plan, part, site)}{instance}",
+        *kind,
+        f"SyslogIdentifier={part.label}",
+        f"Restart={part.restart}",
+        "RestartSec=1",
+    ]
+
+
+def _marker(plan: Plan, part: Part, site: Site) -> list[str]:
+    first = _instances(plan, part)[0]
+    return [
+        *_head(plan, f"Readiness of {part.label}", site),
+        f"BindsTo={first}",
+        f"After={first}",
+        *_environment(site),
+        f"ExecStart={_exec(plan, part, site)} --marker",
+        "Type=exec",
+    ]
+
+
+def _head(plan: Plan, description: str, site: Site) -> list[str]:
+    switch = ["Wants=appswitch.service", "After=appswitch.service"] if site.wants_switch else []
+    return ["[Unit]", f"Description={description}", f"PartOf={plan.name}.target", *switch]
+
+
+def _environment(site: Site) -> list[str]:
+    user = [f"User={site.user}"] if site.user else []
+    return ["", "[Service]", *user, f"Environment={_quoted(f'PATH={site.path}')}"]
+
+
+def _exec(plan: Plan, part: Part, site: Site) -> str:
+    return _command_line([*site.command, "app", "exec", part.key, *site.switch, "--file", plan.file, "--as", plan.name])
+
+
+def _instances(plan: Plan, part: Part) -> list[str]:
+    numbers = [f"@{number}" for number in range(1, part.instances + 1)] if part.instances > 1 else [""]
+    return [_name(plan, part, number) for number in numbers]
+
+
+def _name(plan: Plan, part: Part, suffix: str) -> str:
+    return f"{plan.name}-{part.key.replace('/', '.')}{suffix}.service"
+
+
+def _command_line(words: Sequence[str]) -> str:
+    """Variables are expanded in the arguments only."""
+    return " ".join([_quoted(words[0]), *(_quoted(word.replace("$", "$$")) for word in words[1:])])
+
+
+def _quoted(word: str) -> str:
+    """As in systemd.syntax(7)."""
+    if re.fullmatch(r"[\w./:=+-]+", word, re.ASCII):
+        return word
+    data = word.replace("%", "%%").encode(errors="surrogateescape")
+    return (
+        '"' + "".join(chr(byte) if 32 <= byte < 127 and byte not in b'"\\' else f"\\x{byte:02x}" for byte in data) + '"'
+    )

@@ -1,0 +1,61 @@
+"""How `appswitch app` shows the parts' output: each line after its part's name, in that part's colour."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterable
+from contextlib import suppress
+
+from appswitch.app import logs, status
+from appswitch.app.logs import Line
+from appswitch.app.status import Status
+
+#: Cyan, yellow, green, magenta, blue, and their bright forms. Red would look like an error.
+_COLORS = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)
+
+
+class OutputClosed(Exception):
+    """Nobody reads the output any more."""
+
+
+class Printer:
+    """`names`: of the instances, to align and colour them. Writes to the descriptor `fd`."""
+
+    def __init__(self, names: Iterable[str], fd: int) -> None:
+        self._fd, self._colors = fd, {name: index for index, name in enumerate(names)}
+        self._width = max(map(len, self._colors), default=0)
+        is_capable = os.isatty(fd) and os.environ.get("TERM") != "dumb"
+        self._has_color = not os.environ.get("NO_COLOR") and (is_capable or os.environ.get("FORCE_COLOR", "0") != "0")
+        self._encoding = getattr(sys.stdout, "encoding", None) or "utf-8"
+
+    def lines(self, lines: Iterable[Line]) -> None:
+        """Raises OutputClosed if standard output is."""
+        self.write("".join(map(self._format, lines)))
+
+    def failures(self, rows: Iterable[Status]) -> None:
+        """Show each failed instance with its last lines."""
+        for row in rows:
+            if row.has_failed:
+                what = "failed" if row.state == status.FAILED else f"has failed {row.failures} times, and is restarted"
+                detail = f" ({logs.clean(row.detail)})" if row.state in (status.FAILED, status.RESTARTING) else ""
+                end = "Its last lines:" if row.last_lines else "It wrote nothing."
+                self.write(f"appswitch: {row.name} {what}{detail}. {end}\n")
+                self.lines(Line(0, row.name, text) for text in row.last_lines)
+
+    def write(self, text: str) -> None:
+        data = memoryview(text.encode(self._encoding, errors="backslashreplace"))
+        try:
+            while data:
+                with suppress(BlockingIOError):  # another program has made the terminal non-blocking
+                    data = data[os.write(self._fd, data) :]
+        except OSError:
+            if self._fd == 1:
+                raise OutputClosed from None
+
+    def _format(self, line: Line) -> str:
+        prefix = f"{line.name:<{self._width}} {'*' if line.is_note else '|'}"
+        if not self._has_color:
+            return f"{prefix} {logs.COLOR.sub('', line.text)}".rstrip() + "\n"
+        color = _COLORS[self._colors.setdefault(line.name, len(self._colors)) % len(_COLORS)]
+        return f"\x1b[{color}m{prefix}\x1b[{'0;1' if line.is_note else '0'}m {line.text}\x1b[0m\n"

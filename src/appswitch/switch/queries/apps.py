@@ -1,0 +1,76 @@
+"""What `appswitch app` needs to know of one copy of an application."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from appswitch.linux import namespace, sock_diag
+from appswitch.model import app_tags
+from appswitch.model.service import PROTOCOLS, UDP
+from appswitch.model.states import CHECK
+from appswitch.switch.paths import SwitchError
+from appswitch.switch.queries.view import Row, View
+from appswitch.switch.registry import Entry
+from appswitch.table.store import Table
+
+_MAX_NAMES = 2000
+
+
+def application(view: View, table: Table, message: Row) -> Row:
+    """This host's programs with one of `names` or with the tag `app.file=FILE`, and these names on all hosts."""
+    match message:
+        case {"names": list(names), "file": str(file)} if len(names) <= _MAX_NAMES and all(
+            isinstance(name, str) and name.isascii() for name in names
+        ):
+            vips = {name: vip for name in names if (vip := table.vip_of(name)) is not None}
+        case _:
+            raise SwitchError("the request is malformed: use `appswitch` of the same version")
+    rows = [row for vip in set(vips.values()) for row in table.under(vip)]
+    with sock_diag.open_socket() as netlink:
+        listening = sock_diag.unix_listeners(netlink) if rows else {}
+    return {
+        "cluster": view.cluster is not None,
+        "programs": [
+            _program(table, entry)
+            for entry in view.entries
+            if entry.identity.name in vips or (app_tags.FILE, file) in entry.identity.tags
+        ],
+        "services": [
+            {
+                "name": row.name,
+                "label": app_tags.label(row.name, row.tags),
+                "host": row.host,
+                "program": row.program,
+                "port": row.port,
+                "protocol": PROTOCOLS[row.proto],
+                "state": row.state,
+                "loopback": row.own_only,
+            }
+            for row in rows
+            if row.remote or row.proto == UDP or listening.get(row.cookie)
+        ],
+        "hosts": {
+            name: sorted({claim.host for claim in table.claims(vip) if claim.name == name})
+            for name, vip in vips.items()
+        },
+        "stopped": list(view.stopped),
+    }
+
+
+def _program(table: Table, entry: Entry) -> Row:
+    who, tags, place = entry.identity, dict(entry.identity.tags), 0
+    with suppress(OSError):
+        place = namespace.of_socket(entry.diags.queries)
+    health = table.marks.of(entry.number).get(CHECK)
+    return {
+        "number": entry.number,
+        "pid": entry.pid,
+        "namespace": place,
+        "uid": who.uid,
+        "name": who.name,
+        "label": app_tags.label(who.name, who.tags),
+        "file": tags.get(app_tags.FILE),
+        "managed": app_tags.MANAGED in tags,
+        "health": health and health.state,
+        "health_reason": health and health.reason,
+    }
