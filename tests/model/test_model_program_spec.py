@@ -27,7 +27,7 @@ def from_labels(given):
 
 def test_flags_and_labels_make_the_request_that_released_switches_read():
     expected = {"balance": "hash", "weight": "7", "transport": "tcp", "egress": "deny", "at": [], "expose": ["8080:80"]}
-    expected |= {"wait_for": ["db:5432"], "wait_timeout": "90"}
+    expected |= {"wait_for": ["db:5432"], "wait_timeout": "90", "open": [], "link": []}
     expected |= {"health": "tcp", "health_timeout": "10", "health_failures": "4"}
     request = {"name": "web", "ip": None, "hostname": None, "tags": ["a=b"], "options": expected}
     assert from_flags(GIVEN | {"tag": "a=b"}) == from_labels(GIVEN | {"tag.a": "b"}).request == request
@@ -40,8 +40,11 @@ def test_options_are_stored_in_the_released_format():
 
 
 def test_an_exec_inherits_all_but_ports_and_health_check():
-    entry = Registry(check_range(DEFAULT_RANGE)).claim(check_request(from_flags(GIVEN)), uid=0, pid=1)
-    assert check_request(json.loads(json.dumps(_request_like(entry)))) == check_request(from_flags(INHERITED))
+    link = {"link": "db=db.shop"}
+    request = from_labels(GIVEN | link | {"open": "5173"}).request
+    entry = Registry(check_range(DEFAULT_RANGE)).claim(check_request(request), uid=0, pid=1)
+    assert entry.options.open == ((5173, 5173),)
+    assert check_request(json.loads(json.dumps(_request_like(entry)))) == check_request(from_flags(INHERITED | link))
 
 
 @pytest.mark.parametrize("text", ["30", "30.0", " 30S ", "30 sec", ".5m", "0.5 min", "29s 1000ms", "0d0h0m30s"])

@@ -133,6 +133,14 @@ class AttachProgram(Message, op="attach_program"):
     engine: Fd | None
 
 
+class OpenPorts(Message, op="open_ports"):
+    """For a worker: an attached program has opened these, too."""
+
+    number: int
+    places: list[Place]
+    ports: list[Fd]  # one for each place
+
+
 class AttachDevice(Message, op="attach_device"):
     """For the relay, which answers `Attached` if `answer` is set. Without `identity` it carries only DNS."""
 
@@ -145,6 +153,7 @@ class AttachDevice(Message, op="attach_device"):
     route: Fd | None = None
     name: str = ""
     expected: Sequence[tuple[str, str]] = ()  # the names that it waits for, and their future addresses
+    links: Sequence[tuple[str, str]] = ()  # its aliases, and the names that they stand for
     identity: Identity | None = None
     egress: str = ""
     balance: str = ""

@@ -289,6 +289,9 @@ ECONNREFUSED, or with EHOSTUNREACH if the name is unknown. These names resolve b
 restrict that: 127.0.0.1:8080:80, [::1]:8080:80. The port is open while the program listens, and programs of one
 name may share it. With --at it is opened at gateways, and may be UDP: --expose 53:5353/udp --at gateways.
 
+--open 5173 serves http://NAME.localhost:5173 on this host's loopback, even if the program listens only on its own.
+All programs may open the same port: the Host header of a connection's first request chooses one.
+
 --trace prints a line for each call that the switch answers: time, thread, call, result, decision, and the
 microseconds that the switch took. If the reader is too slow, lines are dropped and counted.
 

@@ -58,5 +58,5 @@ state (up, slow, stalled, starting, unhealthy, draining or stopping), state_reas
 gateways: [{host, port, addresses, problem}]}].
 bound is the address that the program gave to bind(); address the real "ip:port" behind the service, null when it has
 none; listener names the Unix socket below the run directory, null for those of other hosts and of UDP; published are
-the ports of this host that lead to it (`run --expose`).""",
+the ports of this host that lead to it (`run --expose`), and its URLs (`run --open`).""",
 )

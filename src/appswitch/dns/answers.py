@@ -4,7 +4,8 @@ A name of the table is answered here, bare (`web`) and under the domain (`web.ap
 services below it (`_80._tcp.web`, `_http._tcp.web`); also everything below the domain, `localhost` (RFC 6761, 6.3) and
 the reverse names of the virtual range, known or not. The rest is for the host's resolvers.
 
-Answers are the same whoever asks, but for what a program waits for (`Expecting`), and are kept nowhere here.
+Answers are the same whoever asks, but for what a program waits for (`Expecting`) and its aliases (`Linked`). They are
+kept nowhere here.
 """
 
 from __future__ import annotations
@@ -57,6 +58,23 @@ class Expecting:
 
     def serves(self, name: str, protocol: int, port: int) -> bool:
         return self.known.serves(name, protocol, port)
+
+
+@dataclass(frozen=True, slots=True)
+class Linked:
+    """A directory in which aliases stand for other names, whether those exist or not."""
+
+    known: Directory
+    links: Mapping[str, str]
+
+    def addresses(self, name: str) -> list[str] | None:
+        return self.known.addresses(self.links.get(name, name))
+
+    def names(self, address: str) -> list[str]:
+        return self.known.names(address)
+
+    def serves(self, name: str, protocol: int, port: int) -> bool:
+        return self.known.serves(self.links.get(name, name), protocol, port)
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,6 +195,9 @@ def _look_up_name(
         known = directory.addresses(name.split(".", protocol + 1)[-1])
         if known is not None:
             return _look_up_service(asked, labels[: protocol + 1], owner, known, directory, domain, zone or owner)
+    base = name if protocol is None else name.split(".", protocol + 1)[-1]
+    if isinstance(directory, Linked) and base in directory.links:
+        return _Found(m.NXDOMAIN, (), zone or labels)  # another resolver may know something else by that name
     # Nor has a name that only stands above others', as `prod` does above `db.prod`. It exists (RFC 8020, 2), but musl
     # ends its search at a name without data, and would not find the host's `prod`. A resolver in between that takes
     # `db.prod` for missing, too, does so for TTL.

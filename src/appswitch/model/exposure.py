@@ -8,13 +8,15 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from appswitch.model.address import OWN_LINK, is_any, is_v4, pack, show, unpack
+from appswitch.model.address import OWN_LINK, is_any, is_loopback, is_v4, loopback_like, pack, show, unpack
 from appswitch.model.identity import Identity, Refusal
 from appswitch.model.number import whole
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import DOWN
 
 ANY4, ANY6 = "0.0.0.0", "::"
+#: The `port` of a place of `--open`: each request's Host header chooses the service and its port.
+BY_HOST = 0
 #: Seconds from its start until a program that does not listen where it said so is told of.
 PATIENCE = 30.0
 
@@ -42,6 +44,10 @@ class Place(NamedTuple):
     def __str__(self) -> str:
         return f"[{self.address}]:{self.host_port}" if ":" in self.address else f"{self.address}:{self.host_port}"
 
+    @property
+    def by_host(self) -> bool:
+        return self.port == BY_HOST
+
     def overlaps(self, other: Place) -> bool:
         """Can the two not both be listened to (bind(2))?"""
         if self.host_port != other.host_port or (":" in self.address) != (":" in other.address):
@@ -51,12 +57,21 @@ class Place(NamedTuple):
     def is_for(self, row: Service) -> bool:
         """Does what comes in here go to this listener, which is of a program that asked for it?
 
-        As bind(2) has it: what is bound to loopback is for its own virtual IP alone, and a client of one family does
+        As bind(2) has it: what is bound to loopback is reached only from loopback, and a client of one family does
         not come to a listener of the other.
         """
-        if row.port != self.port or row.own_only or row.state == DOWN:
+        if row.port != self.port or row.alone or row.state == DOWN:
             return False
+        if is_loopback(row.bound):
+            address = pack(self.address)
+            return is_loopback(address) and row.bound in (address, loopback_like(address))
         return (row.dual and is_any(row.bound)) or is_v4(row.bound) == (":" not in self.address)
+
+    def select(self, rows: Iterable[Service]) -> list[Service]:
+        """The listeners that get its clients. One on loopback does only if its program has no other that can."""
+        found = [row for row in rows if self.is_for(row)]
+        public = {row.program for row in found if not is_loopback(row.bound)}
+        return [row for row in found if not (is_loopback(row.bound) and row.program in public)]
 
 
 def seen_as(row: Service, client: bytes) -> bytes:

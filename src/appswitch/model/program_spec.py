@@ -144,6 +144,8 @@ class ProgramSpec:
     wait_timeout = Duration("timeout for --wait-for", default=60.0, limits=(1e-9, 366 * 86400))
     expose = Repeated("[[ADDRESS:]HOSTPORT:]PORT", "publish its port at a port of this host")
     at = Repeated("gateways|HOST", "publish at all gateways, or at this one, instead of this host")
+    open = Repeated("[HOSTPORT:]PORT", "serve its port as http://NAME.localhost:HOSTPORT, for this host only")
+    link = Repeated("ALIAS=NAME", "make ALIAS resolve as NAME does, for this program only")
     egress = Choice(
         "RULE",
         "connections to addresses outside AppSwitch: allow, gateway or deny (default: as `up --egress`)",

@@ -10,7 +10,7 @@ from functools import partial
 
 from appswitch.dns import engine_first
 from appswitch.dns import message as dns
-from appswitch.dns.answers import Decision, Directory, Drop, Expecting, Reply
+from appswitch.dns.answers import Decision, Directory, Drop, Expecting, Linked, Reply
 from appswitch.dns.forward import Answer, Stats
 from appswitch.linux.timers import Timers
 from appswitch.model.address import unpack
@@ -103,7 +103,9 @@ class DnsQueries:
         view = self._directory
         if self._table is not None and asker.identity is not None:
             view = _View(view, partial(find, asker))
-        return Expecting(view, asker.expected) if asker.expected else view
+        if asker.expected:
+            view = Expecting(view, asker.expected)
+        return Linked(view, asker.links) if asker.links else view
 
     def _find(self, asker: Program, name: str) -> names.Match | None:
         assert self._table is not None

@@ -38,7 +38,7 @@ class Program:
         self.identity, self.container = message.identity, message.container
         self.engine_first = self.container is not None and self.container.engine_first
         self.sandbox = 0 if self.container is None else self.container.sandbox
-        self.expected = dict(message.expected)
+        self.expected, self.links = dict(message.expected), dict(message.links)
         self.may_leave, self.by_gateway = message.egress != "deny", message.egress == "gateway"
         self.egress = message.egress
         self.balance, self.weight, self.since = message.balance, message.weight, message.since

@@ -30,6 +30,8 @@ def needed_to_run(request: Mapping[str, Any]) -> dict[str, str]:
         ("weight" in options, "--weight", "balancing"),
         (options.get("balance") in ("least-connections", "hash"), f"--balance {options.get('balance')}", "balancing"),
         (options["at"], "--at", "gateways"),
+        (options.get("open"), "--open", "apps"),
+        (options.get("link"), "--link", "apps"),
         (options.get("egress") == "gateway", "--egress gateway", "gateways"),
     ):
         if used:

@@ -324,6 +324,7 @@ def _request_like(entry: Entry) -> wire.Message:
             ProgramSpec.egress: options.egress,
             ProgramSpec.wait_for: [f"{name}:{port}" if port else name for name, port, _ in options.wait_for],
             ProgramSpec.wait_timeout: duration.decimal(options.wait_timeout),
+            ProgramSpec.link: [f"{alias}={name}" for alias, name in options.link.items()],
         }
     )
     return spec.request()

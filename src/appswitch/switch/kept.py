@@ -29,9 +29,10 @@ from typing import Any, NamedTuple
 #: written it takes the next number. 2: a byte of ours may lie in a connection that waits (peer.handoff.Note).
 #: 3: programs have health checks and publish at gateways; the table has records, marks and a policy.
 #: 4: workers have an epoll kept for each server (trap.accepted_sockets).
-FORMAT = 4
+#: 5: programs have opened ports and links.
+FORMAT = 5
 #: Others that this version can take over.
-EARLIER = (1, 2, 3)
+EARLIER = (1, 2, 3, 4)
 
 
 @dataclass(slots=True)

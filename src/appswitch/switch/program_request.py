@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from appswitch.model import exposure, health
+from appswitch.model import exposure, health, links, opening
 from appswitch.model.identity import (
     TAG_COUNT_MOST,
     Refusal,
@@ -65,6 +65,8 @@ def check_request(message: dict[str, Any]) -> Request:
         raise Refusal(f"a hostname has {_HOSTNAME_MOST} characters at most: give a shorter one with --hostname=NAME")
     hostname = None if spec.hostname is None else check_name(spec.hostname)
     name = hostname if anonymous else spec.name
+    if options.open and name is None:
+        raise Refusal(opening.NEEDS_NAME)
     return Request(
         None if name is None else check_name(name),
         None if spec.ip is None else check_address(spec.ip),
@@ -96,6 +98,8 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
         expose=() if at else tuple(dict.fromkeys(map(exposure.parse, spec.expose))),
         publish=publishing.check_ports(spec.expose) if at else (),
         at=at,
+        open=opening.check(map(opening.parse, spec.open)),
+        link=links.parse(spec.link),
     )
 
 

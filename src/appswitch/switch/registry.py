@@ -212,7 +212,8 @@ class Registry:
         if request.hostname is not None:
             _check_hostname(request.hostname, identity.vip, live, hosts)
         waits = tuple(
-            wanted._replace(vip=derived_vip(wanted.name, self.network)) for wanted in request.options.wait_for
+            wanted._replace(vip=derived_vip(request.options.linked(wanted.name), self.network))
+            for wanted in request.options.wait_for
         )
         entry = Entry(number, identity, replace(request.options, wait_for=waits), request.argv, pid)
         entry.hostname, entry.chose_egress = request.hostname, request.chose_egress

@@ -24,9 +24,10 @@ def warnings(units: Mapping[str, Settings], options: ProgramOptions) -> list[str
             f"this program's connections bypass {lost}, because the switch makes them: add --egress deny to block "
             "addresses outside AppSwitch, or restrict them with `appswitch policy`"
         )
-    if (options.expose or options.publish) and (lost := _in_use(units, _INBOUND)):
+    if (options.expose or options.publish or options.open) and (lost := _in_use(units, _INBOUND)):
+        option = "--expose" if options.expose or options.publish else "--open"
         found.append(
-            f"this program's published ports bypass {lost}, because the switch opens them: remove --expose, or "
+            f"this program's published ports bypass {lost}, because the switch opens them: remove {option}, or "
             "restrict their clients with `appswitch policy`"
         )
     return found

@@ -55,7 +55,7 @@ MEANING = {
     "backlog_full": "incoming connections reset: the server's accept queue stayed full",
     "early_data_lost": "times that the network was found to drop data that comes with a SYN",
     "exposed": "incoming connections at published ports",
-    "exposed_refused": "connections to published ports reset: no backend left",
+    "exposed_refused": "connections to published ports reset, or answered with an HTTP error",
     "dns_cached": "DNS queries answered from the cache",
     "serf_sent": "datagrams sent to Serf's members",
     "serf_received": "datagrams received from Serf's members",

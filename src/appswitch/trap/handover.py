@@ -21,6 +21,7 @@ from appswitch.peer.tcp import reset, socket_of
 from appswitch.table.ends import UNIX
 from appswitch.trap.arrivals import Arrivals
 from appswitch.trap.calls import accept
+from appswitch.trap.opened_ports import OpenedPorts
 from appswitch.trap.published_arrivals import PublishedPorts
 from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
@@ -28,15 +29,22 @@ from appswitch.trap.worker import Worker
 
 #: A message is one descriptor and the JSON of [listener's cookie, what it waits for, details...]. It crosses upgrades.
 _HEADER, _ROOM, _NOTE = "header", "room", "note"
+#: A client of `--open`, which has no listener yet.
+_ROUTE = "route"
 _PREFIX = "undelivered-"
 
 
-def save(worker: Worker, supervisor: SupervisorLink, arrivals: Arrivals, published: PublishedPorts) -> None:
+def save(
+    worker: Worker, supervisor: SupervisorLink, arrivals: Arrivals, published: PublishedPorts, opened: OpenedPorts
+) -> None:
     """Call just before the process exits."""
     by_program = defaultdict(list)
     for listener, fd, details in _undelivered(worker, arrivals, published):
         if listener is not None:
             by_program[listener.program].append((fd, json.dumps([listener.cookie, *details]).encode()))
+    for host_port, fd in opened.arrivals.undelivered():
+        if (program := opened.program_at(host_port)) is not None:
+            by_program[program].append((fd, json.dumps([0, _ROUTE]).encode()))
     for number, items in by_program.items():
         writer, reader = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
         with writer, reader:
@@ -75,11 +83,13 @@ def take(supervisor: SupervisorLink, kept: dict[str, list[int]]) -> list[tuple[i
     return items
 
 
-def resume(worker: Worker, arrivals: Arrivals, fd: int, data: bytes) -> None:
+def resume(worker: Worker, arrivals: Arrivals, opened: OpenedPorts, fd: int, data: bytes) -> None:
     """Continue with one connection, once its program's listeners are recovered."""
     cookie, *details = json.loads(data)
     listener = worker.listeners.get(cookie)
-    if listener is None:
+    if details[0] == _ROUTE:
+        opened.arrivals.admit(fd)
+    elif listener is None:
         reset(socket_of(fd))
     elif details[0] == _NOTE:
         accept.announced_late(worker, fd)

@@ -33,6 +33,7 @@ from appswitch.trap.calls import HANDLERS, reconnect
 from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.health.monitor import Monitor
+from appswitch.trap.opened_ports import OpenedPorts
 from appswitch.trap.options import ProgramOptions, WorkerSettings
 from appswitch.trap.program import Program
 from appswitch.trap.queue_export import QueueExport
@@ -69,6 +70,7 @@ class Loop:
             reactions.real_port_ready = partial(_core.arrive, reactions.arrivals)
         self._worker = Worker(self._supervisor, settings, reactions)
         self._events = self._worker.events
+        self._opened = OpenedPorts(self._worker)
         self._monitor = Monitor(self._worker)
         self._queue_export = QueueExport(self._worker)
         self._by_fd: dict[int, Program] = {}
@@ -91,7 +93,7 @@ class Loop:
     def _exit(self) -> NoReturn:
         for connect in list(self._worker.background.values()):
             self._events.guard(connect.splice)  # the next worker recovers only those that are still pending
-        self._events.guard(handover.save, self._worker, self._supervisor, self._arrivals, self._ingress)
+        self._events.guard(handover.save, self._worker, self._supervisor, self._arrivals, self._ingress, self._opened)
         os._exit(0)
 
     def run(self) -> NoReturn:
@@ -152,6 +154,11 @@ class Loop:
                 self._kept.setdefault(number, {})[key] = fds
             case messages.AttachProgram():
                 self._attach(message)
+            case messages.OpenPorts(number, places, ports):
+                for place, fd in zip(places, ports, strict=True):
+                    self._opened.add(number, place, fd)
+                if number not in self._worker.programs:  # it has ended meanwhile
+                    self._opened.forget(number)
             case messages.SetTags(number, tags, request):
                 if (program := self._worker.programs.get(number)) is not None:
                     retag(self._worker, program, tags)
@@ -193,7 +200,10 @@ class Loop:
     def _offer(self, program: Program, message: messages.AttachProgram) -> None:
         """Start its health checks and publish its ports."""
         self._monitor.attach(program, -1 if message.runner is None else message.runner)
-        self._ingress.publish(self._worker, program, message.places, message.ports)
+        ports = dict(zip(message.places, message.ports, strict=True))
+        for place in [place for place in ports if place.by_host]:
+            self._opened.add(program.number, place, ports.pop(place))
+        self._ingress.publish(self._worker, program, ports)
 
     def _recover(self, program: Program) -> None:
         """After a predecessor's death: its listeners from the table, and its unanswered calls made again."""
@@ -204,7 +214,7 @@ class Loop:
         retag(self._worker, program, program.identity.tags)  # it may have died before it heard of new ones
         self._events.guard(reconnect.recover, self._worker, program, self._placeholders)
         for fd, data in undelivered:
-            self._events.guard(handover.resume, self._worker, self._arrivals, fd, data)
+            self._events.guard(handover.resume, self._worker, self._arrivals, self._opened, fd, data)
         self._make_again(self._worker.pending.left_over())
         if program.generator.has_unanswered():
             # one that could not even be listed any more
@@ -284,6 +294,7 @@ class Loop:
         self._monitor.detach(program)
         self._worker.forget_program(program)
         self._ingress.forget(self._worker, program)
+        self._opened.forget(program.number)
         program.close()
 
 

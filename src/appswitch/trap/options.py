@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from typing import Any, NamedTuple
 
 from appswitch.model.exposure import Exposure
 from appswitch.model.health import Check
 from appswitch.model.identity import DEFAULT_RANGE
+from appswitch.model.opening import Opening
 from appswitch.model.program_spec import ProgramSpec
 from appswitch.model.publication import Port
 
@@ -34,7 +35,7 @@ class ProgramOptions:
     """A `ProgramSpec`'s options once they are validated and resolved, as workers use them and the keeper stores them.
 
     `wait_for`: services to which its connects wait, each at most `wait_timeout` seconds. `expose`: where its services
-    are to be reached from outside; `publish`: the same `at` gateways.
+    are to be reached from outside; `publish`: the same `at` gateways. `link`: the name that each alias stands for.
     """
 
     transport: str = ProgramSpec.transport.default
@@ -47,16 +48,24 @@ class ProgramOptions:
     health: Check | None = None
     publish: tuple[Port, ...] = ()
     at: tuple[str, ...] = ()
+    open: tuple[Opening, ...] = ()
+    link: dict[str, str] = field(default_factory=dict)
+
+    def linked(self, name: str) -> str:
+        """What a name stands for in this program."""
+        return self.link.get(name, name)
 
     def message(self) -> dict[str, Any]:
-        """As the supervisor tells it to a worker."""
-        return {field.name: getattr(self, field.name) for field in fields(self)} | {
+        """As the supervisor tells it to a worker. `open` and `link` are left out if empty, as in released versions."""
+        message = {each.name: getattr(self, each.name) for each in fields(self)} | {
             "health": self.health and list(self.health),
             "wait_for": [[name, port, vip.hex()] for name, port, vip in self.wait_for],
             "expose": [list(item) for item in self.expose],
             "publish": [list(item) for item in self.publish],
             "at": list(self.at),
+            "open": [list(item) for item in self.open],
         }
+        return {key: value for key, value in message.items() if value or key not in ("open", "link")}
 
     @classmethod
     def of(cls, message: dict[str, Any]) -> ProgramOptions:
@@ -67,7 +76,8 @@ class ProgramOptions:
         expose = tuple(Exposure(*item) for item in message["expose"])
         publish = tuple(Port(*item) for item in message.get("publish", ()))
         message = message | {"publish": publish, "at": tuple(message.get("at", ()))}
-        return cls(**(message | {"wait_for": waits, "expose": expose}))
+        opened = tuple(Opening(*item) for item in message.get("open", ()))
+        return cls(**(message | {"wait_for": waits, "expose": expose, "open": opened}))
 
 
 @dataclass(frozen=True, slots=True)

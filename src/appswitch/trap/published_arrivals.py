@@ -23,19 +23,17 @@ from socket import SO_REUSEADDR, SOL_SOCKET
 
 from appswitch.linux.sockopt import SO_ACCEPTCONN
 from appswitch.linux.view import View, release, view
-from appswitch.model.address import pack, unpack
+from appswitch.model.address import pack
 from appswitch.model.container import Container
 from appswitch.model.exposure import PATIENCE, Place, seen_as, unanswered
-from appswitch.model.flow import to_instance
 from appswitch.model.service import TCP, Service
-from appswitch.model.states import OPEN, STALLED
-from appswitch.peer import handoff
+from appswitch.model.states import OPEN
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import reset, reset_when_lost
 from appswitch.table.ends import INGRESS
 from appswitch.trap import engine_ports
 from appswitch.trap.backlog_waiters import RETRY
-from appswitch.trap.calls import accept
+from appswitch.trap.ingress_delivery import deliver
 from appswitch.trap.options import ProgramOptions
 from appswitch.trap.program import Program
 from appswitch.trap.worker import Worker
@@ -82,9 +80,9 @@ class PublishedPorts:
     def __init__(self) -> None:
         self._gates: dict[tuple[bytes, Place, int], PublishedPort] = {}
 
-    def publish(self, worker: Worker, program: Program, places: list[Place], fds: list[int]) -> None:
+    def publish(self, worker: Worker, program: Program, ports: dict[Place, int]) -> None:
         """A program's ports, as sockets that are bound and ours from now on; its listeners may be there already."""
-        for place, fd in zip(places, fds, strict=True):
+        for place, fd in ports.items():
             key = program.identity.vip, place, 0
             gate = self._gates.get(key)
             if gate is None:
@@ -97,7 +95,7 @@ class PublishedPorts:
         if program.engine is not None:
             for row in worker.table.services(program.number, TCP):
                 self.changed(worker, row)
-        if places:
+        if ports:
             worker.events.call_later(PATIENCE, lambda: _tell_of_unanswered(worker, program))
 
     def forget(self, worker: Worker, program: Program) -> None:
@@ -170,7 +168,8 @@ class PublishedPorts:
         version = worker.table.version()
         if version != gate.seen:
             rows, _ = worker.table.lookup(gate.vip, gate.place.port)
-            gate.takers = [row for row in rows if not row.remote and _takes(worker, row, gate)]
+            rows = [row for row in rows if not row.remote and _takes(worker, row, gate)]
+            gate.takers = rows if gate.only else gate.place.select(rows)
             gate.seen = version
         return gate.takers
 
@@ -222,7 +221,6 @@ class PublishedPorts:
         """Bring it to an instance. False when there is no room now: then it is held, and no other taken meanwhile."""
         sock, host, port = taken
         client = pack(host)
-        full: Service | None = None
         gate.held_for = None
         takers = self._takers(worker, gate)
         container = _container(worker, gate)
@@ -238,31 +236,21 @@ class PublishedPorts:
         if container is not None and container.in_pod:
             ordered = ordered or takers  # drained, but the kubelet would restart it if its probes failed
         worker.balancer.count(ordered)
-        for row in ordered:
-            if full is not None and row.state == STALLED != full.state:
-                break  # better to wait for one that accepts
+
+        def note_for(row: Service) -> Note:
             own = (
                 seen_as(row, client) if container is None else engine_ports.local_address(container, row, sock, client)
             )
-            note = Note(INGRESS, client, port, own, row.port)
-            try:
-                _bring(worker, row, sock, note)
-            except BlockingIOError:
-                full = full or row
-                if worker.listeners.get(row.cookie):
-                    gate.held_for = row, note
-            except OSError:
-                worker.listeners.refused(row)
-                worker.counters.add("passed_over")
-            else:
-                worker.counters.add("exposed")
-                worker.flows.add(to_instance(unpack(client), row, "ingress"))
-                sock.close()
-                return True
-        if full is not None:
+            return Note(INGRESS, client, port, own, row.port)
+
+        full = deliver(worker, sock, client, ordered, note_for)
+        if full is None:
+            return True
+        if full:
             gate.held = taken
+            gate.held_for = next(((row, note_for(row)) for row in full[::-1] if worker.listeners.get(row.cookie)), None)
             self._unwatch(worker, gate)
-            worker.backlog_waiters.when(full.cookie, lambda: self._go_on(worker, gate))
+            worker.backlog_waiters.when(full[0].cookie, lambda: self._go_on(worker, gate))
             return False
         worker.counters.add("exposed_refused")
         reset(sock)
@@ -332,14 +320,3 @@ def _publishes(worker: Worker, number: int, gate: PublishedPort) -> bool:
         record = worker.table.program(number)
         exposures = ProgramOptions.of(record["options"]).expose if record is not None else ()
     return any(gate.place in exposure.places() for exposure in exposures)
-
-
-def _bring(worker: Worker, row: Service, sock: _socket.socket, note: Note) -> None:
-    """To the program, or the queue of its listener. BlockingIOError: that is full. Another OSError: it is closed."""
-    if row.uid != os.geteuid():
-        os.fchown(sock.fileno(), row.uid, -1)  # for rules that go by a socket's user
-    listener = worker.listeners.get(row.cookie)
-    if listener is not None:
-        accept.bring(worker, listener, sock.fileno(), note)
-    else:
-        handoff.send(handoff.open_carrier(row.listener), sock.fileno(), note)

@@ -99,7 +99,7 @@ class Service(TypedDict):
     state_reason: Annotated[str | None, "Known on the instance's own host."]
     uid: int
     gateways: Annotated[list[dict[str, Any]], "Those that publish it: host, addresses, problem."]
-    published: Annotated[list[str], "Ports of this host that lead to it, as ip:port."]
+    published: Annotated[list[str], "Ports of this host that lead to it, as ip:port or as the URL of `run --open`."]
 
 
 class Connection(TypedDict):

@@ -84,6 +84,8 @@ def _options(entry: Entry) -> Row:
         "wait_for": [f"{name}:{port}" if port else name for name, port, _ in given.wait_for],
         "wait_timeout": given.wait_timeout,
         "expose": [f"{place}:{place.port}" for exposure in given.expose for place in exposure.places()],
+        "open": [f"{host_port}:{port}" for host_port, port in given.open],
+        "link": [f"{alias}={name}" for alias, name in given.link.items()],
     }
 
 

@@ -9,7 +9,9 @@ from typing import Any
 from appswitch.linux import sock_diag, socket_owners
 from appswitch.model.address import unpack
 from appswitch.model.exposure import Place
-from appswitch.model.service import PROTOCOLS, TCP, UDP, Service
+from appswitch.model.opening import Url
+from appswitch.model.service import PROTOCOLS, UDP, Service
+from appswitch.switch import published_ports
 from appswitch.switch.queries.view import View, ask_programs
 from appswitch.switch.registry import Entry
 
@@ -41,13 +43,13 @@ def at_port(view: View, services: list[Service], port: int) -> list[dict[str, An
     ]
 
 
-def select(services: list[Service], entries: list[Entry], port: int) -> list[tuple[Service, Entry, list[Place]]]:
+def select(services: list[Service], entries: list[Entry], port: int) -> list[tuple[Service, Entry, list[Place | Url]]]:
     """The services that are meant, each with its program and where it is published."""
     programs = {entry.number: entry for entry in entries}
     found = []
     for row in sorted(services, key=lambda row: (row.port, row.proto, row.since)):
         if (entry := programs.get(row.program)) is not None:
-            places = [place for place in entry.places if row.proto == TCP and place.is_for(row)]
+            places = published_ports.leading_to(entry, row, services)
             if port in (row.port, *(place.host_port for place in places)):
                 found.append((row, entry, places))
     return found

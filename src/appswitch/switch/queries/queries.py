@@ -16,7 +16,7 @@ from appswitch.linux import features, namespace, priority, procfs, sock_diag
 from appswitch.model import engine_tags
 from appswitch.model.address import unpack
 from appswitch.model.identity import Tags
-from appswitch.model.service import PROTOCOLS, TCP, UDP, Service
+from appswitch.model.service import PROTOCOLS, UDP, Service
 from appswitch.model.states import UP
 from appswitch.switch import capabilities, logfile, member_list, other_hosts, published_ports, unserved_programs
 from appswitch.switch.paths import SwitchError
@@ -116,18 +116,13 @@ def live_services(table: Table) -> list[Service]:
     return [row for row in rows if row.proto == UDP or listeners.get(row.cookie)]
 
 
-def _is_published(row: Service) -> bool:
-    """Can a port of this host lead to it?"""
-    return not row.remote and row.proto == TCP
-
-
 def services(view: View, table: Table) -> list[Row]:
     now = time.time()
     own = view.host
     rows = live_services(table) + [row for row in table.all_services() if row.remote]
     rows.sort(key=lambda row: (row.vip, row.port, row.proto, row.since, row.host, row.instance))
     gateways = Gateways(table, own)
-    places = {entry.number: entry.places for entry in view.entries}
+    entries = {entry.number: entry for entry in view.entries}
     return [
         {
             "name": row.name,
@@ -149,7 +144,7 @@ def services(view: View, table: Table) -> list[Row]:
             "state_reason": None if row.state == UP else table.marks.reason(row),
             "uid": row.uid,
             "gateways": gateways.of_service(row),
-            "published": [str(p) for p in places.get(row.program, ()) if p.is_for(row)] if _is_published(row) else [],
+            "published": [str(place) for place in published_ports.leading_to(entries.get(row.program), row, rows)],
         }
         for row in rows
     ]

@@ -96,6 +96,7 @@ def _target(
         name = check_name(host)
     except Refusal as refusal:
         raise SwitchError(str(refusal)) from None
+    name = entry.options.linked(name) if entry else name
     found = matches(table, name, client, entry.container if entry else None)
     name = found[0].name if len(found) == 1 else short_names.full_name(table, name)
     vip = table.vip_of(name)

@@ -28,6 +28,7 @@ from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
 from appswitch.switch.supervisor.device_closer import DeviceCloser
 from appswitch.switch.supervisor.isolation import Isolation
+from appswitch.switch.supervisor.open_request import OpenRequests
 from appswitch.switch.supervisor.sandboxes import Sandboxes
 from appswitch.switch.supervisor.shutdown import Shutdown
 from appswitch.switch.supervisor.starting import StartingPrograms
@@ -56,6 +57,7 @@ class Programs:
         self.starting = StartingPrograms(self._loop, self._relay, self._begin)
         self.tagging = Tagging(context, self._keep, lambda entries: self.sandboxes.retagged(entries))
         self.sandboxes: Sandboxes = Sandboxes(context, self.tagging, self._keep)
+        self.open_requests = OpenRequests(context, self._keep, self._end)
         self._device_closer = DeviceCloser(context.loop, context.forks)
         #: Programs whose last process has ended, to be dealt with.
         self._over: deque[Entry] = deque()

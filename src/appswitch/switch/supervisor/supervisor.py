@@ -292,6 +292,8 @@ class Supervisor:
             self._queries.ask(client, message, partial(self._policy.answer, client.uid))
         elif operation == "tag":
             self._programs.tagging.handle(client, message)
+        elif operation == "open":
+            self._programs.open_requests.handle(client, message)
         elif operation == "metrics":
             self._api.add_metrics(client, message)
         elif operation == "settings":

@@ -37,7 +37,7 @@ def meant(worker: Worker, program: Program, destination: bytes, port: int) -> by
 
 def _vip_of(worker: Worker, program: Program, name: str) -> bytes | None:
     container = None if program.engine is None else program.engine.container
-    return names.vip_for(worker.table, name, program.identity, container)
+    return names.vip_for(worker.table, program.options.linked(name), program.identity, container)
 
 
 def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, again: Handler) -> bool:

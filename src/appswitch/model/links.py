@@ -1,0 +1,31 @@
+"""`--link ALIAS=NAME`: names that mean another name, for one program. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from appswitch.model.identity import Refusal, check_name
+
+MAX_LINKS = 1000
+#: Of all links together. A program's options must fit into one message between the switch's processes.
+MAX_CHARACTERS = 32_000
+
+
+def parse(texts: Sequence[str]) -> dict[str, str]:
+    """The name that each alias stands for. Raises Refusal."""
+    if len(texts) > MAX_LINKS:
+        raise Refusal(f"--link: give at most {MAX_LINKS}, each as ALIAS=NAME")
+    if sum(map(len, texts)) > MAX_CHARACTERS:
+        raise Refusal(f"--link: all links together exceed {MAX_CHARACTERS} characters: give fewer, or shorter names")
+    links: dict[str, str] = {}
+    for text in texts:
+        alias, equals, name = text.partition("=")
+        if not equals:
+            raise Refusal(f"--link takes ALIAS=NAME, not {text[:80]!r}")
+        try:
+            alias, name = check_name(alias), check_name(name)
+        except Refusal as refusal:
+            raise Refusal(f"--link: {refusal}") from None
+        if links.setdefault(alias, name) != name:
+            raise Refusal(f"--link leads {alias} to both {links[alias]} and {name}: give each alias once")
+    return links

@@ -1,0 +1,82 @@
+"""`--open`: which port of the host's loopback serves http://NAME.localhost, and which listener gets a client. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from appswitch.model.address import is_any, is_loopback, is_v4, loopback_like
+from appswitch.model.exposure import BY_HOST, Place
+from appswitch.model.identity import Refusal
+from appswitch.model.number import whole
+from appswitch.model.service import TCP, Service
+
+#: Host ports that one program may open.
+MAX_OPENINGS = 32
+SUFFIX = ".localhost"
+NEEDS_NAME = "--open serves http://NAME.localhost, and this program has no name: give it one with --name"
+
+
+class Opening(NamedTuple):
+    """A program's `port` is served at `host_port` of the host's loopback."""
+
+    host_port: int
+    port: int
+
+    def places(self) -> list[Place]:
+        """The sockets that this takes. They are equal for all programs that open the host port."""
+        return [Place(address, self.host_port, BY_HOST) for address in ("127.0.0.1", "::1")]
+
+    def is_for(self, row: Service) -> bool:
+        """Whether it leads to this listener of its program."""
+        reachable = is_any(row.bound) or is_loopback(row.bound) or row.bound == row.vip
+        return row.proto == TCP and row.port == self.port and reachable
+
+
+class Url(NamedTuple):
+    name: str
+    host_port: int
+
+    def __str__(self) -> str:
+        return f"http://{self.name}{SUFFIX}:{self.host_port}"
+
+
+def parse(text: str) -> Opening:
+    """HOSTPORT:PORT, or one PORT for both. Raises Refusal."""
+    first, colon, second = text.partition(":")
+    host_port, port = whole(first, 1, 65535), whole(second if colon else first, 1, 65535)
+    if host_port is None or port is None:
+        raise Refusal(f"--open takes PORT or HOSTPORT:PORT, with ports from 1 to 65535, not {text[:80]!r}")
+    return Opening(host_port, port)
+
+
+def check(openings: Iterable[Opening]) -> tuple[Opening, ...]:
+    """All of one program, without duplicates. Raises Refusal."""
+    by_host_port: dict[int, Opening] = {}
+    for each in openings:
+        if (first := by_host_port.setdefault(each.host_port, each)) != each:
+            raise Refusal(
+                f"--open leads port {each.host_port} of this host to both {first.port} and {each.port}: give each "
+                "port of the host once"
+            )
+    if len(by_host_port) > MAX_OPENINGS:
+        raise Refusal(f"--open: give at most {MAX_OPENINGS} ports")
+    return tuple(by_host_port.values())
+
+
+def nearest(rows: Iterable[Service], client: bytes) -> list[Service]:
+    """Each program's best listeners: those that the client would reach natively, else those of the other family."""
+
+    def rank(row: Service) -> tuple[bool, bool, int]:
+        return row.takes(loopback_like(client)), row.bound != row.vip, row.nearness
+
+    ranked = [(rank(row), row) for row in rows]
+    best = {row.program: value for value, row in sorted(ranked, key=lambda pair: pair[0])}
+    return [row for value, row in ranked if value == best[row.program]]
+
+
+def seen_by(row: Service, client: bytes) -> tuple[bytes, bytes]:
+    """The client's address and the server's own, in a family that the listener accepts."""
+    if is_v4(client) != is_v4(row.bound) and not (row.dual and is_any(row.bound)):
+        client = loopback_like(row.bound)
+    return client, loopback_like(client) if is_any(row.bound) else row.bound

@@ -1,0 +1,68 @@
+"""The `open` request: does what `--open PORT` does, for a program that already runs."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import replace
+
+from appswitch.channel import messages
+from appswitch.model import opening
+from appswitch.model.identity import Refusal
+from appswitch.model.opening import Opening
+from appswitch.switch import published_ports, wire
+from appswitch.switch.paths import SwitchError
+from appswitch.switch.registry import Entry
+from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.control import Client
+from appswitch.table.store import Table
+
+
+class OpenRequests:
+    """`keep` saves a program for the next supervisor. `end` removes programs whose last process has ended."""
+
+    def __init__(self, context: Context, keep: Callable[[Entry], None], end: Callable[[list[Entry]], None]) -> None:
+        self._context, self._keep, self._end = context, keep, end
+
+    def handle(self, client: Client, message: wire.Message) -> None:
+        """Raises SwitchError, and then nothing is changed."""
+        number, port = message.get("program"), message.get("port")
+        if type(number) is not int or type(port) is not int or not 1 <= port <= 65535:
+            raise SwitchError("the request is malformed: `open` takes a program's number and a port from 1 to 65535")
+        entry = self._context.registry.entries.get(number)
+        if entry is None or not entry.attached or published_ports.has_ended(entry):
+            raise SwitchError(f"no program {number} runs on this host: `appswitch ps` shows those that do")
+        if client.uid not in (0, os.geteuid(), entry.identity.uid):
+            raise SwitchError(
+                f"program {number} is user {entry.identity.uid}'s: only that user and root may open its ports"
+            )
+        if entry.identity.name is None:
+            raise SwitchError(opening.NEEDS_NAME)
+        try:
+            self._open(entry, Opening(port, port), client.uid)
+        except Refusal as refusal:
+            raise SwitchError(str(refusal)) from None
+        # The port listens already, so a client that is faster than the worker waits in its queue.
+        self._context.control.reply(client, {"ok": True})
+
+    def _open(self, entry: Entry, wanted: Opening, uid: int) -> None:
+        context, entries = self._context, self._context.registry.entries.values()
+        options = replace(entry.options, open=opening.check([*entry.options.open, wanted]))
+        if not set(wanted.places()).isdisjoint(entry.places):
+            return
+        rivals = published_ports.rivals(replace(entry, options=options), entries)
+        if ended := [other for other in rivals if other is not entry and published_ports.has_ended(other)]:
+            self._end(ended)
+        before = len(entry.places)
+        published_ports.add(entry, wanted.places(), entries, uid)
+        try:
+            with closing(Table(context.run_dir.table)) as table:
+                table.put_program(entry.number, replace(entry, options=options).record())
+        except OSError as error:
+            context.loop.close_later(published_ports.release(entry, entries, keep=before))
+            raise Refusal(f"cannot record the port ({error.strerror}): free space in the run directory") from None
+        entry.options = options
+        self._keep(entry)
+        added = messages.OpenPorts(entry.number, entry.places[before:], entry.fds["ports"][before:])
+        context.children.tell(context.roles.workers[entry.worker], entry.number, added)

@@ -1,0 +1,53 @@
+"""Hands a connection that was accepted at a port of the host to one of a service's listeners, in any worker."""
+
+from __future__ import annotations
+
+import _socket
+import os
+from collections.abc import Callable, Sequence
+
+from appswitch.model.address import unpack
+from appswitch.model.flow import to_instance
+from appswitch.model.service import Service
+from appswitch.model.states import STALLED
+from appswitch.peer import handoff
+from appswitch.peer.handoff import Note
+from appswitch.trap.calls import accept
+from appswitch.trap.worker import Worker
+
+
+def deliver(
+    worker: Worker, sock: _socket.socket, client: bytes, ordered: Sequence[Service], note_for: Callable[[Service], Note]
+) -> list[Service] | None:
+    """Try the instances in order. None if one took the socket, which is then closed here.
+
+    Otherwise returns those whose queues are full; the others have closed their listeners.
+    """
+    full: list[Service] = []
+    for row in ordered:
+        if full and row.state == STALLED != full[0].state:
+            break  # better to wait for one that accepts
+        try:
+            _bring(worker, row, sock, note_for(row))
+        except BlockingIOError:
+            full.append(row)
+        except OSError:
+            worker.listeners.refused(row)
+            worker.counters.add("passed_over")
+        else:
+            worker.counters.add("exposed")
+            worker.flows.add(to_instance(unpack(client), row, "ingress"))
+            sock.close()
+            return None
+    return full
+
+
+def _bring(worker: Worker, row: Service, sock: _socket.socket, note: Note) -> None:
+    """To the program, or the queue of its listener. BlockingIOError: that is full. Another OSError: it is closed."""
+    if row.uid != os.geteuid():
+        os.fchown(sock.fileno(), row.uid, -1)  # for rules that go by a socket's user
+    listener = worker.listeners.get(row.cookie)
+    if listener is not None:
+        accept.bring(worker, listener, sock.fileno(), note)
+    else:
+        handoff.send(handoff.open_carrier(row.listener), sock.fileno(), note)
