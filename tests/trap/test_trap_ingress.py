@@ -29,7 +29,7 @@ def test_a_program_that_does_not_serve_what_it_publishes_is_told_of_in_time(capl
         listeners=SimpleNamespace(vigilant=False),
     )
     with socket.socket() as port:
-        PublishedPorts().publish(worker, program, exposure.places(), [port.detach()])
+        PublishedPorts().publish(worker, program, {exposure.places()[0]: port.detach()})
     [(moment, look)] = timers
     assert 0 < moment <= PATIENCE
     with caplog.at_level(logging.WARNING):
