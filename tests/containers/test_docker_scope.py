@@ -259,6 +259,17 @@ def test_an_explicit_address_shares_loopback(docker: Machine) -> None:
     assert docker.sh(f"{RUN} --rm -l appswitch.ip=10.3.3.3 {BOX} wget -qO- http://127.0.0.1/") == "one"
 
 
+def test_open_and_link_are_labels(docker: Machine) -> None:
+    server = serving("opened", "127.0.0.1:80")
+    docker.sh(f"{RUN} -d --network front --name opened -l appswitch.open=8099:80 {server}")
+    [row] = docker.wait_service("opened")
+    assert docker.sh("curl -sS --noproxy '*' http://opened.localhost:8099/") == "opened"
+    # The engine knows a container of each alias's name.
+    for target, expected in (("opened", row["vip"]), ("missing", "unknown")):
+        labels = f"--network-alias other -l appswitch.link=other={target}"
+        assert docker.sh(f"{RUN} --rm --network front {labels} {BOX} probe look_up other") == expected
+
+
 def test_the_engines_address_can_be_bound(docker: Machine) -> None:
     docker.sh(f"{RUN} -d --network front --name bound {BOX} sh -c 'exec probe serve 7 $(hostname -i)'")
     docker.wait_service("bound", 2)
