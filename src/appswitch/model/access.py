@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from appswitch.model.address import is_link_local, is_loopback
+from appswitch.model.app_tags import not_needed
 from appswitch.model.capabilities import CURRENT
 from appswitch.model.engine_tags import separation
 from appswitch.model.identity import Identity, Tags, behind
@@ -35,12 +36,15 @@ def decide(
     """The first rule that matches decides, else the default. Without a policy the group rule decides.
 
     No rule joins containers that their engine's networks keep apart. `routed`: the connection goes to an engine's
-    address, so those networks have their say elsewhere.
+    address, so those networks have their say elsewhere. No rule overrides `strict` either.
     """
-    applies = not (routed or client.outside or server.outside or client.address == server.address)
+    outside = client.outside or server.outside
+    if not outside and (reason := not_needed(client.name, client.tags, server.name, server.tags)) is not None:
+        return Verdict(False, reason)
+    applies = not (routed or outside or client.address == server.address)
     if applies and (reason := separation(client.tags, server.tags)) is not None:
         return Verdict(False, reason)
-    by_groups = _OUTSIDE if client.outside or server.outside else check(client.tags, server.tags)
+    by_groups = _OUTSIDE if outside else check(client.tags, server.tags)
     if policy is None:
         return by_groups
     if client == server and client.host is not None:

@@ -35,12 +35,21 @@ def label(name: str | None, tags: Tags) -> str | None:
     return name if part is None else f"{name}/{part}"
 
 
+def files(tags: Tags) -> set[str]:
+    return {value for key, value in tags if key == FILE}
+
+
+def in_application(name: str | None, tags: Tags) -> bool:
+    """Whether the program is a part, or a command that `app run` started."""
+    return part_of(name, tags) is not None or bool(files(tags))
+
+
 def not_needed(client_name: str | None, client_tags: Tags, server_name: str | None, server_tags: Tags) -> str | None:
-    """Why `strict` forbids a connection between two programs; None if it does not."""
+    """Why `strict` forbids a connection between two programs; None if it does not. A part always reaches itself."""
     needs = {value if "/" in value else f"{client_name}/{value}" for key, value in client_tags if key == NEEDS}
     if not needs or part_of(client_name, client_tags) is None:
         return None
-    server = label(server_name, server_tags)
-    if server_name and needs & {server, f"{server_name}/*"}:
+    client, server = label(client_name, client_tags), label(server_name, server_tags)
+    if server == client or (server_name and needs & {server, f"{server_name}/*"}):
         return None
-    return f"{label(client_name, client_tags)} is strict, and {server or 'that program'} is not in its needs"
+    return f"{client} is strict, and {server or 'that program'} is not in its needs"

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple, Protocol
 
+from appswitch.model import app_tags
 from appswitch.model.address import unpack
 from appswitch.model.container import Container
 from appswitch.model.exposure import Place
@@ -145,6 +146,21 @@ def _check_hostname(hostname: str, vip: bytes, live: dict[bytes, list[Claim]], h
         )
 
 
+def _check_application(identity: Identity, others: Iterable[Identity]) -> None:
+    """Refusal if a program of another application file has the virtual IP: the two would share a loopback."""
+    files = app_tags.files(identity.tags)
+    if not files:
+        return
+    for other in others:
+        if other.vip == identity.vip and app_tags.files(other.tags) not in (set(), files):
+            same_name = identity.name is not None and other.name == identity.name
+            what = f"the name {identity.name!r}" if same_name else f"the address {unpack(identity.vip)}"
+            raise Refusal(
+                f"another folder's application has {what} on this host: choose another with "
+                "`appswitch app up --as NAME`"
+            )
+
+
 class Hosts(Protocol):
     """The claims of all hosts, as far as they hold (`table.store.Table`)."""
 
@@ -209,6 +225,7 @@ class Registry:
             seed=f"{uid}:{pid}:{number}".encode(),
             shared=self._shared,
         )
+        _check_application(identity, (entry.identity for entry in self.entries.values()))
         if request.hostname is not None:
             _check_hostname(request.hostname, identity.vip, live, hosts)
         waits = tuple(

@@ -9,15 +9,23 @@ from dataclasses import replace
 from itertools import count
 
 from appswitch.channel import messages
+from appswitch.model import app_tags
 from appswitch.model.address import unpack
 from appswitch.model.engine_tags import is_reserved
-from appswitch.model.identity import Refusal, Tags, changed_tags
+from appswitch.model.identity import Identity, Refusal, Tags, changed_tags
 from appswitch.switch import short_names, wire
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.registry import Entry
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
 from appswitch.table.store import Table
+
+
+def _check_application_keys(keys: list[str], identities: list[Identity]) -> None:
+    """Refusal if these keys would alter an application's program, or add a program to an application."""
+    key = next((key for key in keys if key in app_tags.KEYS), None)
+    if key is not None and any(app_tags.in_application(who.name, who.tags) for who in identities):
+        raise Refusal(f"the tag {key} comes from the application's file: edit that file and run `appswitch app up`")
 
 
 class Tagging:
@@ -41,11 +49,13 @@ class Tagging:
                 raise SwitchError("the request is malformed: use `appswitch` of the same version")
         if not entries and not message.get("missing_ok"):
             raise SwitchError(f"no program {target[:80]!r} runs on this host: `appswitch ps` shows those that do")
-        for key in (word.partition("=")[0] if "=" in word else word.removesuffix("-") for word in words):
+        keys = [word.partition("=")[0] if "=" in word else word.removesuffix("-") for word in words]
+        for key in keys:
             if is_reserved(key) and any(entry.container for entry in entries):
                 raise SwitchError(f"the tag {key[:80]} of a container says what its engine knows: choose another key")
         try:
             new = [replace(entry.identity, tags=changed_tags(entry.identity.tags, words)) for entry in entries]
+            _check_application_keys(keys, [*(entry.identity for entry in entries), *new])
             with closing(Table(self._context.run_dir.table)) as table:
                 for entry, identity in zip(entries, new, strict=True):
                     table.put_program(entry.number, replace(entry, identity=identity).record())
