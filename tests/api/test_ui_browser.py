@@ -253,3 +253,13 @@ def test_many_addresses_do_not_crowd_out_a_service(browser: Browser) -> None:
         for _ in range(2):
             browser.click(".box.group")
         assert "2001:db8::0" in browser.texts(NAMES)
+
+
+def test_each_part_of_an_application_has_a_box(page: Browser, shop: Shop) -> None:
+    api, db = (shop.actor("blog", f"app.part=blog/{part}") for part in ("api", "db"))
+    db("l = listen(5432)")
+    api("s = call('127.0.0.1', 5432)")
+    page.wait(".arrow", "blog/api → blog/db")
+    assert {"blog/api", "blog/db"} == {name for name in page.texts(NAMES) if name.startswith("blog")}
+    api.close()
+    db.close()

@@ -11,7 +11,7 @@ from appswitch.model.access import decide
 from appswitch.model.address import pack
 from appswitch.model.identity import DEFAULT_RANGE, Refusal, check_tags
 from appswitch.model.party import Party, outsider
-from appswitch.model.policy_document.reader import read
+from appswitch.model.policy_document.reader import Invalid, read
 from appswitch.model.service import TCP, UDP
 from appswitch.switch.program_request import Request
 from appswitch.switch.registry import Registry
@@ -82,3 +82,14 @@ def test_two_folders_never_share_a_virtual_ip():
     registry.release(claim("shop", "app.file=aaa").number)
     registry.release(first.number)
     claim("shop", "app.file=bbb")
+
+
+def test_a_policy_that_names_a_part_is_shown_the_right_form():
+    with pytest.raises(Invalid, match=r'select it as { name = "shop", tag = "app.part=shop/api" }'):
+        read(rule("allow", "name = 'shop/api'"))
+
+
+def test_tables_hide_only_the_tags_of_an_applications_programs():
+    tags = ["app.managed=true", "app.part=shop/api", "app.x=1"]
+    assert app_tags.shown_tags({"name": "shop", "part": "api", "tags": tags}) == ["app.x=1"]
+    assert app_tags.shown_tags({"name": "other", "part": None, "tags": tags}) == tags

@@ -11,6 +11,7 @@ from appswitch.cli.ask import ask
 from appswitch.cli.candidates import FILES, HOSTS, PROGRAMS, TAGS, Candidates
 from appswitch.cli.main import COMMANDS, show
 from appswitch.cli.options import Command, Option, UsageError, Values, either
+from appswitch.model import app_tags
 from appswitch.switch.paths import SwitchError
 
 SHELLS = ("bash", "zsh", "fish")
@@ -55,7 +56,9 @@ def _live(kind: str, given: Values) -> set[str]:
         rows = [row for op in (["members"] if kind == HOSTS else ["ps", "services"]) for row in ask(given, {"op": op})]
     except (SwitchError, UsageError):
         return set()
-    return {word for row in rows for word in (row["tags"] if kind == TAGS else [row["name"]]) if word}
+    if kind == TAGS:
+        return {tag for row in rows for tag in row["tags"]}
+    return {word for row in rows for word in (row["name"], app_tags.row_label(row)) if word}
 
 
 COMMAND = Command(

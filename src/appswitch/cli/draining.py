@@ -6,6 +6,7 @@ from appswitch.cli.ask import ask
 from appswitch.cli.fanout import Fanout, Row
 from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, suggestion
 from appswitch.cli.output import report
+from appswitch.model import app_tags
 from appswitch.model.address import pack, unpack
 from appswitch.model.draining import STOP, Request
 from appswitch.model.identity import Refusal, check_name
@@ -22,11 +23,12 @@ OPTIONS = (
 )
 DETAILS = """
 
-NAME, or a virtual IP, means the programs that have it now, on all hosts. Root and the switch's user may name any
-program, other users their own. The exit code is 1 if a host was not reached or a program was skipped; the rest is
-still done.
+NAME, or a virtual IP, means the programs that have it now, on all hosts; shop/api means one part of an application.
+Root and the switch's user may name any program, other users their own. The exit code is 1 if a host was not reached or
+a program was skipped; the rest is still done.
 
-JSON: [{host (null outside a cluster), program, name, state, reason}]; program and name are null for a whole host."""
+JSON: [{host (null outside a cluster), program, name, part, state, reason}]; program and name are null for a whole
+host."""
 
 
 class Selection(Fanout):
@@ -40,7 +42,10 @@ class Selection(Fanout):
         """The programs that were meant, as they are now."""
         request, given = self._request, self._values.one("--host")
         # A program's number or pid means something else on every host.
-        if given is None and request.programs is None and request.pid is None:
+        everywhere = given is None and request.programs is None and request.pid is None
+        if request.name and app_tags.split(request.name)[1]:
+            rows = self._send_to_part(request.name, None if everywhere else [self.host(given)])
+        elif everywhere:
             rows = self._rows(self.ask_all(_message(request), request.name))
         else:
             rows = self.send(self.host(given), request)
@@ -51,10 +56,29 @@ class Selection(Fanout):
             )
         return rows
 
+    def _send_to_part(self, label: str, hosts: list[str | None] | None) -> list[Row]:
+        """By program numbers, which older hosts understand too."""
+        (name, part), wanted = app_tags.split(label), self._request.programs
+        rows = []
+        for host, numbers in self._find_part(label, hosts).items():
+            chosen = [number for number in numbers if wanted is None or number in wanted]
+            rows += self.send(host, self._request._replace(name=name, programs=chosen))
+        return [row | {"part": part} for row in rows]
+
+    def _find_part(self, label: str, hosts: list[str | None] | None) -> dict[str | None, list[int]]:
+        """The numbers of a part's programs on these hosts, or on all. Older hosts know parts only by their tags."""
+        name, message = app_tags.split(label)[0], {"op": "ps"}
+        found: dict[str | None, list[int]] = {}
+        for row in self.ask_all(message, name) if hosts is None else self.ask(hosts, message):
+            if row["id"] is not None and app_tags.label(row["name"], app_tags.pairs(row["tags"])) == label:
+                found.setdefault(row["host"], []).append(row["id"])
+        return found
+
     def _hint(self) -> str:
         if not (name := self._request.name):
             return ""
-        known = {row["name"] for op in ("services", "ps") for row in ask(self._values, {"op": op})} - {None, name}
+        rows = [row for op in ("services", "ps") for row in ask(self._values, {"op": op})]
+        known = {word for row in rows for word in (row["name"], app_tags.row_label(row))} - {None, name}
         return f" as {name!r}{suggestion(name, sorted(known))}"
 
     def send(self, host: str | None, request: Request) -> list[Row]:
@@ -66,13 +90,14 @@ class Selection(Fanout):
             if "skipped" in row:
                 self.add_problem(row["host"], row["skipped"])
             else:
-                rows.append({key: row[key] for key in ("host", "program", "name", "state", "reason")})
+                rows.append({key: row.get(key) for key in ("host", "program", "name", "part", "state", "reason")})
         return rows
 
     def report(self, rows: list[Row]) -> int:
         """The exit code."""
         header = ("HOST", "PROGRAM", "NAME", "STATE", "REASON")
-        code = report(self._values, rows, header, [list(row.values()) for row in rows]) if rows else 0
+        cells = [(row["host"], row["program"], app_tags.row_label(row), row["state"], row["reason"]) for row in rows]
+        code = report(self._values, rows, header, cells) if rows else 0
         return max(code, self.report_problems())
 
 
@@ -98,14 +123,15 @@ def _request(values: Values, action: str, seconds: float) -> Request:
 
 
 def name_or_address(word: str) -> str:
-    """In its canonical form. Raises UsageError if it is neither."""
+    """A name, part or virtual IP in its canonical form. Raises UsageError if it is none of these."""
     if word.isdecimal():
         raise UsageError(f"{word} is not a name: write --program {word}, or --pid {word}")
     try:
         return unpack(pack(word))
     except ValueError:
+        name, part = app_tags.split(word.lower())
         try:
-            return check_name(word)
+            return f"{check_name(name)}/{part}" if part else check_name(word)
         except Refusal as refusal:
             raise UsageError(str(refusal)) from None
 

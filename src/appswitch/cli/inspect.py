@@ -8,6 +8,7 @@ from collections import Counter
 from appswitch.cli.ask import ask
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, UsageError, Values
 from appswitch.cli.output import age, age_since, health, local_time, report_all
+from appswitch.model import app_tags
 from appswitch.switch.listings import user_name
 
 
@@ -19,7 +20,7 @@ def main(values: Values) -> int:
         row["user"] = user_name(row["uid"])
         row["command"] = shlex.join(row["command"])
     facts = [
-        ("name", found["name"]),
+        ("name", app_tags.row_label(found)),
         ("state", health(Counter(row.get("state", "up") for row in found["services"]))),
         ("virtual ip", found["vip"]),
         ("owner", ", ".join(map(user_name, found["owners"]))),
@@ -29,12 +30,23 @@ def main(values: Values) -> int:
         ("connections", len(found["connections"])),
         ("denials", len(found["denials"])),
     ]
+    part = ("PART",) * any(row.get("part") for row in (*found["programs"], *found["services"]))
     programs = [
-        (row["id"], row["pid"], row["user"], row["tags"], row["services"], age_since(row["since"]), row["command"])
+        (
+            *[row.get("part")] * len(part),
+            row["id"],
+            row["pid"],
+            row["user"],
+            app_tags.shown_tags(row),
+            row["services"],
+            age_since(row["since"]),
+            row["command"],
+        )
         for row in found["programs"]
     ]
     services = [
         (
+            *[row.get("part")] * len(part),
             row["port"],
             row["protocol"],
             row["host"],
@@ -66,10 +78,10 @@ def main(values: Values) -> int:
         found,
         [
             (("WHAT", "VALUE"), facts),
-            (("ID", "PID", "USER", "TAGS", "PORTS", "AGE", "COMMAND"), programs),
+            ((*part, "ID", "PID", "USER", "TAGS", "PORTS", "AGE", "COMMAND"), programs),
             (
                 (
-                    *("PORT", "PROTOCOL", "HOST", "PROGRAM", "BOUND", "ADDRESS"),
+                    *(*part, "PORT", "PROTOCOL", "HOST", "PROGRAM", "BOUND", "ADDRESS"),
                     *("PUBLISHED", "TRANSPORT", "BALANCE", "WEIGHT", "AGE"),
                 ),
                 services,
@@ -84,14 +96,14 @@ def main(values: Values) -> int:
 COMMAND = Command(
     "inspect",
     "[OPTIONS] NAME",
-    "Show the details of one service or program, given by name, virtual IP, program ID, PID or instance.",
+    "Show the details of one service or program, given by name, part, virtual IP, program ID, PID or instance.",
     (OUTPUT, RUN_DIR),
     main,
     """
 It shows the identity, the programs and connections on this host, the listeners on all hosts, the state of
 each one that is not up, and the last 20 denials. Only an instance's own host shows the reason for its state.
 
-JSON: {name, vip, owners: [uid], tags: [text], engine_tags: [text], programs: [as `ps`, with options],
+JSON: {name, part, vip, owners: [uid], tags: [text], engine_tags: [text], programs: [as `ps`, with options],
 services: [as `services`], connections: [as `ps --connections`], denials: [as `denials`]}.""",
     words=True,
     mixed=True,

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from appswitch.cli import output
 from appswitch.cli.main import show
 from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, either, suggestion
+from appswitch.model import app_tags
 from appswitch.model.documents import indented
 from appswitch.model.flow import matches
 
@@ -29,6 +30,10 @@ OPTIONS = (
     OUTPUT,
     RUN_DIR,
 )
+#: The cells of programs and services that show an application's parts as `shop/api`.
+PART_CELLS: dict[str, Callable[[Row], object]] = {"NAME": app_tags.row_label, "TAGS": app_tags.shown_tags}
+#: The columns in which a filter for `shop` also matches `shop/api`.
+_LABELS = "NAME", "PEER_NAME", "CLIENT", "SERVICE"
 _EVERY = 1.0
 _CLEAR = "\x1b[H\x1b[J"
 
@@ -77,11 +82,14 @@ def selector(columns: Columns, filters: Sequence[str]) -> Callable[[Row], bool]:
             raise UsageError(f"--filter supports {either(names)}, not {word!r}{suggestion(word, names)}")
         wanted.setdefault((name.upper(), not key.endswith("!")), []).append(pattern.strip("'\"") or "-")
 
-    def has(cell: object, patterns: list[str]) -> bool:
+    def has(row: Row, name: str, patterns: list[str]) -> bool:
+        cell = row["tags"] if name == "TAGS" else columns.cell(row, name)  # also the tags that tables hide
         texts = list(map(output.printable, cell if cell and isinstance(cell, list) else [cell]))
+        if name in _LABELS:
+            texts = [alias for text in texts for alias in app_tags.aliases(text)]
         return any(matches(pattern, *texts) for pattern in patterns)
 
-    return lambda row: all(has(columns.cell(row, name), patterns) == must for (name, must), patterns in wanted.items())
+    return lambda row: all(has(row, name, patterns) == must for (name, must), patterns in wanted.items())
 
 
 def pause(seconds: float) -> bool:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime
 from typing import Any
 
+from appswitch.model import app_tags
 from appswitch.model.access import Access
 from appswitch.model.address import is_any, is_link_local, is_loopback, pack, unpack
 from appswitch.model.flow import ALLOWED, DENIED, FAILED, LIMIT_MOST, PASSED, REFUSED
@@ -155,9 +156,9 @@ def _valid_ends(ends: list[Any]) -> Iterator[tuple[str, tuple[bytes, int], tuple
     """Another host's answer may be of any form."""
     for end in ends:
         match end:
-            case {"name": str(name), "local": str(local), "peer": str(peer), "side": side, "transport": str(transport)}:
+            case {"name": str(), "local": str(local), "peer": str(peer), "side": side, "transport": str(transport)}:
                 if (ours := _endpoint(local)) and (theirs := _endpoint(peer)):
-                    yield name, ours, theirs, side == "server", transport
+                    yield app_tags.row_label(end), ours, theirs, side == "server", transport
 
 
 def _endpoint(text: str) -> tuple[bytes, int] | None:

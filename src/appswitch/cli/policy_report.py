@@ -73,10 +73,12 @@ class Inventory:
             address = pack(word.removeprefix(_OUTSIDE).strip("[]"))
         except ValueError:
             name = word.lower().removesuffix(".appswitch")
-            exact = [party for party in self.programs if name and party.name == name]
+            exact = [party for party in self.programs if name and name in (party.name, party.label)]
             if found := exact or [party for party in self.programs if name and name in party.names]:
                 return found
-            hint = suggestion(word, [party.name for party in self.programs if party.name])
+            hint = suggestion(
+                word, [text for party in self.programs if party.name for text in (party.name, party.label)]
+            )
             raise SwitchError(f"no program {word!r} runs now{hint}: use a [[test]] to ask about others") from None
         known = () if word.startswith(_OUTSIDE) else dict.fromkeys([*self.programs, *self._numbers.values()])
         return [party for party in known if party.address == address] or [outsider(address)]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from appswitch.cli import listing
 from appswitch.cli.ask import ask
-from appswitch.cli.listing import Columns, Row
+from appswitch.cli.listing import PART_CELLS, Columns, Row
 from appswitch.cli.options import Command, Option, UsageError, Values
 from appswitch.cli.output import age_since
 from appswitch.model.address import pack, unpack
@@ -16,10 +16,10 @@ from appswitch.switch.paths import SwitchError
 _PROGRAMS = Columns(
     "ID PID USER NAME VIP TAGS PORTS AGE COMMAND",
     "USER VIP AGE PID",
-    {"PORTS": lambda row: row["services"], "AGE": lambda row: age_since(row["since"])},
+    PART_CELLS | {"PORTS": lambda row: row["services"], "AGE": lambda row: age_since(row["since"])},
 )
 _PROBLEMS = Columns("ID PID PROBLEM", "", {"PROBLEM": lambda row: row.get("problem")})
-_AT_PORT = Columns("PORT PROTOCOL PID USER NAME VIP BOUND PUBLISHED COMMAND", "BOUND VIP USER PUBLISHED", {})
+_AT_PORT = Columns("PORT PROTOCOL PID USER NAME VIP BOUND PUBLISHED COMMAND", "BOUND VIP USER PUBLISHED", PART_CELLS)
 _FIRST_KEYS = dict.fromkeys(("id", "pid", "uid", "user"))
 
 
@@ -44,11 +44,14 @@ def _connections(values: Values) -> int:
         return ends
 
     def peer_name(end: Row) -> list[str]:
+        if end.get("peer_part"):
+            return [end["peer_part"]]
         address = behind(pack(end["peer"].rpartition(":")[0].strip("[]")))
         return sorted(names.get(unpack(address), ())) if end["transport"] != "ingress" else []
 
     header = "PROGRAM NAME LOCAL PEER SIDE TRANSPORT PEER_NAME"
-    return listing.main(values, Columns(header, "TRANSPORT PROGRAM LOCAL", {"PEER_NAME": peer_name}), read)
+    columns = Columns(header, "TRANSPORT PROGRAM LOCAL", PART_CELLS | {"PEER_NAME": peer_name})
+    return listing.main(values, columns, read)
 
 
 def _programs(values: Values) -> list[Row]:
@@ -79,14 +82,14 @@ COMMAND = Command(
     ),
     main,
     """
-JSON: [{id, pid, uid, user, name, vip, tags: [text], engine_tags: [text], command, since (ISO 8601),
-services: [port], fenced}].
+JSON: [{id, pid, uid, user, name, part, vip, tags: [text], engine_tags: [text], command, since (ISO 8601),
+services: [port], fenced}]. `part` is api for the part shop/api of an application, else null.
 `fenced` is why a program has its own worker, or null. A program that needs attention also has a `problem`. One that
 has outlived its switch must be restarted: it has a `problem`, and its id is null.
-With --connections: [{program (id), name, local, peer, side: client | server, transport: unix | tcp | egress}];
-local and peer are virtual addresses, "ip:port". The table's PEER_NAME names programs of this host, and services of
-all hosts.
+With --connections: [{program (id), name, part, local, peer, peer_part (as shop/api, or null), side: client | server,
+transport: unix | tcp | egress}]; local and peer are virtual addresses, "ip:port". The table's PEER_NAME names programs
+of this host, and services of all hosts.
 --port shows what the host's `lsof -i`, `fuser` and `ss -p` cannot, because a program's listener is not a TCP socket of
-the host: [{port (of the program), protocol: tcp | udp, pid, command, program (id), uid, name, vip, bound,
+the host: [{port (of the program), protocol: tcp | udp, pid, command, program (id), uid, name, part, vip, bound,
 published: ["ip:port"], user}], a line for each process that has the listener open.""",
 )

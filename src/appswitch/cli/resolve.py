@@ -7,6 +7,7 @@ import os
 from appswitch.cli.ask import ask
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import report_all
+from appswitch.model import app_tags
 
 
 def main(values: Values) -> int:
@@ -19,7 +20,8 @@ def main(values: Values) -> int:
     found = ask(values, {"op": "resolve", "target": values.words[0]} | asker)
     ports = found["ports"]
     client = found["client"]
-    who = client["name"] or (f"program {client['program']}" if client["program"] else "a program without a name")
+    unnamed = f"program {client['program']}" if client["program"] else "a program without a name"
+    who = app_tags.row_label(client) or unnamed
     facts = [
         ("name", found["name"]),
         ("virtual ip", found["vip"]),
@@ -57,7 +59,7 @@ COMMAND = Command(
     "[OPTIONS] NAME[:PORT]",
     "Show what a connection to a name would do: its address, the policy's decision, and the backends in order.",
     (
-        Option("--as", "PROGRAM", "ask as this program of this host: its name, virtual IP or id"),
+        Option("--as", "PROGRAM", "ask as this program of this host: its name, part, virtual IP or id"),
         Option("--tag", "KEY=VALUE", "ask as a program with this tag", many=True),
         OUTPUT,
         RUN_DIR,
@@ -70,9 +72,9 @@ connection. A socket that cannot be replaced by a Unix socket uses TCP instead (
 
 Exit code: 0 if it would connect on at least one port; 1 if not, or if the name is unknown.
 
-JSON: {name, vip, client: {program, name, vip, tags: [text]}, ports: [{port, decision: allowed | denied | refused |
-outside | switch, rule, line (of the policy, or null), audit, error (what connect() fails with, or null), balance,
-instances: [{instance, program, host, address, transport: unix | tcp | remote, weight}]}]}.""",
+JSON: {name, vip, client: {program, name, part, vip, tags: [text]}, ports: [{port, decision: allowed | denied |
+refused | outside | switch, rule, line (of the policy, or null), audit, error (what connect() fails with, or null),
+balance, instances: [{instance, program, host, address, transport: unix | tcp | remote, weight}]}]}.""",
     words=True,
     mixed=True,
 )

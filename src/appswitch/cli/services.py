@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from appswitch.cli import listing
 from appswitch.cli.ask import ask, ask_for_json
-from appswitch.cli.listing import Columns, Row
+from appswitch.cli.listing import PART_CELLS, Columns, Row
 from appswitch.cli.main import show
 from appswitch.cli.options import Command, Values
 from appswitch.cli.output import age
+from appswitch.model import app_tags
 
 
 def _published(row: Row) -> list[str]:
@@ -19,13 +20,14 @@ def _problem(row: Row) -> str:
 
 
 def _by_name(row: Row) -> tuple[bool, str]:
-    return row["name"] is None, row["name"] or ""
+    return row["name"] is None, app_tags.row_label(row) or ""
 
 
 COLUMNS = Columns(
     "NAME VIP PORT PROTOCOL HOST PROGRAM BOUND ADDRESS PUBLISHED TAGS BALANCE AGE STATE REASON",
     "BALANCE BOUND ADDRESS PROGRAM AGE VIP PROTOCOL",
     {
+        **PART_CELLS,
         "STATE": lambda row: row.get("state", "up"),  # a switch of version 0.1.0 tells none
         "PUBLISHED": _published,
         "AGE": lambda row: age(row["since_s"]),
@@ -34,7 +36,7 @@ COLUMNS = Columns(
     optional="HOST TAGS PUBLISHED REASON",
     order=_by_name,
 )
-_PROBLEMS = Columns("NAME PORT PROBLEM", "", {"PROBLEM": _problem}, order=_by_name)
+_PROBLEMS = Columns("NAME PORT PROBLEM", "", PART_CELLS | {"PROBLEM": _problem}, order=_by_name)
 
 
 def main(values: Values) -> int:
@@ -51,9 +53,9 @@ COMMAND = Command(
     listing.OPTIONS,
     main,
     """
-JSON: [{name, vip, port, protocol (tcp or udp), instance, program (its id there), bound, address, listener, transport,
-balance, tags: [text], engine_tags: [text], since_s, host (null outside a cluster), weight, uid (of its owner),
-published: ["ip:port"],
+JSON: [{name, part (as in `ps`), vip, port, protocol (tcp or udp), instance, program (its id there), bound, address,
+listener, transport, balance, tags: [text], engine_tags: [text], since_s, host (null outside a cluster), weight,
+uid (of its owner), published: ["ip:port"],
 state (up, slow, stalled, starting, unhealthy, draining or stopping), state_reason (on its own host, else null),
 gateways: [{host, port, addresses, problem}]}].
 bound is the address that the program gave to bind(); address the real "ip:port" behind the service, null when it has

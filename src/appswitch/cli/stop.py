@@ -8,6 +8,7 @@ from appswitch.cli import draining
 from appswitch.cli.draining import Selection
 from appswitch.cli.fanout import Row
 from appswitch.cli.options import Command, Option, Values
+from appswitch.model import app_tags
 from appswitch.model.draining import LONGEST, SHOW, STOP, Request
 from appswitch.model.states import DEFAULT_GRACE, STOPPING
 
@@ -24,7 +25,8 @@ def main(values: Values) -> int:
     for row in outcome:
         if row["state"] != "ended":
             why = "give it time, or kill it" if row["state"] == STOPPING else "it was undrained"
-            selection.add_problem(row["host"], f"{row['name']} (program {row['program']}) has not exited: {why}")
+            label = app_tags.row_label(row)
+            selection.add_problem(row["host"], f"{label} (program {row['program']}) has not exited: {why}")
     return selection.report(outcome)
 
 

@@ -10,6 +10,7 @@ from appswitch.cli.fanout import Fanout
 from appswitch.cli.main import warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import printable, report
+from appswitch.model import app_tags
 from appswitch.model.policy import slips
 from appswitch.switch.paths import SwitchError
 
@@ -24,7 +25,7 @@ def main(values: Values) -> int:
     fanout, message = Fanout(values), {"op": "tag", "target": target, "changes": words}
     if everywhere:
         name = name_or_address(target)
-        found = fanout.ask_all(message | {"target": name, "missing_ok": True}, name)
+        found = fanout.ask_all(message | {"target": name, "missing_ok": True}, app_tags.split(name)[0])
         if not found and not fanout.problems:
             raise SwitchError(
                 f"no program {name!r} runs on any host: `appswitch services` and `appswitch ps` list them"
@@ -38,7 +39,8 @@ def main(values: Values) -> int:
     for sentence in slips(word.partition("=")[0] for word in words if "=" in word):
         warn(sentence)
     header = ("HOST", "ID", "NAME", "TAGS") if everywhere else ("ID", "NAME", "TAGS")
-    code = report(values, found, header, [[row[column.lower()] for column in header] for row in found])
+    shown = [row | {"name": app_tags.row_label(row), "tags": app_tags.shown_tags(row)} for row in found]
+    code = report(values, found, header, [[row[column.lower()] for column in header] for row in shown])
     return max(code, fanout.report_problems())
 
 
@@ -60,11 +62,11 @@ COMMAND = Command(
     ),
     main,
     """
-PROGRAM is an ID from `appswitch ps`, or a name or virtual IP, which means all programs on this host that have it.
+PROGRAM is an ID from `appswitch ps`, or a name, part or virtual IP, which means all such programs on this host.
 KEY=VALUE replaces the key's values; repeat the key for several values. KEY- removes it. Open connections stay.
 Only the program's owner, root and the switch's user may do this.
 
-JSON: [{host (null outside a cluster), id, name, tags: [text]}].""",
+JSON: [{host (null outside a cluster), id, name, part, tags: [text]}].""",
     words=True,
     mixed=True,
 )

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable, Mapping
+from typing import Any
 
 Tags = tuple[tuple[str, str], ...]
 
@@ -33,6 +35,35 @@ def label(name: str | None, tags: Tags) -> str | None:
     """`shop/api` for a part, else the name."""
     part = part_of(name, tags)
     return name if part is None else f"{name}/{part}"
+
+
+def split(text: str) -> tuple[str, str | None]:
+    """`shop` and `api` for `shop/api`; the text itself and None if it is not a part's label."""
+    name, _, part = text.partition("/")
+    return (name, part) if name and PART_NAME.fullmatch(part) else (text, None)
+
+
+def aliases(text: str) -> tuple[str, ...]:
+    """The words that select a label: `shop` also means `shop/api`."""
+    name, part = split(text)
+    return (text,) if part is None else (text, name)
+
+
+def pairs(texts: Iterable[str]) -> Tags:
+    """Tags from their `key=value` texts."""
+    return tuple((key, value) for key, _, value in (text.partition("=") for text in texts))
+
+
+def row_label(row: Mapping[str, Any]) -> Any:
+    """`label` for a row of a listing. Older switches send no `part`."""
+    return f"{row['name']}/{row['part']}" if row.get("part") else row["name"]
+
+
+def shown_tags(row: Mapping[str, Any]) -> list[str]:
+    """A row's tags for a table, without those that make it an application's program."""
+    tags: list[str] = row["tags"]
+    hidden = KEYS if "part" in row and in_application(row["name"], pairs(tags)) else ()
+    return [tag for tag in tags if tag.partition("=")[0] not in hidden]
 
 
 def files(tags: Tags) -> set[str]:

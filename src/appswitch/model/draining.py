@@ -19,7 +19,7 @@ LONGEST = 86400.0
 
 
 class Request(NamedTuple):
-    """`name`: or virtual IP. Without a name, `programs` or `pid` the whole host is meant."""
+    """`name`: or virtual IP, or part. Without a name, `programs` or `pid` the whole host is meant."""
 
     action: str
     name: str | None = None
@@ -51,7 +51,8 @@ class Request(NamedTuple):
 
     def means(self, number: int, who: Identity) -> bool:
         """As far as name and number say."""
-        return self.name in (None, who.name, unpack(who.vip)) and (self.programs is None or number in self.programs)
+        is_named = self.name in (None, who.name, who.label, unpack(who.vip))
+        return is_named and (self.programs is None or number in self.programs)
 
     def mark(self, now: float) -> Mark | None:
         if self.action == DRAIN:

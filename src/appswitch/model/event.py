@@ -6,6 +6,7 @@ import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
+from appswitch.model import app_tags
 from appswitch.model.address import unpack
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import UP
@@ -31,7 +32,7 @@ def of_service(before: Service | None, after: Service | None, reason: str = "") 
     detail = f"port {row.port}/{'tcp' if row.proto == TCP else 'udp'} of program {row.program}"
     if after and (before or row.state != UP):
         detail += f" is {row.state}" + (reason and f": {reason}")
-    return [Event(SERVICE, _action(before, after), row.name or unpack(row.vip), detail)]
+    return [Event(SERVICE, _action(before, after), row.label or unpack(row.vip), detail)]
 
 
 def of_program(number: int, before: _Record, after: _Record) -> list[Event]:
@@ -42,7 +43,8 @@ def of_program(number: int, before: _Record, after: _Record) -> list[Event]:
         detail = f"program {number} has the tags: {', '.join(record['tags']) or 'none'}"
     else:
         detail = f"program {number}, pid {record.get('pid')}: {shlex.join(record.get('argv', ()))[:_COMMAND]}"
-    return [Event(PROGRAM, _action(before, after), record.get("name") or record.get("vip", ""), detail)]
+    label = app_tags.label(record.get("name"), app_tags.pairs(record.get("tags", ())))
+    return [Event(PROGRAM, _action(before, after), label or record.get("vip", ""), detail)]
 
 
 def of_host(name: str, before: _Record, after: _Record) -> list[Event]:

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
+from appswitch.model import app_tags
 from appswitch.model.address import unpack
 from appswitch.model.policy import Verdict
 from appswitch.model.resolve import Reach
@@ -46,6 +47,10 @@ class Flow(NamedTuple):
         """Policy has let it pass."""
         return self._replace(verdict=AUDIT if verdict.audit else ALLOWED, rule=verdict.rule, transport=transport)
 
+    def to_part(self, service: str | None) -> Flow:
+        """Name the server more exactly, if `service` is a part's label."""
+        return self._replace(service=service) if service and app_tags.split(service)[1] else self
+
     def denied(self, rule: str) -> Flow:
         return self._replace(verdict=DENIED, rule=rule, transport=None)
 
@@ -69,7 +74,7 @@ def unresolved(client: str, program: int, name: str, reason: str) -> Flow:
 
 def to_instance(client: str, row: Service, transport: str | None = None) -> Flow:
     """Of a client that is no program of this host."""
-    found = Flow(client, None, row.name, unpack(row.vip), row.port, row.proto)
+    found = Flow(client, None, row.label, unpack(row.vip), row.port, row.proto)
     return found._replace(transport=transport, instance=row.instance, host=row.host)
 
 

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
+from appswitch.model import app_tags
 from appswitch.model.address import MAPPED, is_any, is_loopback, is_multicast, is_v4, pack, unpack
 
 DEFAULT_RANGE = "100.64.0.0/10"
@@ -69,8 +70,18 @@ class Identity:
         return self.source4 if is_v4(peer) else self.source6
 
     @property
-    def label(self) -> str:
+    def name_or_address(self) -> str:
+        """What clients connect to."""
         return self.name or unpack(self.vip)
+
+    @property
+    def part(self) -> str | None:
+        return app_tags.part_of(self.name, self.tags)
+
+    @property
+    def label(self) -> str:
+        """What listings and messages call it. It is not a DNS name: a part's is `shop/api`."""
+        return app_tags.label(self.name, self.tags) or unpack(self.vip)
 
 
 @dataclass(frozen=True, slots=True)

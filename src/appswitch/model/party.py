@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from appswitch.model import app_tags
 from appswitch.model.address import pack, unpack
 from appswitch.model.engine_tags import unscoped
 from appswitch.model.identity import Tags
@@ -27,7 +28,7 @@ class Party(NamedTuple):
 
     @property
     def label(self) -> str:
-        return self.name or (unpack(self.address) if self.address else "unknown")
+        return app_tags.label(self.name, self.tags) or (unpack(self.address) if self.address else "unknown")
 
     @property
     def names(self) -> tuple[str | None, ...]:

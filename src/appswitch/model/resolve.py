@@ -87,7 +87,7 @@ def resolve(
     verdicts = [access.verdict(party, access.party(row), port, row.proto) for row in instances]
     allowed = [row for row, verdict in zip(instances, verdicts, strict=True) if verdict.allowed]
     if not allowed:
-        return Deny(verdicts[0].rule, instances[0].name or show(vip, port), verdicts[0].line)
+        return Deny(verdicts[0].rule, instances[0].label or show(vip, port), verdicts[0].line)
     if not own:  # what a drained application says to itself goes on
         allowed = balance.usable(allowed)
     kept = set(map(id, allowed))

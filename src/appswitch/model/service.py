@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from appswitch.model import app_tags
 from appswitch.model.address import is_any, is_loopback, is_v4
 from appswitch.model.identity import Tags
 from appswitch.model.states import UP
@@ -69,6 +70,15 @@ class Service:
     version: int = 1
     alone: bool = False
     epoch: bytes = b""
+
+    @property
+    def part(self) -> str | None:
+        return app_tags.part_of(self.name, self.tags)
+
+    @property
+    def label(self) -> str | None:
+        """`shop/api` for a part's instance, else the name."""
+        return app_tags.label(self.name, self.tags)
 
     @property
     def remote(self) -> bool:

@@ -52,7 +52,8 @@ class Recording:
         elif reason is Reason.PORT:
             assert program.identity is not None
             rows, _ = self._table.lookup(where(program.identity, stored(packet.destination))[0], packet.port, UDP)
-            self._recorder.add(self._flow(program, packet).refused(refusal_reason(rows)))
+            flow = self._flow(program, packet).to_part(rows[0].label if rows else None)
+            self._recorder.add(flow.refused(refusal_reason(rows)))
         else:
             self._recorder.add(self._flow(program, packet).refused(NO_OWNER))
 

@@ -289,7 +289,7 @@ class RemoteConversations:
             return Reason.PORT, ""
         access = self._table.policy.access()
         verdict = access.verdict(_sender(found), access.party(program.identity), found.port, UDP)
-        self._outcomes.audit(verdict, _sender(found), 0, row.name, (found.destination, found.port))
+        self._outcomes.audit(verdict, _sender(found), 0, row.label, (found.destination, found.port))
         return None if verdict.allowed else (Reason.POLICY, verdict.rule)
 
     def _note(self, program: Program, found: Datagram, rule: str) -> None:

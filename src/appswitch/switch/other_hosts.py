@@ -7,6 +7,7 @@ import socket
 from collections.abc import Mapping
 from typing import Any, NotRequired, TypedDict
 
+from appswitch.model import app_tags
 from appswitch.model.address import unpack
 from appswitch.switch import member_list, wire
 from appswitch.switch.paths import RunDir, SwitchError
@@ -48,7 +49,9 @@ def names(table: Table) -> list[str]:
 
 
 def running(table: Table, name: str) -> list[str]:
-    """The other hosts that are known to have a program of this name or virtual IP."""
+    """The other hosts that are known to have a program of this name or virtual IP, or a listener of this part."""
+    if app_tags.split(name)[1]:
+        return sorted({row.host for row in table.all_services() if row.remote and row.label == name})
     return [host for host in names(table) if _runs(table, host, name)]
 
 

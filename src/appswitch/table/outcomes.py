@@ -34,7 +34,7 @@ class Outcomes(Recorder):
         """Count and list a denial. Pass no `flow` if only the client's host is to list one."""
         self._count("denied")
         if flow is not None:
-            self.add(flow.denied(rule), began)
+            self.add(flow.to_part(service).denied(rule), began)
         _list(self._table, client, (flow.program or 0) if flow else 0, service, to, rule)
 
     def audit(self, verdict: Verdict, client: Party, program: int, service: str | None, to: _Address) -> None:
@@ -44,7 +44,7 @@ class Outcomes(Recorder):
 
     def audit_reach(self, reach: Audited, program: int, port: int) -> None:
         for row, verdict in zip(reach.instances, reach.verdicts, strict=True):
-            self.audit(verdict, reach.client, program, row.name, (reach.destination, port))
+            self.audit(verdict, reach.client, program, row.label, (reach.destination, port))
 
     def named(self, client: Party, source: bytes) -> Party:
         """Another host's client, with the name to record it under. Version 0.1.0 sends no name."""
@@ -69,7 +69,7 @@ class Outcomes(Recorder):
             return rows
         verdicts = [(row, access.verdict(client, access.party(row), row.port, row.proto, routed=True)) for row in rows]
         for row, verdict in verdicts:
-            self.audit(verdict, client, 0, row.name, (row.vip, row.port))
+            self.audit(verdict, client, 0, row.label, (row.vip, row.port))
         allowed = [row for row, verdict in verdicts if verdict.allowed]
         if not allowed:
             self.deny_at(client, rows[0], rule_prefix + verdicts[0][1].rule, per_datagram=per_datagram)
@@ -77,7 +77,7 @@ class Outcomes(Recorder):
 
     def deny_at(self, client: Party, row: Service, rule: str, *, per_datagram: bool = False) -> None:
         """Record that a client which is no program of this host was denied this instance."""
-        denial = row.name or unpack(row.vip), (row.vip, row.port), rule
+        denial = row.label or unpack(row.vip), (row.vip, row.port), rule
         if per_datagram:
             _list(self._table, client, 0, *denial)
         else:

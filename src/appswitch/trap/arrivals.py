@@ -88,7 +88,7 @@ class Arrivals:
             _deny(worker, listener, header, client, verdict.rule)
             reset(sock)
             return
-        worker.flows.audit(verdict, client, 0, listener.row.name, (header.server, header.server_port))
+        worker.flows.audit(verdict, client, 0, listener.row.label, (header.server, header.server_port))
         if core.why_not() is None and not verdict.audit:
             _remember(listener, header, ring, version)
         if listener.row.uid != os.geteuid():
@@ -175,5 +175,5 @@ def _turn_off(worker: Worker, sock: _socket.socket) -> None:
 
 def _deny(worker: Worker, listener: Listener, header: Header, client: Party, rule: str) -> None:
     row, client = listener.row, worker.flows.named(client, header.client)
-    service = row.name or show(row.vip, row.port)
+    service = row.label or show(row.vip, row.port)
     worker.flows.denied(client, service, (header.server, header.server_port), rule, to_instance(client.label, row))

@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from appswitch.model import app_tags
 from appswitch.model.address import is_link_local, pack, unpack
 from appswitch.model.engine_tags import LABEL, NAMESPACE, SERVICE_ACCOUNT, is_reserved
 from appswitch.model.identity import Refusal, check_name
@@ -48,9 +49,14 @@ class Sides:
             for key in (*party.names[1:], party.address and unpack(party.address)):
                 if key and party.name:
                     self._also_matched[key].add(party.name)
+            if party.name and party.label != party.name:
+                self._also_matched[party.name].add(party.label)
 
     def of(self, label: str) -> set[Side]:
-        """Return the selectors for the programs with this name or address; none if nothing lasting identifies them."""
+        """Return the selectors for the programs with this label; none if nothing lasting identifies them."""
+        name, part = app_tags.split(label)
+        if part is not None:
+            return {Side(name, tag=(f"{app_tags.PART}={label}",))} if _is_name(name) else set()
         known = self._by_label.get(label, [])
         others = ", ".join(sorted(self._also_matched.get(label, ())))
         note = others and f"{label} also selects {others}."

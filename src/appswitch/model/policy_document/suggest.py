@@ -72,7 +72,7 @@ def suggest(flows: Iterable[Seen], programs: Iterable[Party], title: str, gaps: 
     rules = _rules(ports)
     warnings = [*gaps, *_first(overlaps)]
     warnings += [
-        f"port {', '.join(map(str, rule.ports))}/{rule.protocol} of {rule.server.name or _table(rule.server)} had more "
+        f"port {', '.join(map(str, rule.ports))}/{rule.protocol} of {_describe(rule.server)} had more "
         f"than {MAX_OUTSIDE_CLIENTS} outside clients, so it is open to all of them"
         for rule in rules
         if rule.client == _OUTSIDE
@@ -157,6 +157,10 @@ def _test_text(test: _Rule, expected: str) -> str:
 
 def _lines(rule: _Rule) -> list[str]:
     return [f"from = {_table(rule.client)}", f"to = {_table(rule.server, port=rule.ports, protocol=rule.protocol)}"]
+
+
+def _describe(side: Side) -> str:
+    return side.name if side.name and not side.tag else _table(side)
 
 
 def _table(side: Side, **more: object) -> str:

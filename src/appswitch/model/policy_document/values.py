@@ -6,6 +6,7 @@ import ipaddress
 import re
 from collections.abc import Sequence
 
+from appswitch.model import app_tags
 from appswitch.model.address import MAPPED, pack
 from appswitch.model.identity import Refusal, check_name, check_tags
 from appswitch.model.service import TCP, UDP
@@ -47,6 +48,10 @@ def flag(value: object) -> bool:
 
 def name(value: object) -> str:
     pattern = text(value).lower()
+    application, part = app_tags.split(re.sub(r"[*?]", "x", pattern))
+    if part is not None and not part.isdecimal():  # else it is more likely a network
+        form = f'{{ name = "{pattern[: len(application)]}", tag = "{app_tags.PART}={pattern}" }}'
+        raise ValueError(f"{shown(value)} is a part of an application, not a name: select it as {form}")
     try:
         return pattern[: len(check_name(re.sub(r"[*?]", "x", pattern)))]
     except Refusal:

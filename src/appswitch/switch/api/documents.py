@@ -12,6 +12,7 @@ Tags = Annotated[list[str], "Each is KEY=VALUE."]
 EngineTags = Annotated[list[str], "Of a container with scoped names: engine.access and engine.network, as KEY=VALUE."]
 Time = Annotated[str, "ISO 8601, in UTC."]
 Host = Annotated[str | None, "The host's name in its cluster; null outside a cluster."]
+Part = Annotated[str | None, "`api` for the part shop/api of an application; null for other programs."]
 ProgramId = Annotated[int, "The program's id on its host."]
 
 
@@ -65,6 +66,7 @@ class Program(TypedDict):
     uid: int
     user: str
     name: str | None
+    part: Part
     vip: str
     tags: Tags
     engine_tags: EngineTags
@@ -80,6 +82,7 @@ class Service(TypedDict):
     """An instance: one listener or UDP port of one program."""
 
     name: str | None
+    part: Part
     vip: str
     port: int
     protocol: Annotated[str, "tcp or udp."]
@@ -107,8 +110,10 @@ class Connection(TypedDict):
 
     program: ProgramId
     name: str
+    part: Part
     local: str
     peer: str
+    peer_part: Annotated[str | None, "The part at the other end, as shop/api, if this host can identify it."]
     side: Annotated[str, "client or server."]
     transport: str
 
@@ -124,6 +129,7 @@ class PortOwner(TypedDict):
     uid: int
     user: str
     name: str | None
+    part: Part
     vip: str
     bound: str
     published: list[str]
@@ -171,6 +177,7 @@ class Inspection(TypedDict):
     """All that is known of one service or program."""
 
     name: str | None
+    part: Part
     vip: str
     owners: list[int]
     tags: Tags

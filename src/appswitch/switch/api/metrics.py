@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
+from appswitch.model import app_tags
 from appswitch.model.policy_versions import number_of
 from appswitch.switch.api.routes import Ask
 from appswitch.table.counters import MEANING
@@ -125,8 +126,9 @@ def _of_cluster(cluster: Row, members: list[Row]) -> Iterator[Family]:
 
 
 def _instances(instances: list[Row]) -> Family:
-    named = set(sorted({row["name"] for row in instances if row["name"]})[:SERVICES])
-    counts = Counter((row["name"] if row["name"] in named else OTHER, row["state"]) for row in instances)
+    states = [(app_tags.row_label(row), row["state"]) for row in instances]
+    named = set(sorted({label for label, _ in states if label})[:SERVICES])
+    counts = Counter((label if label in named else OTHER, state) for label, state in states)
     samples = [Sample({"service": name, "state": state}, count) for (name, state), count in sorted(counts.items())]
     return Family("service_instances", "gauge", "Instances on this host.", samples)
 

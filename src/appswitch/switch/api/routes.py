@@ -9,6 +9,7 @@ from http import HTTPStatus
 from typing import Any
 from urllib.parse import parse_qs, unquote
 
+from appswitch.model import app_tags
 from appswitch.model.event import KINDS
 from appswitch.model.flow import LIMIT, LIMIT_MOST, VERDICTS, matches
 from appswitch.model.number import whole
@@ -84,7 +85,7 @@ def _services(ask: Ask, arguments: Arguments) -> Any:
     return [
         row
         for row in ask({"op": "services"})
-        if matches(arguments.get("name"), row["name"], row["vip"])
+        if matches(arguments.get("name"), row["name"], app_tags.row_label(row), row["vip"])
         and matches(arguments.get("host"), row["host"])
         and matches(arguments.get("state"), row["state"])
         and arguments.get("port") in (None, row["port"])
@@ -138,7 +139,7 @@ ROUTES = (
         list[documents.Service],
         _services,
         (
-            Parameter("name", "A name, a pattern such as web-*, or a virtual IP."),
+            Parameter("name", "A name, a part such as shop/api, a pattern such as web-*, or a virtual IP."),
             Parameter("port", "At this port.", int, 65535),
             Parameter("host", "On this host; a name or a pattern."),
             Parameter("state", "In this state, such as up."),
@@ -168,7 +169,7 @@ ROUTES = (
         "The details of one service or program.",
         documents.Inspection,
         _asking("inspect", listings.inspection),
-        (Parameter("target", "A name, virtual IP, program id, pid or instance."),),
+        (Parameter("target", "A name, part (shop%2Fapi), virtual IP, program id, pid or instance."),),
     ),
     Route(
         "/v1/resolve/{target}",

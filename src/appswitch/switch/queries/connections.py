@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable
 
 from appswitch.linux import other_namespace, sock_diag
+from appswitch.model import app_tags
 from appswitch.model.address import show
 from appswitch.switch.queries.view import Row, View, ask_programs
 from appswitch.table.ends import EGRESS, INGRESS, KINDS, OF_HOST, UNIX, End, read_ends
@@ -25,11 +26,13 @@ def connections(view: View) -> list[Row]:
 
 def live_connections(ends: list[End], names: dict[int, str], live: Callable[[int], set[int]]) -> list[Row]:
     """Rows of the ends whose sockets still exist; `live` gives the cookies of those of a kind."""
+    split = {program: app_tags.split(label) for program, label in names.items()}
     cookies = {kind: live(kind) for kind in {end.kind for end in ends}}
     return [
         {
             "program": end.program,
-            "name": names[end.program],
+            "name": split[end.program][0],
+            "part": split[end.program][1],
             "local": show(*end.local),
             "peer": show(*end.peer),
             "side": "server" if end.server else "client",

@@ -13,6 +13,7 @@ from operator import itemgetter
 from typing import Any
 
 from appswitch.linux import clock
+from appswitch.model.app_tags import aliases
 from appswitch.model.event import KINDS, Event
 from appswitch.model.flow import ALLOWED, LIMIT, LIMIT_MOST, VERDICTS, Flow, matches
 from appswitch.model.service import PROTOCOLS
@@ -47,9 +48,9 @@ def flows(view: View, table: Table, message: Row) -> Row:
         flow = Flow(*fields)
         address = f"[{flow.destination}]" if ":" in flow.destination else flow.destination
         dns_name = None if flow.service else looked_up.get((flow.client, flow.destination))
-        label = flow.service or dns_name or address
-        names = flow.service, dns_name, flow.destination, f"{label}:{flow.port}", f"{address}:{flow.port}"
-        if flow.verdict not in verdicts or not matches(client, flow.client) or not matches(service, *names):
+        labels = aliases(flow.service) if flow.service else (dns_name,) if dns_name else ()
+        names = *labels, flow.destination, *(f"{label}:{flow.port}" for label in (*labels, address))
+        if flow.verdict not in verdicts or not matches(client, *aliases(flow.client)) or not matches(service, *names):
             return None
         host = view.host if flow.host == "" else flow.host
         row = flow._asdict() | {"client_host": view.host, "host": host, "protocol": PROTOCOLS[flow.protocol]}
@@ -69,7 +70,8 @@ def events(view: View, table: Table, message: Row) -> Row:
 
     def select(fields: Sequence[Any]) -> Row | None:
         event = Event(*fields)
-        return {"host": view.host, **event._asdict()} if event.kind in kinds and matches(name, event.name) else None
+        is_wanted = event.kind in kinds and matches(name, *aliases(event.name))
+        return {"host": view.host, **event._asdict()} if is_wanted else None
 
     def part(request: Row) -> Row:
         return _part("events", event_file.read(view.run_dir.table, _seen(request), kinds), select, request)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from appswitch.model import app_tags
 from appswitch.model.address import pack, unpack
 from appswitch.model.identity import Refusal, check_name
 from appswitch.switch import short_names
@@ -34,11 +35,12 @@ def select(
         if rows:
             return [entry for entry in entries if entry.number in programs], rows
     vip = name = None
+    application, part = app_tags.split(text.lower())
     try:
         vip = pack(text)
     except ValueError:
         try:
-            name = check_name(text)
+            name = check_name(application)
         except Refusal:
             name = text
         name = short_names.full_name(table, name)
@@ -46,8 +48,13 @@ def select(
     found = [entry for entry in entries if entry.identity.vip == vip and name in (None, entry.identity.name)]
     shown = unpack(vip) if vip is not None else None
     rows = [row for row in services if row["vip"] == shown and name in (None, row["name"])]
+    if part is not None:
+        found = [entry for entry in found if entry.identity.part == part]
+        rows = [row for row in rows if row["part"] == part]
     if not found and not rows:
-        raise unknown(text, known_names(table, entries))
+        labels = {entry.identity.label for entry in entries if entry.identity.part}
+        labels |= {app_tags.row_label(row) for row in services if row["part"]}
+        raise unknown(text, known_names(table, entries) | labels)
     return found, rows
 
 
@@ -58,9 +65,12 @@ def compose(
     first: Row = programs[0] if programs else services[0]
     numbers = {entry.number for entry in entries}
     name, vip = first["name"], first["vip"]
+    parts = {row["part"] for row in [*programs, *services]}
+    labels = _names(name, services) | {app_tags.row_label(row) for row in [*programs, *services] if row["part"]}
     owners = sorted({row["uid"] for row in [*programs, *services]})
     return {
         "name": name,
+        "part": first["part"] if len(parts) == 1 else None,
         "vip": vip,
         "owners": owners,
         "tags": sorted({tag for row in [*programs, *services] for tag in row["tags"]}),
@@ -68,9 +78,7 @@ def compose(
         "programs": [row | {"options": _options(entry)} for row, entry in zip(programs, entries, strict=True)],
         "services": services,
         "connections": [row for row in connections if row["program"] in numbers],
-        "denials": [row for row in denials if row["program"] in numbers or row["service"] in _names(name, services)][
-            -_DENIALS:
-        ],
+        "denials": [row for row in denials if row["program"] in numbers or row["service"] in labels][-_DENIALS:],
     }
 
 

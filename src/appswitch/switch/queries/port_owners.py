@@ -32,6 +32,7 @@ def at_port(view: View, services: list[Service], port: int) -> list[dict[str, An
             "program": entry.number,
             "uid": entry.identity.uid,
             "name": row.name,
+            "part": row.part,
             "vip": unpack(row.vip),
             "bound": unpack(row.bound),
             "published": [str(place) for place in places],

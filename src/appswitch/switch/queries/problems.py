@@ -34,7 +34,7 @@ def problems(view: View, table: Table, rows: list[Service], status: Row) -> list
         ),
         *_some(
             "services that are not up",
-            (f"{row.name or unpack(row.vip)}:{row.port} ({row.state})" for row in rows if row.state != states.UP),
+            (f"{row.label or unpack(row.vip)}:{row.port} ({row.state})" for row in rows if row.state != states.UP),
             "services",
         ),
         *_some(

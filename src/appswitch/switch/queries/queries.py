@@ -13,7 +13,7 @@ from typing import Any
 
 from appswitch import __version__
 from appswitch.linux import features, namespace, priority, procfs, sock_diag
-from appswitch.model import engine_tags
+from appswitch.model import app_tags, engine_tags
 from appswitch.model.address import unpack
 from appswitch.model.identity import Tags
 from appswitch.model.service import PROTOCOLS, TCP, UDP, Service
@@ -25,6 +25,7 @@ from appswitch.switch.policy import health as policy_health
 from appswitch.switch.queries import history, inspection, port_owners, resolution, traffic
 from appswitch.switch.queries.connections import connections
 from appswitch.switch.queries.gateways import Gateways
+from appswitch.switch.queries.peer_parts import with_peer_parts
 from appswitch.switch.queries.problems import problems
 from appswitch.switch.queries.view import Row, View, iso
 from appswitch.switch.registry import Entry
@@ -131,6 +132,7 @@ def services(view: View, table: Table) -> list[Row]:
     return [
         {
             "name": row.name,
+            "part": row.part,
             "vip": unpack(row.vip),
             "port": row.port,
             "protocol": PROTOCOLS.get(row.proto, str(row.proto)),
@@ -163,9 +165,8 @@ def inspect(view: View, table: Table, message: dict[str, Any]) -> Row:
     entries, rows = inspection.select(target, view.entries, services(view, table), table, view.host)
     chosen = replace(view, entries=entries)
     # Connections of all, for over TCP both ends are in the network of the client.
-    return inspection.compose(
-        entries, programs(chosen, live_services(table)), rows, connections(view), denials(view, table)
-    )
+    ends = with_peer_parts(view, table, connections(view))
+    return inspection.compose(entries, programs(chosen, live_services(table)), rows, ends, denials(view, table))
 
 
 def members(view: View, table: Table) -> list[Row]:
@@ -200,7 +201,7 @@ def members(view: View, table: Table) -> list[Row]:
 def ps(view: View, table: Table, message: dict[str, Any]) -> list[Row]:
     """The programs, or what was asked of them."""
     if message.get("connections"):
-        return connections(view)
+        return with_peer_parts(view, table, connections(view))
     rows = live_services(table)
     if isinstance(port := message.get("port"), int):
         return port_owners.at_port(view, rows, port)
@@ -214,6 +215,7 @@ def ps(view: View, table: Table, message: dict[str, Any]) -> list[Row]:
             "pid": row["pid"],
             "uid": row["uid"],
             "name": row["name"],
+            "part": app_tags.part_of(row["name"], app_tags.pairs(row["tags"])),
             "vip": row["vip"],
             "tags": row["tags"],
             "engine_tags": [],
@@ -237,6 +239,7 @@ def programs(view: View, rows: list[Service]) -> list[Row]:
             "pid": _process(entry),
             "uid": entry.identity.uid,
             "name": entry.identity.name,
+            "part": entry.identity.part,
             "vip": unpack(entry.identity.vip),
             **_tags(entry.identity.tags),
             "command": list(entry.argv),

@@ -52,6 +52,7 @@ def resolution(view: View, table: Table, live: list[Service], message: dict[str,
         "client": {
             "program": entry.number if entry is not None else None,
             "name": client.name,
+            "part": client.part,
             "vip": unpack(client.vip),
             "tags": [f"{key}={value}" for key, value in client.tags],
         },
@@ -113,10 +114,10 @@ def _client(entries: list[Entry], message: dict[str, Any]) -> tuple[Identity, En
             return Identity(None, link_local(b"resolve"), check_tags(map(str, tags)), uid, named=False), None
         except Refusal as refusal:
             raise SwitchError(str(refusal)) from None
-    for entry in entries:
-        if wanted in (entry.identity.name, unpack(entry.identity.vip), str(entry.number)):
+    for entry in sorted(entries, key=lambda entry: entry.identity.part is not None):
+        if wanted in (entry.identity.name, entry.identity.label, unpack(entry.identity.vip), str(entry.number)):
             return entry.identity, entry
-    names = [entry.identity.name for entry in entries if entry.identity.name]
+    names = [name for entry in entries if entry.identity.name for name in (entry.identity.name, entry.identity.label)]
     near = similar_names(str(wanted), names)
     raise SwitchError(
         f"no program {wanted!r} runs on this host: "

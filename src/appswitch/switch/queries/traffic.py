@@ -9,12 +9,14 @@ from itertools import accumulate
 from typing import Any
 
 from appswitch.linux import clock
+from appswitch.model import app_tags
 from appswitch.model.address import pack, unpack
 from appswitch.model.flow import DENIED, PASSED, Flow
 from appswitch.model.resolve import where
 from appswitch.model.traffic import Load
 from appswitch.switch.queries.connections import connections
 from appswitch.switch.queries.parts import field, gather
+from appswitch.switch.queries.peer_parts import with_peer_parts
 from appswitch.switch.queries.view import Row, View
 from appswitch.table import dns_names, flows
 from appswitch.table.history import Reading
@@ -43,7 +45,7 @@ def traffic(view: View, table: Table, message: Row) -> Row:
     found: Row = {"warnings": gather(view, table, lambda _: message, lambda _: _part(view, table, message), take)}
     states: defaultdict[tuple[str, str | None], Counter[str]] = defaultdict(Counter)
     for instance in table.all_services():
-        states[instance.name or unpack(instance.vip), instance.host or view.host][instance.state] += 1
+        states[instance.label or unpack(instance.vip), instance.host or view.host][instance.state] += 1
     for service in states:
         sums["services"].setdefault(service, Load())
     for what, keys in _KEYS.items():
@@ -74,14 +76,13 @@ def _part(view: View, table: Table, message: Row) -> Row:
         names = [row.name for row in table.lookup(vip, int(port))[0]] or names_of(vip)
         return (names and names[0]) or unpack(vip)
 
-    for end in connections(view):
+    for end in with_peer_parts(view, table, connections(view)):
+        own = app_tags.row_label(end)
         if end["side"] == "server":
-            sums["services"][end["name"], view.host].open += 1
+            sums["services"][own, view.host].open += 1
         else:
-            service = service_at(end["program"], end["peer"])
-            sums["links"][end["name"], view.host, service].add(
-                Load(open=1, dns_name=looked_up.get((end["name"], service)))
-            )
+            service = end["peer_part"] or service_at(end["program"], end["peer"])
+            sums["links"][own, view.host, service].add(Load(open=1, dns_name=looked_up.get((own, service))))
     part: Row = {what: [(key, load.packed()) for key, load in found.items()] for what, found in sums.items()}
     return part | {"details": {what: [load.details() for load in found.values()] for what, found in sums.items()}}
 

@@ -120,7 +120,8 @@ def _row(table: Table, entry: Entry | None) -> wire.Message:
     mark = states.gravest(table.marks.of(states.HOST), table.marks.of(entry.number) if entry else {}, 0)
     return {
         "program": entry and entry.number,
-        "name": entry and entry.identity.label,
+        "name": entry and entry.identity.name_or_address,
+        "part": entry and entry.identity.part,
         "state": mark.state,
         "reason": mark.reason or None,
         "waiting": mark.until is not None,

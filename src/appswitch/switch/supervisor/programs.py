@@ -119,7 +119,7 @@ class Programs:
                 "addresses": [unpack(entry.identity.vip)],
                 "nameserver": self._nameserver,
                 "resolv_conf": self._run_dir.resolv_conf,
-                "label": entry.identity.label,
+                "label": entry.identity.name_or_address,
                 "warnings": warnings,
             },
         )

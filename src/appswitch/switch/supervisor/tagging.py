@@ -13,6 +13,7 @@ from appswitch.model import app_tags
 from appswitch.model.address import unpack
 from appswitch.model.engine_tags import is_reserved
 from appswitch.model.identity import Identity, Refusal, Tags, changed_tags
+from appswitch.model.similar import similar_names
 from appswitch.switch import short_names, wire
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.registry import Entry
@@ -48,7 +49,10 @@ class Tagging:
             case _:
                 raise SwitchError("the request is malformed: use `appswitch` of the same version")
         if not entries and not message.get("missing_ok"):
-            raise SwitchError(f"no program {target[:80]!r} runs on this host: `appswitch ps` shows those that do")
+            labels = sorted({entry.identity.label for entry in self._context.registry.attached()})
+            near = similar_names(target[:80], labels) if "/" in target else []
+            hint = f"did you mean {near[0]!r}?" if near else "`appswitch ps` shows those that do"
+            raise SwitchError(f"no program {target[:80]!r} runs on this host: {hint}")
         keys = [word.partition("=")[0] if "=" in word else word.removesuffix("-") for word in words]
         for key in keys:
             if is_reserved(key) and any(entry.container for entry in entries):
@@ -67,7 +71,8 @@ class Tagging:
         awaited, rows = self._waiting[client] = set(), []
         for entry, identity in zip(entries, new, strict=True):
             awaited.update(self.apply(entry, identity.tags))
-            rows.append({"id": entry.number, "name": identity.name, "tags": entry.record()["tags"]})
+            names = {"name": identity.name, "part": identity.part}
+            rows.append({"id": entry.number, **names, "tags": entry.record()["tags"]})
         self._retagged(entries)
         self.confirmed(-1)
 
@@ -96,7 +101,8 @@ class Tagging:
         found = [
             entry
             for entry in self._context.registry.attached()
-            if target.lower() in (str(entry.number), entry.identity.name, unpack(entry.identity.vip))
+            if target.lower()
+            in (str(entry.number), entry.identity.name, entry.identity.label, unpack(entry.identity.vip))
         ]
         for entry in found:
             if uid not in (0, os.geteuid(), entry.identity.uid):

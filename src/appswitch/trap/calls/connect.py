@@ -329,7 +329,7 @@ def _refuse_unless_new(attempt: Attempt, destination: bytes, port: int) -> None:
 def _refuse(attempt: Attempt, destination: bytes, port: int, service: str = "") -> None:
     attempt.worker.counters.add("refused")
     rows, _ = attempt.worker.table.lookup(where(attempt.program.identity, destination)[0], port, IPPROTO_TCP)
-    flow = attempt.flow(destination, port).refused(refusal_reason(rows))
+    flow = attempt.flow(destination, port).to_part(rows[0].label if rows else None).refused(refusal_reason(rows))
     attempt.record(flow._replace(service=service) if service else flow)
     nobody = inside(attempt.family, _NOBODY_PORT, v4=is_v4(destination))
     code = attempt.connect_native(nobody) if attempt.is_native else errno.ECONNREFUSED

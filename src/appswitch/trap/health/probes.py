@@ -105,7 +105,7 @@ class ConnectionProbe:
         note = handoff.Note(kind, address, self._worker.source_ports.next(address), address, row.port)
         with theirs, closing(carrier.dup()) as copy:
             if self._check.kind == HTTP:
-                ours.send(http_request(self._check, self._program.identity.label, row.port), _AT_ONCE)
+                ours.send(http_request(self._check, self._program.identity.name_or_address, row.port), _AT_ONCE)
             else:
                 ours.shutdown(socket.SHUT_WR)
             handoff.send(copy, theirs.fileno(), note)

@@ -100,7 +100,7 @@ class Queues:
 
 
 def _tell(row: Service, state: str) -> None:
-    who = f"{row.name or unpack(row.vip)}:{row.port} of program {row.program}"
+    who = f"{row.label or unpack(row.vip)}:{row.port} of program {row.program}"
     if state == UP:
         log.info("%s is accepting connections promptly again", who)
     else:

@@ -71,6 +71,8 @@ function roleOf(links, range) {
   return links.every((link) => link.unresolved && link.unresolved === link.refusals && !link.connects) ? "unresolved name" : "no instance";
 }
 
+const labelOf = (row) => (row.part ? `${row.name}/${row.part}` : (row.name ?? row.vip));
+
 /** Services, clients and other addresses, by name. */
 export function nodesOf({ status, services, programs, traffic }) {
   const nodes = new Map();
@@ -81,8 +83,8 @@ export function nodesOf({ status, services, programs, traffic }) {
     for (const tag of tags) node.tags.add(tag);
     return node;
   }
-  for (const row of services) note(row.name ?? row.vip, "service", row.host, row.tags).instances.push(row);
-  for (const row of programs) note(row.name ?? row.vip, "client", status.cluster?.name, row.tags).programs.push(row);
+  for (const row of services) note(labelOf(row), "service", row.host, row.tags).instances.push(row);
+  for (const row of programs) note(labelOf(row), "client", status.cluster?.name, row.tags).programs.push(row);
   for (const link of traffic.links) note(link.client, "client", link.client_host);
   for (const link of traffic.links) note(link.service, "address", null);
   for (const [name, links] of collect(traffic.links, (link) => link.service)) {

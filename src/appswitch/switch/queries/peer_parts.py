@@ -1,0 +1,46 @@
+"""Which part of an application is at the other end of a connection. Parts share their address, so it does not tell."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from functools import cache
+
+from appswitch.model import app_tags
+from appswitch.model.address import pack
+from appswitch.model.resolve import where
+from appswitch.switch.queries.view import Row, View
+from appswitch.table.store import Table
+
+
+def with_peer_parts(view: View, table: Table, ends: list[Row]) -> list[Row]:
+    """Add `peer_part` to each end: `shop/api`, or None if the peer is not a part or cannot be identified.
+
+    It is the owner of the opposite end if that is on this host, else the only part that listens at the peer's port.
+    """
+    identities = {entry.number: entry.identity for entry in view.entries}
+
+    @cache
+    def server_at(program: int, endpoint: str) -> tuple[bytes, int]:
+        address, _, port = endpoint.rpartition(":")
+        return where(identities[program], pack(address.strip("[]")))[0], int(port)
+
+    @cache
+    def listeners(vip: bytes, port: int) -> set[str | None]:
+        return {row.label for row in table.lookup(vip, port)[0]}
+
+    def connection(end: Row) -> tuple[tuple[bytes, int], str]:
+        """The same for both ends. It has the virtual IP, because every application has its own loopback."""
+        client, server = (end["peer"], end["local"]) if end["side"] == "server" else (end["local"], end["peer"])
+        return server_at(end["program"], server), client
+
+    owners: defaultdict[tuple[object, bool], set[str | None]] = defaultdict(set)
+    for end in ends:
+        owners[connection(end), end["side"] == "client"].add(app_tags.row_label(end))
+
+    def peer_part(end: Row) -> str | None:
+        key, is_client = connection(end), end["side"] == "client"
+        labels = owners.get((key, not is_client)) or (listeners(*key[0]) if is_client else set())
+        label = next(iter(labels)) if len(labels) == 1 else None
+        return label if label and app_tags.split(label)[1] else None
+
+    return [end | {"peer_part": peer_part(end)} for end in ends]
