@@ -200,7 +200,12 @@ class _Start:
     def release(self) -> None:
         """If the application runs only for this command, stop it and wait for that."""
         session = self.session
-        with _Handlers(lambda *_: session.is_ending and session.send("down", keys=None, timeout=0), _INTERRUPTS):
+
+        def kill(*_: object) -> None:
+            if session.is_ending:
+                session.send("down", keys=None, timeout=0)
+
+        with _Handlers(kill, _INTERRUPTS):
             session.send("release")
             session.wait(lambda: not session.is_ending)
         if session.is_closed and not session.has_ended:

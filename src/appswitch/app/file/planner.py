@@ -134,10 +134,11 @@ class _Planner:
         if "hostname" in options and scope.host != self._root.source.name:  # it is a name, so each copy needs its own
             options["hostname"] = [f"{options['hostname'][0]}.{scope.host}"]
         chosen = {link.partition("=")[0].lower() for link in options.get("link", ())}
+        links = {alias: name for alias, name in links.items() if alias not in chosen}
         tags = [f"{app_tags.PART}={host}/{entry.name}", f"{app_tags.FILE}={self._digest}"]
         for target in dict.fromkeys(_reach(scope, entry)):
             tags.append(f"{app_tags.NEEDS}={target if target.endswith('*') else target.removeprefix(f'{host}/')}")
-        arguments = [] if entry.kind == EXTERNAL else run_options.arguments(document.path, entry, options, tags)
+        arguments = [] if entry.kind == EXTERNAL else run_options.arguments(document.path, entry, options, tags, links)
         published = [*options.get("open", ()), *options.get("expose", ())]
         ports = [int(re.findall(r"\d+", text)[-1]) for text in published]
         is_server = ports or any(entry.name in other.needs for other in scope.entries.values())
@@ -149,7 +150,7 @@ class _Planner:
             folder=source.folders.get(entry.name, source.folder),
             env=source.dotenv | document.env | entry.env | scope.env,
             options=arguments,
-            links={alias: name for alias, name in links.items() if alias not in chosen},
+            links=links,
             needs=needs,
             instances=entry.instances,
             restart=entry.restart,

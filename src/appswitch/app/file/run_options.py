@@ -13,8 +13,8 @@ from appswitch.switch.program_request import check_request
 Options = dict[str, list[str]]
 
 
-def arguments(path: str, entry: Entry, options: Options, tags: list[str]) -> list[str]:
-    """The arguments of `appswitch run`. `tags`: those that make it a part. Raises FileError."""
+def arguments(path: str, entry: Entry, options: Options, tags: list[str], links: dict[str, str]) -> list[str]:
+    """The arguments of `appswitch run`, without `links`. `tags`: those that make it a part. Raises FileError."""
     for tag in options.get("tag", ()):
         if (key := tag.partition("=")[0]) in app_tags.KEYS:
             raise FileError(path, entry.line_of("tag"), f"the tag {key} is set by AppSwitch: choose another key")
@@ -26,6 +26,8 @@ def arguments(path: str, entry: Entry, options: Options, tags: list[str]) -> lis
     if problem := _problem(options | {"tag": [*options["tag"], f"{app_tags.MANAGED}=true"]}):
         reason = f"[{entry.name}] has too many tags, and with strict each of its needs is one ({problem})"
         raise FileError(path, entry.line_of("needs"), reason)
+    if problem := _problem(options | {"link": [*options.get("link", ()), *map("=".join, links.items())]}):
+        raise FileError(path, entry.line, f"the application has too many parts with long names ({problem})")
     return [f"--{key}={value}" for key, values in options.items() for value in values]
 
 
