@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
+import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
 
@@ -24,6 +25,8 @@ from appswitch.launch import confine
 from appswitch.switch.paths import RunDir, SwitchError
 
 READY_TIMEOUT, MAX_TIMEOUT = 300.0, 86400.0
+#: Seconds. npm and timeout(1) pass on a signal that also came directly, which is no second Ctrl-C.
+_REPEAT_DELAY = 0.25
 _INTERRUPTS = (signal.SIGINT, signal.SIGTERM)
 
 
@@ -199,10 +202,10 @@ class _Start:
 
     def release(self) -> None:
         """If the application runs only for this command, stop it and wait for that."""
-        session = self.session
+        session, began = self.session, time.monotonic()
 
         def kill(*_: object) -> None:
-            if session.is_ending:
+            if session.is_ending and time.monotonic() - began > _REPEAT_DELAY:
                 session.send("down", keys=None, timeout=0)
 
         with _Handlers(kill, _INTERRUPTS):
@@ -234,7 +237,8 @@ def _in_background(start: _Start, timeout: float, *, keep_always: bool = True) -
 def _in_foreground(start: _Start) -> int:
     printer, plan = Printer(start.names, 1), start.plan
     links = (url(plan.parts[key].host, port) for key in start.keys for port in plan.parts[key].opens)
-    unshown, interrupts = "".join(f"{link}\n" for link in dict.fromkeys(links)), 0
+    unshown = "".join(f"{link}\n" for link in dict.fromkeys(links))
+    interrupted: list[float] = []
 
     def show(_: str, lines: list[Line]) -> None:
         nonlocal unshown
@@ -243,10 +247,9 @@ def _in_foreground(start: _Start) -> int:
         unshown = ""
 
     def interrupt(*_: object) -> None:
-        nonlocal interrupts
-        interrupts += 1
-        session.send("down", keys=None, timeout=STOP_TIMEOUT if interrupts == 1 else 0)
-        if interrupts == 1 and os.isatty(2):
+        interrupted.append(time.monotonic())
+        session.send("down", keys=None, timeout=0 if interrupted[-1] - interrupted[0] > _REPEAT_DELAY else STOP_TIMEOUT)
+        if len(interrupted) == 1 and os.isatty(2):
             start.errors.write("\nappswitch: stopping; press Ctrl-C again to kill\n")
 
     with closing(start.open(show, follow=True)) as session, _Handlers(interrupt, _INTERRUPTS):
@@ -262,10 +265,14 @@ def _in_foreground(start: _Start) -> int:
 
 def _run_to_end(argv: list[str], env: dict[str, str]) -> int:
     """As a shell would: the terminal's signals reach the command by themselves, and others are passed on."""
-    with _Handlers(lambda *_: None, (signal.SIGINT, signal.SIGQUIT)):
+
+    def unless_ignored(*numbers: int) -> list[int]:
+        return [number for number in numbers if signal.getsignal(number) != signal.SIG_IGN]
+
+    with _Handlers(lambda *_: None, unless_ignored(signal.SIGINT, signal.SIGQUIT)):
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         child = subprocess.Popen(argv, env=env, close_fds=False)
-        with _Handlers(lambda number, _: child.send_signal(number), (signal.SIGTERM, signal.SIGHUP)):
+        with _Handlers(lambda number, _: child.send_signal(number), unless_ignored(signal.SIGTERM, signal.SIGHUP)):
             code = child.wait()
     return code if code >= 0 else 128 - code
 
@@ -277,16 +284,15 @@ def _runner_died(copy: StateDir) -> SwitchError:
 
 
 class _Handlers:
-    """Handles these signals inside a `with`, except those that the caller has set to be ignored."""
+    """Handles these signals inside a `with`."""
 
     def __init__(self, handler: Callable[[int, object], object], numbers: Collection[int]) -> None:
         self._handler = handler
         self._before = {number: signal.getsignal(number) for number in numbers}
 
     def __enter__(self) -> None:
-        for number, before in self._before.items():
-            if before != signal.SIG_IGN:
-                signal.signal(number, self._handler)
+        for number in self._before:
+            signal.signal(number, self._handler)
 
     def __exit__(self, *_: object) -> None:
         for number, before in self._before.items():

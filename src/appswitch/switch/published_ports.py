@@ -51,7 +51,7 @@ def leading_to(entry: Entry | None, row: Service, rows: Iterable[Service]) -> li
     opened = [each for each in entry.options.open if each.is_for(row) and each.places()[0] in entry.places]
     return [
         *(place for place in entry.places if row in place.select(own)),
-        *(Url(entry.identity.label, each.host_port) for each in opened),
+        *(Url(entry.identity.name or "", each.host_port) for each in opened),
     ]
 
 

@@ -1,0 +1,47 @@
+"""One file on several hosts, over a link with delay."""
+
+from app.fixtures import folder_on
+from hosts.conftest import hosts
+from support.delay import slow_link
+from support.program import wait_until
+
+__all__ = ["folder_on", "hosts"]
+
+SHOP = """
+    strict = true
+    [db]
+    run = "SERVE 6379"
+    [migrate]
+    once = "until test -e go; do sleep 0.02; done; ASK 6379 >migrated"
+    needs = ["db"]
+    [api]
+    run = "SERVE 5000"
+    needs = ["db", "migrate"]
+    [web]
+    run = "SERVE 80"
+    needs = ["api"]
+"""
+
+
+def test_the_same_file_runs_on_two_hosts(hosts, folder_on):
+    lab = hosts(2)
+    lab.up()
+    front, back = (folder_on(host, "shop", SHOP) for host in lab)
+    with slow_link(lab[0].namespace, 0.05):
+        up = front.start("up", "-d", "--only", "web", "api")
+        assert front.wait_state("api", "waiting")["detail"].startswith("for db to listen (it does not run here)")
+        migrating = back.start("up", "-d", "--only", "db", "migrate")
+        wait_until(lambda: front.ps()["api"]["detail"].startswith("for migrate to finish"), lambda: f"{front.ps()}")
+        assert front.events() == []
+        (back.path / "go").touch()
+        assert (migrating.wait(), up.wait()) == (0, 0), f"{migrating}{up}"
+        assert (front.events("started"), back.events("started")) == (["api", "web"], ["db"])
+        assert not (front.path / "migrated").exists()
+        assert front.ask("5000>6379", "80>6379") == ["shop/db#1", "PermissionError"]
+    assert "already runs on" in front.app("up", "-d", status=1).stderr
+    front.app("restart")
+    assert front.events("started") == ["api", "web"] * 2
+    front.app("down")
+    assert "already runs on" in front.app("up", "-d", status=1).stderr
+    back.app("down")
+    assert lab[1].ask("ps") == []
