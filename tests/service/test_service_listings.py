@@ -21,6 +21,7 @@ Start = Callable[..., Actor]
 FIELDS: dict[tuple[str, ...], dict[str, type | tuple[type, ...]]] = {
     ("services",): {
         "name": (str, type(None)),
+        "part": type(None),
         "vip": str,
         "port": int,
         "protocol": str,
@@ -48,6 +49,7 @@ FIELDS: dict[tuple[str, ...], dict[str, type | tuple[type, ...]]] = {
         "uid": int,
         "user": str,
         "name": (str, type(None)),
+        "part": type(None),
         "vip": str,
         "tags": list,
         "engine_tags": list,
@@ -59,10 +61,12 @@ FIELDS: dict[tuple[str, ...], dict[str, type | tuple[type, ...]]] = {
     ("ps", "--connections"): {
         "program": int,
         "name": str,
+        "part": type(None),
         "local": str,
         "peer": str,
         "side": str,
         "transport": str,
+        "peer_part": type(None),
     },
     ("denials",): {
         "time": str,

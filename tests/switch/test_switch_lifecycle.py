@@ -457,7 +457,8 @@ def test_lists_are_stable_json_and_plain_columns(switch: Switch, python: str) ->
     program = switch.run([python, "-c", server], name="web", tags=["group=1", "tier=front"])
     program.wait_output("ready")
     [row] = switch.cli("ps", "-o", "json")
-    keys = ["id", "pid", "uid", "user", "name", "vip", "tags", "engine_tags", "command", "since", "services", "fenced"]
+    keys = ["id", "pid", "uid", "user", "name", "part", "vip", "tags", "engine_tags", "command", "since"]
+    keys += ["services", "fenced"]
     assert list(row) == keys
     assert row["fenced"] is None
     assert row["pid"] == program.pid
@@ -465,7 +466,7 @@ def test_lists_are_stable_json_and_plain_columns(switch: Switch, python: str) ->
     assert (row["name"], row["tags"], row["services"]) == ("web", ["group=1", "tier=front"], [80])
     assert row["command"].startswith(f"{python} -c ")
     [service] = switch.cli("services", "-o", "json")
-    expected = ["name", "vip", "port", "protocol", "instance", "program", "bound", "address", "listener"]
+    expected = ["name", "part", "vip", "port", "protocol", "instance", "program", "bound", "address", "listener"]
     expected += ["transport", "balance", "tags", "engine_tags", "since_s", "host", "weight", "state", "state_reason"]
     expected += ["uid", "gateways", "published"]
     assert list(service) == expected
