@@ -7,7 +7,9 @@ from support.program import wait_until
 
 __all__ = ["folder_on", "hosts"]
 
-SHOP = """
+LISTEN = "from socket import *; s = socket(type=2); s.bind((str(), 8125)); print(s.recv(9).decode()); s.recv(9)"
+SEND = "from socket import *; socket(type=2).sendto(b'counted', ('statsd', 8125))"
+SHOP = f"""
     strict = true
     [db]
     run = "SERVE 6379"
@@ -19,18 +21,23 @@ SHOP = """
     needs = ["db", "migrate"]
     [web]
     run = "SERVE 80"
-    needs = ["api"]
+    needs = ["api", "stats"]
+    [stats]
+    run = "PYTHON -c '{LISTEN}'"
+    name = "statsd"
+    [syslog]
+    run = "PYTHON -c '{LISTEN}'"
 """
 
 
-def test_the_same_file_runs_on_two_hosts(hosts, folder_on):
+def test_the_same_file_runs_on_two_hosts(hosts, folder_on, python):
     lab = hosts(2)
     lab.up()
-    front, back = (folder_on(host, "shop", SHOP) for host in lab)
+    front, back = (folder_on(host, "shop", SHOP.replace("PYTHON", python)) for host in lab)
     with slow_link(lab[0].namespace, 0.05):
         up = front.start("up", "-d", "--only", "web", "api")
         assert front.wait_state("api", "waiting")["detail"].startswith("for db to listen (it does not run here)")
-        migrating = back.start("up", "-d", "--only", "db", "migrate")
+        migrating = back.start("up", "-d", "--only", "db", "migrate", "stats", "syslog")
         wait_until(lambda: front.ps()["api"]["detail"].startswith("for migrate to finish"), lambda: f"{front.ps()}")
         assert front.events() == []
         (back.path / "go").touch()
@@ -38,6 +45,9 @@ def test_the_same_file_runs_on_two_hosts(hosts, folder_on):
         assert (front.events("started"), back.events("started")) == (["api", "web"], ["db"])
         assert not (front.path / "migrated").exists()
         assert front.ask("5000>6379", "80>6379") == ["shop/db#1", "PermissionError"]
+        front.app("run", "--", python, "-c", SEND)
+        wait_until(lambda: "| counted" in back.app("logs", "stats").stdout, lambda: "the datagram")
+    assert [line.split()[0] for line in migrating.errors().splitlines() if "its UDP port" in line] == ["syslog"]
     assert "already runs on" in front.app("up", "-d", status=1).stderr
     front.app("restart")
     assert front.events("started") == ["api", "web"] * 2

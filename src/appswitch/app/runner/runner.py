@@ -167,6 +167,7 @@ class Runner:
             ports = sorted({each.port for each in self._seen.of(program) if observation.serves(part, each)})
             where = ", ".join(instance.status().urls) or (ports and f"port {', '.join(map(str, ports))}")
             self._set(instance, status.READY, "", f"ready, at {where}" if where else "ready")
+            self._warn_of_udp(instance, program)
             return
         instance.detail = f"waiting for it {pending}"
         if not instance.was_reported and time.monotonic() - child.started > _REPORT_AFTER:
@@ -207,6 +208,14 @@ class Runner:
             if instance := next((one for one in self._all() if one.part.label in labels), None):
                 text = f"warning: {' and '.join(labels)} listen on port {port}, so they share its connections"
                 self._note(instance.part.key, instance.name, text)
+
+    def _warn_of_udp(self, instance: Instance, program: Program) -> None:
+        part = instance.part
+        is_shared = sum(other.host == part.host for other in self.plan.parts.values()) > 1
+        ports = {each.port for each in self._seen.of(program) if each.protocol == "udp"}
+        if self.distributed and is_shared and ports and min(ports) < FIRST_EPHEMERAL_PORT:
+            text = f"warning: parts on other hosts cannot reach its UDP port {min(ports)}: give it a name of its own"
+            self._note(part.key, instance.name, text)
 
     # starting and stopping --------------------------------------------------------------------------
 
