@@ -20,7 +20,7 @@ def arguments(path: str, entry: Entry, options: Options, tags: list[str], links:
             raise FileError(path, entry.line_of("tag"), f"the tag {key} is set by AppSwitch: choose another key")
     if problem := _problem(options):
         # The messages do not all name their option, so find the key that causes this one.
-        keys = sorted(entry.options, key=lambda key: not problem.startswith(f"--{key} "))
+        keys = [*(key for key in entry.options if problem.startswith(f"--{key} ")), *entry.options]
         causes = (key for key in keys if _problem(_without(options, key)) != problem)
         raise FileError(path, entry.line_of(next(causes, "")), re.sub(r"(?<![\w'-])--(?=[a-z])", "", problem))
     options = options | {"tag": [*options.get("tag", ()), *tags]}
