@@ -1,20 +1,20 @@
 #!/usr/bin/env python3
-"""One application of three programs on one host, then on three: `make demo-cluster`.
+"""One application file on one host, then on three: `make demo-cluster`.
 
-Two Web, two App and one DB are one distributed application: one name, one virtual IP, one port space. Groups 1 and 2
-keep Web from DB. The same five command lines serve on one host and on three. A host is a network namespace of the
-demo's own, on a bridge that nobody else sees. What is promised is checked; the exit status is 0 only when all of it
-was so. Needs root, for namespaces that are joined by a bridge.
+examples/figure1/app.toml describes two Web, two App and one DB, of which Web cannot reach DB. A host is a network
+namespace of the demo's own, on a bridge that nobody else sees. What is promised is checked; the exit status is 0 only
+when all of it was so. Needs root, for namespaces that are joined by a bridge.
 """
 
 import os
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -22,18 +22,16 @@ sys.path.insert(0, str(ROOT / "tests"))
 
 from support.hosts import PATIENCE, Host, Hosts  # noqa: E402  (the laboratory of the tests)
 from support.program import Program, wait_until  # noqa: E402
+from support.switch import Row, pids_with_environment  # noqa: E402
 
 APPSWITCH = Path(sys.executable).with_name("appswitch")
-FIGURE = Path(__file__).with_name("figure1")
+FIGURE = ROOT / "examples/figure1"
 BOLD, PLAIN = ("\x1b[1m", "\x1b[0m") if sys.stdout.isatty() else ("", "")
 
-WEB = ["--name", "shop", "--tag", "group=1", "--", "python3", "web.py"]
-APP = ["--name", "shop", "--tag", "group=1", "--tag", "group=2", "--", "python3", "app.py"]
-DB = ["--name", "shop", "--tag", "group=2", "--", "redis-server", "--save", "", "--loglevel", "warning"]
-COMMANDS = (("web", WEB), ("web", WEB), ("app", APP), ("app", APP), ("db", DB))
-"""Five command lines, three of them different."""
+URL = "http://shop.localhost:8000"
 PORTS = {"web": 80, "app": 8080, "db": 6379}
 CURL = ["curl", "--silent", "--show-error", "--max-time", "20"]
+ANSWER = re.compile(r"(web\.\d on H\d), (app\.\d on H\d), visit (\d+)\n")
 
 
 class Broken(Exception):
@@ -44,8 +42,8 @@ def say(text: str) -> None:
     print(f"\n{BOLD}{text}{PLAIN}", flush=True)
 
 
-def show(host: Host, words: Sequence[str], ending: str = "") -> None:
-    print(f"  H{host.number}$ " + shlex.join(["appswitch", *words]) + ending, flush=True)
+def show(host: Host, words: Sequence[str]) -> None:
+    print(f"  H{host.number}$ " + shlex.join(["appswitch", *words]), flush=True)
 
 
 def indent(text: str) -> None:
@@ -60,81 +58,121 @@ def promise(kept: bool, text: str) -> None:
 
 
 class Figure:
-    """The five programs on some hosts, and what a client on one of them sees."""
+    """The application on some hosts, and what its clients see."""
 
-    def __init__(self, hosts: Sequence[Host]) -> None:
-        self.hosts = hosts
-        self.programs: dict[str, list[Program]] = {}
-        self._places: dict[int, str] = {}
+    def __init__(self, lab: Hosts) -> None:
+        self._lab, self.hosts = lab, list(lab)
+        self._places: dict[str, str] = {}
 
-    def start(self, places: Sequence[Host]) -> None:
-        """Run the command lines, each at its place, and wait until every host knows all five services."""
-        for (role, words), host in zip(COMMANDS, places, strict=True):
-            show(host, ["run", *words], " &")
-            argv = words[words.index("--") + 1 :]
-            program = host.run(argv, cwd=FIGURE, options=words[: words.index("--")])
-            self.programs.setdefault(role, []).append(program)
-            self._places[program.pid] = f"H{host.number}"
-        for host in self.hosts:
-            for role, programs in self.programs.items():
-                self.await_rows(host, role, len(programs))
+    def app(self, host: Host, *words: str) -> Program:
+        show(host, ["app", *words])
+        return host.start([str(APPSWITCH), "app", *words], "app", host.mode.program_owner)
 
-    def await_rows(self, host: Host, role: str, count: int) -> None:
-        """Wait until this host knows so many services of a role."""
-        port = PORTS[role]
+    def up(self, parts: dict[Host, list[str]]) -> None:
+        """Start these parts on these hosts, all at the same time. An empty list stands for all parts."""
+        commands = [self.app(host, "up", "-d", *(["--only", *keys] if keys else [])) for host, keys in parts.items()]
+        for command in commands:
+            finish(command)
+        for host, rows in zip(parts, self._lab.at_once(_parts, list(parts)), strict=True):
+            self._places |= {str(row["pid"]): f"{row['part']} on H{host.number}" for row in rows}
 
-        def look() -> bool:
-            for program in self.programs[role]:
-                if program.returncode not in (None, -15):
-                    raise Broken(f"{role} ended by itself: {program}")
+    def await_instances(self, **counts: int) -> None:
+        """Wait until every host knows so many instances of these parts."""
+
+        def count(host: Host, part: str) -> int:
             # A program may listen more than once: Redis has a socket for each family.
-            return len({(row.get("host"), row["program"]) for row in host.services("shop", port)}) == count
+            return len({(row.get("host"), row["program"]) for row in host.services("shop", PORTS[part])})
 
-        wait_until(look, lambda: f"{count} {role} in the table of H{host.number}:\n{host.cli('services')}", PATIENCE)
+        wait_until(
+            lambda: all(count(host, part) == counts[part] for host in self.hosts for part in counts),
+            lambda: f"{counts} in all tables:\n" + "".join(host.cli("services") for host in self.hosts),
+            PATIENCE,
+        )
 
-    def curl(self, host: Host, path: str = "/", group: str = "1") -> str:
-        """What curl says on a host; process ids have become names of places."""
-        words = ["--tag", f"group={group}", "--", *CURL, f"http://shop{path}"]
-        show(host, ["run", *words])
-        done = host.check([*CURL, f"http://shop{path}"], tags=[f"group={group}"], timeout=PATIENCE)
-        text = re.sub(r"\b(web|app) (\d+)", self._place, done.stdout + done.stderr)
+    def curl(self, host: Host, path: str = "/") -> str:
+        """What a browser on this host would show."""
+        print(f"  H{host.number}$ curl {URL}{path}", flush=True)
+        client = host.start([*CURL, URL + path], "curl", host.mode.program_owner)
+        client.wait()
+        return self.named(client.output() + client.errors())
+
+    def named(self, text: str) -> str:
+        """Show and return an answer, with the instances' names in the place of their process ids."""
+        text = re.sub(r"\b(?:web|app) (\d+)", lambda match: self._places.get(match[1], match[0]), text)
         indent(text)
         return text
 
-    def _place(self, match: re.Match[str]) -> str:
-        place = self._places.get(int(match[2]), "?")
-        number = [one.pid for one in self.programs[match[1]]].index(int(match[2])) + 1
-        return f"{match[1]} {number} on {place}"
+    def visit(self, host: Host) -> set[str]:
+        """Visit until two Web and two App have answered. Returns the latter."""
+        webs, apps, numbers = set[str](), set[str](), list[int]()
+        while min(len(webs), len(apps)) < 2 and len(numbers) < 40:
+            if not (answer := ANSWER.fullmatch(self.curl(host))):
+                raise Broken("every answer comes through Web, App and DB")
+            webs.add(answer[1])
+            apps.add(answer[2])
+            numbers.append(int(answer[3]))
+        promise(len(webs) >= 2 and len(apps) >= 2, "two Web and two App have answered")
+        promise(numbers == list(range(numbers[0], numbers[0] + len(numbers))), "one database has counted all visits")
+        return apps
 
-    def promises(self, client: Host) -> None:
-        """What is promised, seen by a client on this host."""
-        say("A client of group 1 is answered by both Web in turn; Web finds App, and App finds DB, on localhost:")
-        answers = [self.curl(client) for _ in range(4)]
-        visits = [re.search(r"^web \d on H\d, app \d on H\d, visit (\d+)$", answer) for answer in answers]
-        promise(all(visits), "every answer has come through web, app and database")
-        promise(len({answer.split(",")[0] for answer in answers}) == 2, "both web servers have answered")
-        numbers = [int(visit[1]) for visit in visits if visit]
-        promise(numbers == list(range(numbers[0], numbers[0] + 4)), "one database has counted all visits")
+    def promises(self, web: Host, db: Host) -> None:
+        """What holds wherever the parts run. `web` and `db`: hosts of those parts."""
+        say("Requests are balanced. Web finds App, and App finds DB, on localhost:")
+        self.visit(web)
 
-        say("Web is of group 1 and DB of group 2: neither Web itself nor a client of group 2 gets past that:")
-        promise("Permission denied" in self.curl(client, "/database"), "the database is not for web")
-        promise("connect" in self.curl(client, group="2"), "web is not for a client of group 2")
-        denied = "".join(host.cli("denials") for host in self.hosts)
+        say("The file is strict, so a part reaches only what it needs:")
+        promise("Permission denied" in self.curl(web, "/database"), "Web cannot reach DB")
+        intruder = self.app(db, "exec", "db", "--", *CURL, "http://localhost/")
+        intruder.wait()
+        indent(intruder.errors())
+        promise(intruder.returncode == 7, "DB cannot reach Web")
+        denied = "".join(host.cli("denials") for host in dict.fromkeys([web, db]))
         indent(denied)
-        promise("6379" in denied, "the switch says who was refused, and by which rule")
+        promise(all(word in denied for word in ("shop/web", "6379", "shop/db")), "the switch says who was denied")
 
-    def stop(self) -> None:
-        for programs in self.programs.values():
-            for program in programs:
-                program.stop()
+    def power_off(self, host: Host) -> None:
+        print(f"  H{host.number}: power off", flush=True)
+        host.kill()
+        for pid in _processes(host):
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        self.hosts.remove(host)
+
+    def down(self) -> None:
+        say("The application stops:")
+        for command in [self.app(host, "down") for host in self.hosts]:
+            finish(command)
+        wait_until(lambda: not any(host.ask("ps") for host in self.hosts), lambda: "all parts to end", PATIENCE)
+
+
+def _parts(host: Host) -> list[Row]:
+    rows: list[Row] = host.cli("app", "ps", "-o", "json")
+    return rows
+
+
+def _processes(host: Host) -> list[int]:
+    """All that the demo has started on this host."""
+    return pids_with_environment(f"APPSWITCH_RUN_DIR={host.run_dir}")
+
+
+def finish(command: Program) -> None:
+    command.wait()
+    indent(command.errors() + command.output())
+    if command.returncode:
+        raise Broken(f"`appswitch app` ended with exit code {command.returncode}")
 
 
 @contextmanager
 def hosts(count: int) -> Iterator[Hosts]:
-    """Hosts that are gone afterwards, with their switches."""
+    """Hosts that are gone afterwards, with their switches. Each has a copy of the example in its current folder."""
     made = Hosts(count, lambda person: APPSWITCH)
     try:
+        for host in made:
+            shutil.copytree(FIGURE, host.work, dirs_exist_ok=True, copy_function=shutil.copyfile)
         yield made
+    except BaseException:
+        made.at_once(lambda host: host.control("app", "down"))
+        raise
     finally:
         made.close()
 
@@ -150,16 +188,16 @@ def cli(host: Host, *words: str) -> str:
 
 
 def on_one_host() -> None:
-    say("One application on one host, H1. It has one switch:")
+    say(f"One file describes the application, {FIGURE.relative_to(ROOT)}/app.toml:")
+    indent((FIGURE / "app.toml").read_text().partition("\n\n")[2])
+    say("First all of it runs on one host, H1:")
     with hosts(1) as lab:
         [one] = lab
-        cli(one, "up")
-        say("Two Web, two App and one DB, one application: the same name, virtual IP and port space for all five:")
-        figure = Figure(list(lab))
-        figure.start([one] * 5)
+        figure = Figure(lab)
+        figure.up({one: []})
         cli(one, "services")
-        figure.promises(one)
-        figure.stop()
+        figure.promises(web=one, db=one)
+        figure.down()
 
 
 def on_three_hosts() -> None:
@@ -170,39 +208,32 @@ def on_three_hosts() -> None:
         token = cli(one, "token").strip()
         for host in (two, three):
             cli(host, "up", "--join", token)
-        for host in lab:
-            wait_until(lambda host=host: len(host.members("alive")) == 3, lambda: "three members", PATIENCE)  # type: ignore[misc]
+        lab.await_members()
         cli(three, "members")
-        say("The same five command lines, now on three hosts:")
-        figure = Figure(list(lab))
-        figure.start([one, two, one, two, three])
+        say("The same file, with some parts on each host. Each waits for those that it needs:")
+        figure = Figure(lab)
+        figure.up({one: ["web"], two: ["web", "app"], three: ["db"]})
+        figure.await_instances(web=4, app=2, db=1)
         cli(three, "services")
-        figure.promises(three)
+        figure.promises(web=one, db=three)
 
-        say("App 2 moves from H2 to H3, with the same command line. Its clients change nothing:")
-        figure.programs["app"].pop().stop()
-        show(two, ["run", *APP], "    # stopped")
-        figure.await_rows(one, "app", 1)
-        show(three, ["run", *APP], " &")
-        argv = APP[APP.index("--") + 1 :]
-        moved = three.run(argv, cwd=FIGURE, options=APP[: APP.index("--")])
-        figure.programs["app"].append(moved)
-        figure._places[moved.pid] = "H3"
-        for host in lab:
-            figure.await_rows(host, "app", 2)
-        answers = [figure.curl(three) for _ in range(4)]
-        promise(any("app 2 on H3" in answer for answer in answers), "app 2 answers from its new host")
+        say("App moves from H2 to H3. Its clients change nothing:")
+        figure.up({three: ["app"]})
+        finish(figure.app(two, "down", "app"))
+        figure.await_instances(web=4, app=2, db=1)
+        apps = figure.visit(two)
+        promise(apps == {"app.1 on H3", "app.2 on H3"}, "App answers from its new host")
 
         say("H2 loses its power. The others give it up, and go on with what is left:")
-        print("  H2: power off", flush=True)
-        two.kill()
-        figure.programs["web"].pop().stop()
+        figure.power_off(two)
         wait_until(lambda: one.members("failed"), lambda: "H2 to be given up", PATIENCE)
         cli(one, "members")
-        for host in (one, three):
-            figure.await_rows(host, "web", 1)
-        promise("web 1 on H1" in figure.curl(three), "web 1 answers")
-        figure.stop()
+        figure.await_instances(web=2, app=2, db=1)
+        client = three.check([*CURL, "http://shop/"], timeout=PATIENCE)
+        show(three, ["run", "--", "curl", "http://shop/"])
+        answer = figure.named(client.stdout + client.stderr)
+        promise(bool(re.match(r"web\.\d on H1, app\.\d on H3", answer)), "the remaining Web answers")
+        figure.down()
 
 
 def main() -> int:

@@ -1,4 +1,4 @@
-"""Web, App and DB, on one host and on three, with the same command lines: what `make demo-cluster` shows."""
+"""Web, App and DB, on one host and on three, from the same file: what `make demo-cluster` shows."""
 
 import shutil
 
@@ -17,4 +17,4 @@ def test_figure_1(figure: object, capsys: pytest.CaptureFixture[str]) -> None:
         need(program)
     assert shutil.which("python3")
     figure()  # type: ignore[operator]
-    assert capsys.readouterr().out.count("  ok: ") >= 6
+    assert capsys.readouterr().out.count("  ok: ") >= 5

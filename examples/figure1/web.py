@@ -1,4 +1,4 @@
-"""Web, one of the demo's three programs: answers every request with what App says. It knows nothing of AppSwitch.
+"""Web: answers every request with what App says. It knows nothing of AppSwitch.
 
 It reaches App as on a single host: at localhost, port 8080. `/database` makes it try the database itself.
 """
@@ -22,6 +22,7 @@ class Handler(BaseHTTPRequestHandler):
         except OSError as error:
             answer = f"web {os.getpid()}: {error}\n"
             self.send_response(502)
+        self.send_header("Content-Type", "text/plain")
         self.send_header("Content-Length", str(len(answer)))
         self.end_headers()
         self.wfile.write(answer.encode())

@@ -1,4 +1,4 @@
-"""App, one of the demo's three programs: counts visits in the database, a Redis. It knows nothing of AppSwitch.
+"""App: counts visits in the database, a Redis. It knows nothing of AppSwitch.
 
 It reaches the database as on a single host: at localhost, port 6379.
 """
