@@ -1,7 +1,7 @@
 # Every target works from a bare clone: it does its own set-up first.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help venv dev core lock another demo demo-cluster test test-slow test-all test-no-core oldest compat differential soak cli-reference pictures suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway bench-policy bench-health bench-flows test-new-docker test-compose test-nomad image kubernetes-lab test-kubernetes bench-kubernetes sim packages test-packages kernels pythons clean
+.PHONY: help venv dev core lock another demo demo-cluster test test-slow test-all test-no-core oldest compat differential soak cli-reference pictures suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway bench-policy bench-app bench-health bench-flows test-new-docker test-compose test-nomad image kubernetes-lab test-kubernetes bench-kubernetes sim packages test-packages kernels pythons clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -224,6 +224,9 @@ bench-gateway: core ## Measure a gateway beside HAProxy (as root); writes docs/g
 
 bench-policy: core ## Measure what the number of rules costs a connect
 	@$(VENV_PYTHON) -m bench.policy $(BENCH_ARGS)
+
+bench-app: core ## Measure how long `app up` takes for ten parts, beside a native start
+	@$(VENV_PYTHON) -m bench.app $(BENCH_ARGS)
 
 bench-health: core ## Measure health checks and balancing on two hosts (as root)
 	@tools/debian-packages.sh iproute2 >/dev/null

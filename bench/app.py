@@ -1,0 +1,106 @@
+"""How long `app up -d` takes until ten parts are ready, beside a native start: `python -m bench.app [ROUNDS]`.
+
+Each part is a small server in Python. Natively, a part starts as soon as the one that it needs accepts a connection.
+"""
+
+from __future__ import annotations
+
+import json
+import socket
+import sys
+import tempfile
+import time
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from statistics import median
+
+from . import machine
+from .procs import Procs, Unavailable, until
+from .switch import Switch, command
+
+PARTS, ROUNDS, TARGET = 10, 7, 1.0
+SHAPES = {"independent": False, "a chain of needs": True}
+PEER = sys.executable, "-I", str(Path(__file__).with_name("peer.py"))
+
+
+def server(port: int) -> list[str]:
+    return [*PEER, "server", "127.0.0.1", str(port), "blocking"]
+
+
+def free_ports() -> list[int]:
+    with ExitStack() as stack:
+        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(PARTS)]
+
+
+def document(ports: list[int], is_chain: bool) -> str:
+    lines = ["name = 'bench'"]
+    for number, port in enumerate(ports):
+        lines += [f"[part{number}]", f"run = {json.dumps(server(port), ensure_ascii=False)}", f"ready = {port}"]
+        lines += [f"needs = ['part{number - 1}']"] if is_chain and number else []
+    return "\n".join(lines)
+
+
+def await_listener(port: int) -> None:
+    def accepts() -> bool:
+        with socket.socket() as sock:
+            return sock.connect_ex(("127.0.0.1", port)) == 0
+
+    until(accepts, f"a listener at port {port}", 60.0, pause=0.002)
+
+
+def natively(ports: list[int], is_chain: bool) -> float:
+    with Procs() as procs:
+        began = time.monotonic()
+        for port in ports:
+            procs.spawn(server(port))
+            if is_chain:
+                await_listener(port)
+        for port in ports:
+            await_listener(port)
+        return time.monotonic() - began
+
+
+def with_app(file: Path, switch_is_up: bool) -> float:
+    with Procs() as procs, ExitStack() as stack:
+        switch = Switch(procs, file.with_name("run"))
+        env = {**switch.env, "XDG_STATE_HOME": str(file.with_name("state"))}
+        stack.push(switch)  # also the one that `app up` starts is taken down
+        if switch_is_up:
+            switch.__enter__()
+        log = file.with_name("up.log")
+        try:
+            began = time.monotonic()
+            up = procs.spawn([command(), "app", "up", "-d", "--timeout", "60s", "--file", str(file)], err=log, env=env)
+            if up.wait():  # without a timeout, which would poll every 50 ms
+                raise Unavailable(f"`appswitch app up` failed:\n{log.read_text(errors='replace')}")
+            return time.monotonic() - began
+        finally:
+            with suppress(Unavailable):
+                procs.run([command(), "app", "down", "--file", str(file)], env=env)
+
+
+def main(rounds: int) -> None:
+    taken: dict[str, list[tuple[float, float, float]]] = {shape: [] for shape in SHAPES}
+    with tempfile.TemporaryDirectory(prefix="as-bench-", dir="/tmp") as place:
+        file = Path(place, "app.toml")
+        for _ in range(rounds):
+            for shape, is_chain in SHAPES.items():
+                ports = free_ports()
+                file.write_text(document(ports, is_chain))
+                taken[shape].append((natively(ports, is_chain), with_app(file, True), with_app(file, False)))
+    print(", ".join(machine.describe().values()))
+    print(f"Medians of {rounds} rounds. The target is a difference of at most {TARGET:g} s.")
+    print(f"| {PARTS} parts | the switch was | natively | `app up -d` | difference | target |")
+    print("|---|---|---|---|---|---|")
+    for shape, times in taken.items():
+        native, *ours = map(median, zip(*times, strict=True))
+        for state, seconds in zip(("up", "down"), ours, strict=True):
+            verdict = "met" if seconds - native <= TARGET else "missed"
+            print(f"| {shape} | {state} | {native:.2f} s | {seconds:.2f} s | {seconds - native:+.2f} s | {verdict} |")
+
+
+if __name__ == "__main__":
+    try:
+        main(int(sys.argv[1]) if sys.argv[1:] else ROUNDS)
+    except Unavailable as error:
+        sys.exit(str(error))
