@@ -22,6 +22,7 @@ busybox-static  busybox
 golang-go       go
 bind9-dnsutils  dig
 nodejs          node
+npm             npm
 curl            curl
 iproute2        ip
 nftables        nft
@@ -52,6 +53,7 @@ git             git
 zsh             zsh
 fish            fish
 groff-base      groff
+systemd         systemd-analyze
 '
 services='nginx redis-server iperf3 serf postgresql haproxy apache2 apache-htcacheclean mariadb
   memcached nats-server ssh rsync vsftpd named inetutils-inetd epmd docker containerd podman podman-restart podman-auto-update
