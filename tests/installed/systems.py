@@ -32,10 +32,10 @@ class System:
     """A running one. It has the packages in /mnt."""
 
     def __init__(self, pid: int) -> None:
-        self._pid = pid
+        self.pid = pid
 
     def path(self, name: str) -> Path:
-        return Path(f"/proc/{self._pid}/root{name}")
+        return Path(f"/proc/{self.pid}/root{name}")
 
     def write(self, name: str, text: str) -> None:
         self.path(name).parent.mkdir(parents=True, exist_ok=True)
@@ -44,7 +44,7 @@ class System:
     def __call__(self, script: str, status: int | None = 0) -> str:
         """What the script prints, errors too."""
         enter = '[ ! -d "$0" ] || echo 0 >"$0/cgroup.procs"; exec bash -ec "$1"'
-        command = ["nsenter", "-a", "-t", str(self._pid), "sh", "-c", enter, "/sys/fs/cgroup/init.scope", script]
+        command = ["nsenter", "-a", "-t", str(self.pid), "sh", "-c", enter, "/sys/fs/cgroup/init.scope", script]
         with tempfile.TemporaryFile("a+") as out:
             done = subprocess.run(command, env=_ENVIRONMENT, stdin=subprocess.DEVNULL, stdout=out, stderr=out)
             out.seek(0)

@@ -6,16 +6,21 @@ secret from .env is copied into a unit, and a missing host does not hold up the 
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.app.file.document import ONCE
 from appswitch.app.plan import Part, Plan, needed
 
+#: systemd also runs ExecStop= after the program has exited by itself, and then sets no MAINPID.
+_IF_RUNNING = '[ -z "$MAINPID" ] || exec "$0" "$@" --pid "$MAINPID"'
+
 
 class Site(NamedTuple):
-    """Where the units run. `switch`: the options that choose it. `user`: of system units, if not root."""
+    """Where the units run. `switch`: the options that choose it. `user`, `group`: of system units."""
 
     command: Sequence[str]
     switch: Sequence[str]
@@ -23,11 +28,19 @@ class Site(NamedTuple):
     is_system: bool
     wants_switch: bool
     user: str | None = None
+    group: str | None = None
 
 
-def header(name: str) -> str:
-    """The first line of every unit, by which a later export knows its own."""
-    return f"# Written by `appswitch app export systemd` for {name}. Use a drop-in to change it.\n"
+def exported_from(text: str, name: str) -> str | None:
+    """The application file that a unit was exported from; None unless it is a unit of the copy `name`."""
+    if text.startswith(_header(name)):
+        with suppress(ValueError):
+            return str(json.loads(text.removeprefix(_header(name)).partition("\n")[0]))
+    return None
+
+
+def _header(name: str) -> str:
+    return f"# Written by `appswitch app export systemd` for {name}. Use a drop-in to change it.\n# File: "
 
 
 def units(plan: Plan, keys: Sequence[str], site: Site) -> dict[str, str]:
@@ -35,11 +48,11 @@ def units(plan: Plan, keys: Sequence[str], site: Site) -> dict[str, str]:
     found: dict[str, list[str]] = {}
     wanted: list[str] = []
     for part in (plan.parts[key] for key in keys):
-        found[_name(plan, part, "@" if part.instances > 1 else "")] = _service(plan, part, keys, site)
+        template = "@" if part.instances > 1 else ""
+        found[_name(plan, part, template)] = _service(plan, part, keys, site)
         wanted += _instances(plan, part)
         if part.marker:
-            wanted.append(_name(plan, part, ":ready"))
-            found[wanted[-1]] = _marker(plan, part, site)
+            found[_name(plan, part, f".ready{template}")] = _marker(plan, part, site)
     found[f"{plan.name}.target"] = [
         "[Unit]",
         f"Description=Application {plan.name}",
@@ -49,7 +62,8 @@ def units(plan: Plan, keys: Sequence[str], site: Site) -> dict[str, str]:
         "[Install]",
         f"WantedBy={'multi-user' if site.is_system else 'default'}.target",
     ]
-    return {name: header(plan.name) + "\n".join(lines) + "\n" for name, lines in found.items()}
+    header = _header(plan.name) + json.dumps(plan.file)
+    return {name: "\n".join([header, *lines, ""]) for name, lines in found.items()}
 
 
 def _service(plan: Plan, part: Part, keys: Sequence[str], site: Site) -> list[str]:
@@ -59,11 +73,12 @@ def _service(plan: Plan, part: Part, keys: Sequence[str], site: Site) -> list[st
     if part.kind == ONCE:
         kind = ["Type=oneshot", "RemainAfterExit=yes"]
     else:
-        stop = _command_line([*site.command, "stop", *site.switch])
-        kind = ["Type=exec", f"ExecStop=-{stop} --pid $MAINPID", "SuccessExitStatus=143"]
+        stop = _command_line(["/bin/sh", "-c", _IF_RUNNING, *site.command, "stop", *site.switch])
+        kind = ["Type=exec", f"ExecStop=-{stop}", "SuccessExitStatus=143"]
     return [
         *_head(plan, part.label, site),
         *(f"{relation}={unit}" for unit in after for relation in ("Wants", "After")),
+        *([f"Wants={_same_instance(plan, part, '.ready')}"] if part.marker else []),
         *_environment(site),
         f"ExecStart={_exec(plan, part, site)}{instance}",
         *kind,
@@ -74,11 +89,12 @@ def _service(plan: Plan, part: Part, keys: Sequence[str], site: Site) -> list[st
 
 
 def _marker(plan: Plan, part: Part, site: Site) -> list[str]:
-    first = _instances(plan, part)[0]
+    """It starts and stops with its part, and shows all hosts that the part is ready."""
+    service = _same_instance(plan, part, "")
     return [
         *_head(plan, f"Readiness of {part.label}", site),
-        f"BindsTo={first}",
-        f"After={first}",
+        f"BindsTo={service}",
+        f"After={service}",
         *_environment(site),
         f"ExecStart={_exec(plan, part, site)} --marker",
         "Type=exec",
@@ -87,12 +103,15 @@ def _marker(plan: Plan, part: Part, site: Site) -> list[str]:
 
 def _head(plan: Plan, description: str, site: Site) -> list[str]:
     switch = ["Wants=appswitch.service", "After=appswitch.service"] if site.wants_switch else []
-    return ["[Unit]", f"Description={description}", f"PartOf={plan.name}.target", *switch]
+    # After= makes `systemctl stop` of the target wait for its parts. Without the limit, restarts never give up.
+    target = [f"PartOf={plan.name}.target", f"After={plan.name}.target"]
+    return ["[Unit]", f"Description={description}", "StartLimitIntervalSec=0", *target, *switch]
 
 
 def _environment(site: Site) -> list[str]:
-    user = [f"User={site.user}"] if site.user else []
-    return ["", "[Service]", *user, f"Environment={_quoted(f'PATH={site.path}')}"]
+    user = [f"User={site.user or 'root'}"] if site.is_system else []  # without User=, there is no HOME
+    group = [f"SupplementaryGroups={site.group}"] if site.group else []
+    return ["", "[Service]", *user, *group, f"Environment={_quoted(f'PATH={site.path}')}"]
 
 
 def _exec(plan: Plan, part: Part, site: Site) -> str:
@@ -102,6 +121,10 @@ def _exec(plan: Plan, part: Part, site: Site) -> str:
 def _instances(plan: Plan, part: Part) -> list[str]:
     numbers = [f"@{number}" for number in range(1, part.instances + 1)] if part.instances > 1 else [""]
     return [_name(plan, part, number) for number in numbers]
+
+
+def _same_instance(plan: Plan, part: Part, suffix: str) -> str:
+    return _name(plan, part, f"{suffix}@%i" if part.instances > 1 else suffix)
 
 
 def _name(plan: Plan, part: Part, suffix: str) -> str:
@@ -117,6 +140,8 @@ def _quoted(word: str) -> str:
     """As in systemd.syntax(7)."""
     if re.fullmatch(r"[\w./:=+-]+", word, re.ASCII):
         return word
+    if re.fullmatch(r"[ -&(-\[\]-~]+", word):  # printable, without ' and \
+        return "'" + word.replace("%", "%%") + "'"
     data = word.replace("%", "%%").encode(errors="surrogateescape")
     return (
         '"' + "".join(chr(byte) if 32 <= byte < 127 and byte not in b'"\\' else f"\\x{byte:02x}" for byte in data) + '"'

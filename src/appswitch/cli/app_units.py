@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import grp
 import os
 import re
 import time
@@ -23,10 +24,14 @@ from appswitch.cli.starting import own_command
 from appswitch.launch import confine
 from appswitch.linux import storage
 from appswitch.model.number import whole
-from appswitch.switch import paths
+from appswitch.switch import client, paths
 from appswitch.switch.paths import RunDir, SwitchError
 
-_MAX_UNIT_NAME = 240
+_MAX_UNIT_NAME, _MAX_HEADER = 240, 65536
+#: The packages' group, which may use root's switch.
+_GROUP = "appswitch"
+#: A unit that an export wrote would hide one of the same name below these.
+_VENDOR_FOLDERS = ("/usr/local/lib/systemd", "/usr/lib/systemd", "/lib/systemd")
 
 
 def export(values: Values, words: list[str]) -> int:
@@ -41,9 +46,11 @@ def export(values: Values, words: list[str]) -> int:
     if long := next((name for name in units if len(name) > _MAX_UNIT_NAME), None):
         raise SwitchError(f"the unit name {long} is too long: shorten the names of the application and its parts")
     try:
-        ours = {path.name for path in folder.glob(f"{plan.name}[-.]*") if _is_exported(path, plan.name)}
-        if taken := next((name for name in units if name not in ours and os.path.lexists(folder / name)), None):
-            raise SwitchError(f"{folder / taken} exists, and is not this application's: choose another name with --as")
+        ours = _earlier_export(plan, folder)
+        places = [folder, *(Path(vendor, "system" if site.is_system else "user") for vendor in _VENDOR_FOLDERS)]
+        for path in (place / name for name in units for place in places):
+            if os.path.lexists(path) and _exported_from(path, plan.name) is None:
+                raise SwitchError(f"{path} exists, and is not this application's: choose another name with --as")
         storage.write_all(
             [storage.File(str(folder / name), text.encode(), 0o644) for name, text in units.items()], 0o755
         )
@@ -54,9 +61,22 @@ def export(values: Values, words: list[str]) -> int:
     for name in units:
         tell(str(folder / name))
     for name in sorted(ours - units.keys()):
-        complain(f"removed {folder / name}: stop it if it still runs", 0)
+        complain(f"removed {folder / name}", 0)
+    # The stop comes first, while systemd still knows the units that were removed.
+    steps = [*([f"stop {plan.name}.target"] if ours else []), "daemon-reload", f"enable --now {plan.name}.target"]
     systemctl = "systemctl" if site.is_system else "systemctl --user"
-    return complain(f"start it with `{systemctl} daemon-reload && {systemctl} enable --now {plan.name}.target`", 0)
+    return complain(f"start it with `{'; '.join(f'{systemctl} {step}' for step in steps)}`", 0)
+
+
+def _earlier_export(plan: Plan, folder: Path) -> set[str]:
+    """The names of its units. Raises SwitchError if they belong to another application file that still exists."""
+    files = {path.name: file for path in folder.glob(f"{plan.name}[-.]*") if (file := _exported_from(path, plan.name))}
+    for name, file in sorted(files.items()):
+        if file != plan.file and os.path.lexists(file):
+            raise SwitchError(
+                f"{folder / name} was exported from {file}: choose another name with --as, or remove those units"
+            )
+    return set(files)
 
 
 def _site(values: Values) -> systemd.Site:
@@ -65,21 +85,25 @@ def _site(values: Values) -> systemd.Site:
         raise UsageError(f"--user takes a user's name or number, not {user[:80]!r}")
     is_system, run_dir = uid == 0 or user is not None, app_copy.run_dirs(values)[0]
     is_named = paths.named(values.one("--run-dir"), os.environ) is not None
-    if run_dir.path == paths.ROOTS or (is_system and not is_named):
-        switch, has_unit = ["--switch", "system"], is_system
+    if is_system and (run_dir.path == paths.ROOTS or not is_named):
+        switch, has_unit = ["--switch", "system"], True
     elif run_dir == paths.own(os.environ, uid):
         switch, has_unit = ["--switch", "own"], not is_system
-    else:
+    else:  # also root's switch in a user's units, for `--switch system` would fail until that is up
         switch, has_unit = ["--run-dir", run_dir.path], False
     python, flag, *rest = own_command()
     command = [os.path.abspath(rest[0])] if len(rest) == 1 and os.access(rest[0], os.X_OK) else [python, flag, *rest]
-    return systemd.Site(command, switch, os.environ.get("PATH", os.defpath), is_system, has_unit, user)
+    group = None
+    if user is not None and has_unit:
+        with suppress(KeyError):
+            group = grp.getgrnam(_GROUP).gr_name
+    return systemd.Site(command, switch, os.environ.get("PATH", os.defpath), is_system, has_unit, user, group)
 
 
-def _is_exported(path: Path, name: str) -> bool:
+def _exported_from(path: Path, name: str) -> str | None:
     with suppress(OSError), open(path, errors="replace") as file:
-        return file.readline(1000) == systemd.header(name)
-    return False
+        return systemd.exported_from(file.read(_MAX_HEADER), name)
+    return None
 
 
 def become_part(values: Values, words: list[str]) -> int:
@@ -93,6 +117,7 @@ def become_part(values: Values, words: list[str]) -> int:
     part, number = plan.parts[keys[0]], whole(values.one("--instance") or "1", 1, 10**6)
     if number is None:
         raise UsageError("--instance takes a number from 1")
+    _wait_for_system_switch(values)
     run_dir, env = app_copy.ensure_switch(values, plan), part.environment(app_copy.environment(), number)
     if values.flag("--marker"):
         if part.marker is None:
@@ -108,6 +133,21 @@ def become_part(values: Values, words: list[str]) -> int:
     confine.become(argv[0], argv, {os.fsencode(name): os.fsencode(value) for name, value in env.items()})
 
 
+def _wait_for_system_switch(values: Values) -> None:
+    """A user's unit can neither start root's switch nor be ordered after it."""
+    run_dir, uid = paths.named(values.one("--run-dir"), os.environ), os.geteuid()
+    if uid == 0 or run_dir != RunDir(paths.ROOTS) or os.environ.get("SYSTEMD_EXEC_PID") != str(os.getpid()):
+        return
+
+    def pending() -> str:
+        if (connection := client.connect(RunDir(paths.ROOTS), uid=uid)) is None:
+            return "the system's switch"
+        with connection:
+            return ""
+
+    _poll(pending)
+
+
 def _unmet(run_dir: RunDir, plan: Plan, part: Part, seen: Observation) -> list[Part]:
     copy = StateDir(run_dir, plan.name, os.environ)
     record = copy.read()
@@ -121,14 +161,23 @@ def _unmet(run_dir: RunDir, plan: Plan, part: Part, seen: Observation) -> list[P
 
 
 def _wait(run_dir: RunDir, plan: Plan, unmet: Callable[[Observation], list[Part]]) -> None:
-    began, reported = time.monotonic(), ""
-    while True:
-        seen = observation.observe(run_dir, plan.digest, observation.names_of(plan))
+    def pending() -> str:
+        try:
+            seen = observation.observe(run_dir, plan.digest, observation.names_of(plan))
+        except client.Ended:
+            return "the switch"
         if problem := observation.conflict(plan, seen, distributed=True):
             raise SwitchError(problem)
-        if not (parts := unmet(seen)):
-            return
-        text = ", ".join(f"{one.host if one.kind == EXTERNAL else one.key} {observation.goal(one)}" for one in parts)
+        parts = unmet(seen)
+        return ", ".join(f"{one.host if one.kind == EXTERNAL else one.key} {observation.goal(one)}" for one in parts)
+
+    _poll(pending)
+
+
+def _poll(pending: Callable[[], str]) -> None:
+    """Return when nothing is pending. Until then, report each change."""
+    began, reported = time.monotonic(), ""
+    while text := pending():
         if text != reported:
             reported = text
             complain(f"waiting for {text}", 0)
