@@ -10,6 +10,7 @@ from appswitch.app import plan
 from appswitch.app.observation import Program, observe
 from appswitch.app.process_tree import STEP_INTERVAL, ProcessTree
 from appswitch.app.state import Record
+from appswitch.app.status import ORPHANED, Status
 from appswitch.linux import program_processes
 from appswitch.switch.paths import RunDir, SwitchError
 
@@ -34,43 +35,44 @@ def pin(run_dir: RunDir, copy: str, programs: dict[Program, ProcessTree]) -> Non
                 programs[program].close()
 
 
-def find(run_dir: RunDir, record: Record) -> list[tuple[str, ProcessTree]]:
-    """The programs that still run, each with its part's key. They are known from the switch, or else the record."""
-    keys = {row.label: row.key for row in record.parts}
-    found: dict[int, tuple[str, ProcessTree]] = {}
+def _find(run_dir: RunDir, record: Record) -> list[tuple[Status, ProcessTree]]:
+    """The programs that still run. They are known from the switch, or else from the record."""
+    recorded = {row.pid: row for row in record.parts if row.pid and record.is_of_this_boot}
+    by_label = {row.label: row._replace(name=row.key) for row in record.parts}
+    found: dict[int, tuple[Status, ProcessTree]] = {}
     with suppress(SwitchError):
         programs = [each for each in observe(run_dir, record.digest).own(record.digest) if each.managed]
         trees = {program: ProcessTree(program.pid, is_child=False) for program in programs}
         pin(run_dir, record.digest, trees)
         for program, tree in trees.items():
+            label = program.label or ""
+            unknown = Status(label, label, label, (), ORPHANED, "", program.pid)
             if tree.namespace:
-                found[tree.first] = keys.get(program.label or "", str(program.label)), tree
-    for row in record.parts if record.is_of_this_boot else ():
-        if row.pid and row.pid not in found:
-            tree = ProcessTree(row.pid, is_child=False)
-            tree.pin(row.namespace, [row.pid])
-            if (process := program_processes.find(row.pid)) and process.key == row.process and tree.namespace:
-                found[row.pid] = row.key, tree
-            else:
-                tree.close()
+                found[program.pid] = recorded.get(program.pid) or by_label.get(label, unknown), tree
+    for pid in recorded.keys() - found.keys():
+        row, tree = recorded[pid], ProcessTree(pid, is_child=False)
+        if tree.pin(row.namespace, [pid]) and (process := program_processes.find(pid)) and process.key == row.process:
+            found[pid] = row, tree
+        else:
+            tree.close()
     return list(found.values())
 
 
 def stop(
     run_dir: RunDir, record: Record, keys: Collection[str] | None, timeout: float, report: Callable[[str], None]
 ) -> list[int]:
-    """Stop these parts, or all, in reverse order. `report` gets each key. Returns the pids that could not be ended."""
+    """Stop these parts, or all, in reverse order. `report` gets each name. Returns the pids that could not be ended."""
     graph, survivors = {row.key: row.needs for row in record.parts}, []
-    left = [(key, tree) for key, tree in find(run_dir, record) if keys is None or key in keys]
+    left = [(row, tree) for row, tree in _find(run_dir, record) if keys is None or row.key in keys]
     pids = {tree.first for _, tree in left}
     while left:
-        processes, later = program_processes.scan(), plan.needed(graph, (key for key, _ in left))
-        for key, tree in [item for item in left if item[0] not in later] or list(left):
-            if tree.stop_step(processes, time.monotonic(), timeout):
-                left.remove((key, tree))
+        processes, later = program_processes.scan(), plan.needed(graph, (row.key for row, _ in left))
+        for row, tree in [item for item in left if item[0].key not in later] or list(left):
+            if tree.stop_step(processes, time.monotonic(), timeout, row.stop_signal):
+                left.remove((row, tree))
                 survivors += tree.survivors
                 tree.close()
-                report(key)
+                report(row.name)
         time.sleep(STEP_INTERVAL)
     wait_until_forgotten(run_dir, record.digest, pids)
     return survivors

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import heapq
+import math
 import os
 import re
+from collections import deque
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -62,9 +64,10 @@ class LogFile:
             file.write(encoded)
 
 
-def read(directory: Path, keys: Collection[str]) -> Iterator[Line]:
-    """The lines of these parts, oldest first."""
-    return heapq.merge(*(_lines(directory, key) for key in keys), key=lambda line: line.time)
+def read(directory: Path, keys: Collection[str], tail: int | None, until: float = math.inf) -> Iterator[Line]:
+    """The lines of these parts, oldest first. `tail`: at most so many of each part."""
+    each = ((line for line in _lines(directory, key) if line.time <= until) for key in keys)
+    return heapq.merge(*(lines if tail is None else deque(lines, tail) for lines in each), key=lambda line: line.time)
 
 
 def _lines(directory: Path, key: str) -> Iterator[Line]:

@@ -125,8 +125,8 @@ def is_ready_anywhere(part: Part, seen: Observation) -> bool:
     return part.kind == RUN and any(each.label == part.label for each in healthy)
 
 
-def conflict(plan: Plan, seen: Observation, *, distributed: bool) -> str | None:
-    """Why this copy cannot have its names. `distributed`: it is meant to share them with other hosts."""
+def conflict(plan: Plan, seen: Observation) -> str | None:
+    """Why this copy cannot have its names on this host."""
     rename = "give this copy another name with --as NAME"
     for program in seen.programs:
         ours = program.file == plan.digest and program.uid == os.geteuid()
@@ -138,10 +138,15 @@ def conflict(plan: Plan, seen: Observation, *, distributed: bool) -> str | None:
             return f"the name {program.name} is in use by another folder's application (pid {program.pid}): {rename}"
         if seen.of(program):
             return f"the name {program.name} is in use by a server (pid {program.pid}): stop it, or {rename}"
-    for name in () if distributed else plan.hosts:
-        if others := [host for host in seen.hosts.get(name, ()) if host]:
-            return (
-                f"{name} already runs on {', '.join(others)}: add parts to it with `appswitch app up --only PART`, "
-                f"or {rename}"
-            )
     return None
+
+
+def elsewhere(plan: Plan, seen: Observation) -> dict[str, list[str]]:
+    """The copy's names that other hosts have, with those hosts."""
+    return {name: hosts for name in plan.hosts if (hosts := list(filter(None, seen.hosts.get(name, ()))))}
+
+
+def other_hosts(part: Part, seen: Observation) -> list[str]:
+    """Those on which a part is known to run."""
+    hosts = {each.host for each in seen.listeners if each.label == part.label}
+    return sorted({*hosts, *seen.hosts.get(part.marker or "", ())} - {""})

@@ -11,6 +11,7 @@ from appswitch.model import app_tags
 from appswitch.model.similar import similar_names
 from appswitch.switch.paths import SwitchError
 
+MANAGED_OPTION = f"--tag={app_tags.MANAGED}=true"
 #: Variables that every part gets.
 APP_VARIABLE, PART_VARIABLE, INSTANCE_VARIABLE = "APPSWITCH_APP", "APPSWITCH_PART", "APPSWITCH_INSTANCE"
 
@@ -33,6 +34,7 @@ class Part(NamedTuple):
     needs: list[str]
     instances: int
     restart: str
+    stop_signal: int
     ready: str
     ports: list[int]
     health: str

@@ -61,7 +61,7 @@ class ProcessTree:
         self._known = {process.key for process in found}
         return found
 
-    def stop_step(self, processes: list[Process], now: float, timeout: float) -> bool:
+    def stop_step(self, processes: list[Process], now: float, timeout: float, number: int) -> bool:
         """Signal the processes whose turn it is. Returns True when none is left, or SIGKILL has had no effect."""
         tree = self.members(processes)
         if self._original is None:
@@ -76,10 +76,11 @@ class ProcessTree:
                 self.survivors = [process.pid for process in tree]
                 return True
             return False
-        overdue = elapsed >= self._timeout / 2
+        # A shell dies of SIGTERM, which gives its child a turn. It may outlive any other signal.
+        overdue = elapsed >= self._timeout / 2 or number != signal.SIGTERM
         for process in next_targets(tree, self.first, self._original, self._signalled, overdue=overdue):
             self._signalled.add(process.key)
-            program_processes.terminate(process, os.geteuid())
+            program_processes.terminate(process, os.geteuid(), number)
         return not tree
 
 

@@ -7,16 +7,16 @@ import select
 import socket
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 
 from appswitch.app.logs import Line
 from appswitch.app.runner.clients import MAX_MESSAGE
-from appswitch.app.state import StateDir
+from appswitch.app.state import Record, StateDir
 from appswitch.app.status import Status
 from appswitch.switch import wire
 from appswitch.switch.paths import SwitchError
 
-_RETRY_INTERVAL, _LOCK_TIMEOUT = 0.02, 120.0
+_RETRY_INTERVAL, _LOCK_TIMEOUT, _STATUS_TIMEOUT = 0.02, 120.0, 5.0
 
 
 class Session:
@@ -30,9 +30,9 @@ class Session:
         self._incoming = wire.Incoming(MAX_MESSAGE)
         self._sent = self._answered = 0
         self.rows: list[Status] = []
-        self.file = ""
+        self.file = self.warning = ""
         self.survivors: list[int] = []
-        self.is_kept = self.is_ending = self.has_ended = self.is_closed = False
+        self.is_distributed = self.is_kept = self.is_ending = self.has_ended = self.is_closed = False
 
     def send(self, op: str, **fields: object) -> None:
         """May be called from a signal handler."""
@@ -47,7 +47,7 @@ class Session:
             if whole := self._incoming.take():
                 self._handle(whole[0])
                 continue
-            left = None if deadline is None or not self._answered else deadline - time.monotonic()
+            left = None if deadline is None else deadline - time.monotonic()
             if (left is not None and left <= 0) or not select.select([self._sock], [], [], left)[0]:
                 return False
             try:
@@ -65,12 +65,25 @@ class Session:
         elif event["event"] == "status":
             self.rows = [Status.from_json(row) for row in event["parts"]]
             self.file, self.survivors, self._answered = event["file"], event["survivors"], event["answered"]
+            self.is_distributed, self.warning = event["distributed"], event["warning"]
             self.is_kept, self.is_ending, self.has_ended = event["kept"], event["ending"], event["ended"]
 
     def _on_closed(self) -> None:
         self.is_closed = True
         if not self.has_ended and (record := self.state.read()) and record.ended:  # we were too slow to read it
             self.rows, self.has_ended = list(record.parts), True
+
+
+def current(state: StateDir, saved: Record) -> tuple[Record, str]:
+    """The runner's own status, which may be newer than the saved one, and its warning if it has one."""
+    if (sock := state.connect()) is None:
+        return saved, ""
+    with closing(Session(state, sock, lambda *_: None)) as session:
+        session.send("watch")
+        session.wait(lambda: True, _STATUS_TIMEOUT)
+    if session.file != saved.file:
+        return saved, ""
+    return saved._replace(distributed=session.is_distributed, parts=session.rows), session.warning
 
 
 def connect_or_lock(state: StateDir) -> socket.socket | int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -9,8 +10,8 @@ from typing import Any, NamedTuple
 WAITING, BLOCKED, STARTING, READY, RESTARTING = "waiting", "blocked", "starting", "ready", "restarting"
 #: DONE: a step that runs once has succeeded. EXITED: any other part has exited with 0.
 STOPPING, STOPPED, DONE, EXITED, FAILED = "stopping", "stopped", "done", "exited", "failed"
-#: Its runner was killed.
-ORPHANED = "orphaned"
+#: Only commands see these (`diagnosis`). Its runner was killed; it has no switch; the runner did not start it.
+ORPHANED, DISCONNECTED, RUNNING = "orphaned", "disconnected", "running"
 
 #: A part that keeps restarting counts as failed after this many starts.
 MAX_FAILED_STARTS = 3
@@ -29,11 +30,12 @@ class Status(NamedTuple):
     state: str
     detail: str
     pid: int | None
-    process: str | None
-    namespace: int
-    urls: Sequence[str]
-    failures: int
-    last_lines: Sequence[str]
+    process: str | None = None
+    namespace: int = 0
+    urls: Sequence[str] = ()
+    failures: int = 0
+    last_lines: Sequence[str] = ()
+    stop_signal: int = signal.SIGTERM
 
     @classmethod
     def from_json(cls, row: Mapping[str, Any]) -> Status:

@@ -39,7 +39,9 @@ def main(values: Values) -> int:
     name, *words = values.words or [""]
     if name not in _ACTIONS:
         hint = f" (did you mean {_SYNONYMS[name]}?)" if name in _SYNONYMS else suggestion(name, _ACTIONS)
-        raise UsageError(f"expected a subcommand{hint}: {', '.join(_ACTIONS)}")
+        raise UsageError(
+            f"{f'unknown subcommand {name[:80]!r}{hint}' if name else 'missing subcommand'}: use {', '.join(_ACTIONS)}"
+        )
     action = _ACTIONS[name]
     for option in sorted({option for other in _ACTIONS.values() for option in other.options} - {*action.options}):
         if values.flag(option):
@@ -66,7 +68,7 @@ COMMAND = Command(
         Option("--only", "", "up, export: only the named parts; the others run on other hosts"),
         Option("--timeout", "TIME", "timeout for the parts to be ready (default: 5m); down: to exit (default: 10s)"),
         Option("--follow", "", "logs: keep printing new lines", short="-f"),
-        Option("--tail", "N", "logs: only the last N lines"),
+        Option("--tail", "N", "logs: only the last N lines of each part", short="-n"),
         Option("--all", "", "ps: all your copies of all applications", short="-a"),
         Option("--instance", "N", "exec: the instance's number (default: 1)"),
         Option("--marker", "", "exec: used by exported units to announce that the part is ready"),
@@ -108,4 +110,5 @@ JSON: ps: [{app, folder, part, name, state, detail, pid, ports, links}]; check: 
 needs, links, folder, command}].""",
     words=True,
     mixed=True,
+    starts_command=lambda words: (words[0], len(words)) in (("run", 2), ("exec", 3)),
 )

@@ -5,10 +5,11 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from appswitch.app import state
+from appswitch.app import session, state
 from appswitch.app.file import loader, naming
 from appswitch.app.plan import Plan
 from appswitch.app.state import Record, StateDir
+from appswitch.cli.main import warn
 from appswitch.cli.options import UsageError, Values
 from appswitch.cli.run import find_or_start_switch
 from appswitch.launch import confine
@@ -42,7 +43,7 @@ def find(values: Values) -> tuple[StateDir, Record]:
         found = [(copy, record) for copy, record in known if record.name == name]
         for copy, record in found:
             if file is not None and record.file != str(file) and os.path.lexists(record.file):
-                raise SwitchError(f"{copy.name} is a copy of {record.file}: run this command in that folder")
+                raise SwitchError(f"{copy.name} is a copy of {record.file}: run this command there, or give --file")
     else:
         place = file or _start(values)
         found = [(copy, record) for copy, record in known if place in (Path(record.file), Path(record.file).parent)]
@@ -58,6 +59,21 @@ def find(values: Values) -> tuple[StateDir, Record]:
     if live:
         _only([record.name for _, record in live])
     return StateDir(run_dirs(values)[0], plan.name, os.environ), Record(plan.name, plan.file, ended=True)
+
+
+def current(copy: StateDir, saved: Record) -> Record:
+    record, warning = session.current(copy, saved)
+    if warning:
+        warn(warning)
+    return record
+
+
+def not_running(values: Values, record: Record) -> str:
+    """Others are named, because this folder may have been moved or renamed while its copy ran."""
+    others = [other.name for copy, other in known_copies(values) if other.name != record.name and is_live(copy, other)]
+    return f"{record.name} is not running" + (
+        f"; `appswitch app ps --all` lists {', '.join(others[:5])}" if others else ""
+    )
 
 
 def is_live(copy: StateDir, record: Record) -> bool:

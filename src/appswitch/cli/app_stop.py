@@ -6,7 +6,7 @@ import time
 from collections.abc import Collection, Sequence
 from contextlib import closing, suppress
 
-from appswitch.app import leftovers, observation, plan, status
+from appswitch.app import diagnosis, leftovers, observation, plan, status
 from appswitch.app.logs import Line
 from appswitch.app.process_tree import STOP_TIMEOUT
 from appswitch.app.session import Session, connect_or_lock
@@ -23,7 +23,10 @@ _MAX_TIMEOUT = 86400.0
 def down(values: Values, words: list[str]) -> int:
     timeout = values.seconds("--timeout", STOP_TIMEOUT, _MAX_TIMEOUT)
     copy, record = app_copy.find(values)
+    record = app_copy.current(copy, record)
     keys = select(values, record, words) if words else None
+    if not app_copy.is_live(copy, record):
+        complain(app_copy.not_running(values, record), 0)
     if (stored := copy.read()) is None or stored.digest == record.digest:
         survivors = _ask_runner(copy, record, keys, timeout)
         if survivors is None:
@@ -32,7 +35,7 @@ def down(values: Values, words: list[str]) -> int:
         survivors = stop_leftovers(copy, record, keys, timeout)
     with suppress(SwitchError):
         for program in observation.observe(copy.run_dir, record.digest).own(record.digest):
-            if not program.managed and keys is None and program.label != program.name:
+            if not program.managed and keys is None and diagnosis.is_part(program):
                 warn(f"{program.label} keeps running (pid {program.pid}): systemd or `appswitch app exec` started it")
     return report_survivors(survivors)
 
@@ -81,16 +84,12 @@ def stop_without_runner(
 
 
 def stop_leftovers(copy: StateDir, record: Record, keys: Collection[str] | None, timeout: float) -> list[int]:
-    printer, stopped = Printer((row.name for row in record.parts), 2), []
+    printer = Printer((row.name for row in record.parts), 2)
 
-    def report(key: str) -> None:
-        stopped.append(key)
-        printer.lines([Line(time.time(), key, "stopped", is_note=True)])
+    def report(name: str) -> None:
+        printer.lines([Line(time.time(), name, "stopped", is_note=True)])
 
-    survivors = leftovers.stop(copy.run_dir, record, keys, timeout, report)
-    if not stopped and (record.ended or not record.is_of_this_boot):
-        complain(f"{record.name} is not running", 0)
-    return survivors
+    return leftovers.stop(copy.run_dir, record, keys, timeout, report)
 
 
 def report_survivors(pids: Sequence[int]) -> int:

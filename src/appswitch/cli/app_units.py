@@ -166,7 +166,7 @@ def _wait(run_dir: RunDir, plan: Plan, unmet: Callable[[Observation], list[Part]
             seen = observation.observe(run_dir, plan.digest, observation.names_of(plan))
         except client.Ended:
             return "the switch"
-        if problem := observation.conflict(plan, seen, distributed=True):
+        if problem := observation.conflict(plan, seen):
             raise SwitchError(problem)
         parts = unmet(seen)
         return ", ".join(f"{one.host if one.kind == EXTERNAL else one.key} {observation.goal(one)}" for one in parts)

@@ -5,26 +5,22 @@ from __future__ import annotations
 import os
 import shlex
 import time
-from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterator
 from contextlib import closing, suppress
 from itertools import islice
 from typing import Any
 
-from appswitch.app import logs, observation, status
+from appswitch.app import diagnosis, logs, observation
 from appswitch.app.file.document import EXTERNAL
-from appswitch.app.observation import Observation, Program
 from appswitch.app.plan import url
 from appswitch.app.session import Session
 from appswitch.app.state import Record, StateDir
-from appswitch.app.status import Status
 from appswitch.cli import app_copy, app_stop
 from appswitch.cli.app_output import Printer
 from appswitch.cli.main import complain
 from appswitch.cli.options import UsageError, Values
 from appswitch.cli.output import report
 from appswitch.model.number import whole
-from appswitch.model.states import UNHEALTHY
 from appswitch.switch.paths import SwitchError
 
 Row = dict[str, Any]
@@ -41,45 +37,32 @@ def ps(values: Values, _: list[str]) -> int:
     rows = [row for copy, record in copies for row in _rows(copy, record)]
     if not rows and values.one("--output") != "json":
         return complain(
-            "no application is running" if values.flag("--all") else f"{copies[0][1].name} is not running", 0
+            "no application is running" if values.flag("--all") else app_copy.not_running(values, copies[0][1]), 0
         )
     return report(values, rows, [name.upper() for name in columns], [[row[name] for name in columns] for row in rows])
 
 
-def _rows(copy: StateDir, record: Record) -> list[Row]:
-    seen = Observation()
+def _rows(copy: StateDir, saved: Record) -> list[Row]:
+    record, seen = app_copy.current(copy, saved), None
     with suppress(SwitchError):
         seen = observation.observe(copy.run_dir, record.digest, {row.label.partition("/")[0] for row in record.parts})
         if missing := {each.name for each in seen.own(record.digest) if each.name} - seen.hosts.keys():
             seen = observation.observe(copy.run_dir, record.digest, {*seen.hosts, *missing})
-    programs = {program.pid: program for program in seen.own(record.digest)}
-    is_orphaned = not record.ended and not copy.has_runner()
-
-    def document(row: Status, program: Program | None) -> Row:
-        ports = sorted({each.port for each in seen.of(program)}) if program else []
-        fields = {"app": record.name, "folder": os.path.dirname(record.file), "part": row.name, "name": row.label}
-        return fields | {"state": row.state, "detail": row.detail, "pid": row.pid, "ports": ports, "links": row.urls}
-
-    rows = []
-    for row in record.parts:
-        program = programs.get(row.pid or 0) if record.is_of_this_boot else None
-        if is_orphaned and program:
-            row = row._replace(state=status.ORPHANED, detail="its runner was killed: use `appswitch app up` or `down`")
-        elif is_orphaned and row.state != status.FAILED:
-            row = row._replace(state=status.STOPPED, detail="", pid=None, urls=[])
-        elif row.state == status.READY and program and program.health == UNHEALTHY:
-            row = row._replace(state=UNHEALTHY, detail=program.health_reason or "")
-        rows.append(document(row, program))
-    for program in programs.values():
-        if not program.managed and program.label and program.label != program.name:
-            key = "/".join([*reversed(f".{program.name}".removesuffix(f".{record.name}").split(".")[1:]), ""])
-            key += program.label.partition("/")[2]
-            other = Status(
-                key, key, program.label, (), "running", "by systemd or app exec", program.pid, None, 0, [], 0, ()
-            )
-            rows = [row for row in rows if (row["name"], row["state"]) != (program.label, status.STOPPED)]
-            rows.append(document(other, program))
-    return rows
+    ports = {one.pid: sorted({each.port for each in seen.of(one)}) for one in seen.own(record.digest)} if seen else {}
+    return [
+        {
+            "app": record.name,
+            "folder": os.path.dirname(record.file),
+            "part": row.name,
+            "name": row.label,
+            "state": row.state,
+            "detail": row.detail,
+            "pid": row.pid,
+            "ports": ports.get(row.pid or 0, []),
+            "links": row.urls,
+        }
+        for row in diagnosis.of_copy(record, seen, has_runner=copy.has_runner())
+    ]
 
 
 def show_logs(values: Values, words: list[str]) -> int:
@@ -87,13 +70,14 @@ def show_logs(values: Values, words: list[str]) -> int:
     if given is not None and tail is None:
         raise UsageError(f"--tail takes a number of lines, not {given[:80]!r}")
     copy, record = app_copy.find(values)
+    record = app_copy.current(copy, record)
     keys = app_stop.select(values, record, words)
     printer = Printer((row.name for row in record.parts if row.key in keys), 1)
     sock = copy.connect() if values.flag("--follow") and record.parts else None
     if not record.parts:
         return complain(f"{record.name} has no logs: `appswitch app up` has not started it", 1)
     if sock is None:
-        _print_stored(printer, logs.read(copy.logs, keys), tail)
+        _print_stored(printer, logs.read(copy.logs, keys, tail))
         return 0
     backlog: list[logs.Line] = []
 
@@ -105,7 +89,7 @@ def show_logs(values: Values, words: list[str]) -> int:
         session.send("watch", follow=keys if words else None)
         session.wait(lambda: True)
         since = time.time()
-        _print_stored(printer, (line for line in logs.read(copy.logs, keys) if line.time <= since), tail)
+        _print_stored(printer, logs.read(copy.logs, keys, tail, until=since))
         while not session.is_closed:
             session.wait(lambda: bool(backlog))
             printer.lines(line for line in backlog if round(line.time, 6) > since)
@@ -113,9 +97,8 @@ def show_logs(values: Values, words: list[str]) -> int:
     return 0
 
 
-def _print_stored(printer: Printer, lines: Iterable[logs.Line], tail: int | None) -> None:
-    rest = iter(lines if tail is None else deque(lines, maxlen=tail))
-    while batch := list(islice(rest, _LINES_PER_WRITE)):
+def _print_stored(printer: Printer, lines: Iterator[logs.Line]) -> None:
+    while batch := list(islice(lines, _LINES_PER_WRITE)):
         printer.lines(batch)
 
 

@@ -112,6 +112,8 @@ def main() -> int:
             complain(remark, 0)
         return command.main(values)
     except UsageError as error:
+        if command.name == "up" and str(error) == "unknown option -d":
+            return complain(f"{error}: to start an application, use `appswitch app up -d`", command.wrong)
         return complain(f"{error}; see `appswitch {command.name} --help`", command.wrong)
     except SwitchError as error:
         return complain(str(error), _failure(command.name))

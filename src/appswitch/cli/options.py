@@ -66,7 +66,8 @@ class Values:
 class Command:
     """`usage` is what follows the command's name; `words`: whether words may follow the options.
 
-    `mixed`: whether options may follow words, too.
+    `mixed`: whether options may follow words, too. `starts_command`: whether the last of the words so far begins
+    another program's command line, which ends the options.
     """
 
     def __init__(
@@ -81,9 +82,11 @@ class Command:
         # Exit code for a wrong command line.
         wrong: int = 2,
         mixed: bool = False,
+        starts_command: Callable[[list[str]], bool] = lambda words: False,
     ) -> None:
         self.name, self.usage, self.summary, self.options, self.main = name, usage, summary, options, main
         self.details, self.words, self.wrong, self.mixed = details, words, wrong, mixed
+        self.starts_command = starts_command
 
 
 RUN_DIR = Option("--run-dir", "DIR", RUN_DIR_HELP)
@@ -114,6 +117,8 @@ def read(command: Command, argv: Sequence[str]) -> Values | None:
             if not command.mixed:
                 break
             words.append(rest.pop(0))
+            if command.starts_command(words):
+                break
             continue
         word = rest.pop(0)
         if word == "--":

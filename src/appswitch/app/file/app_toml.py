@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import signal
 import tomllib
 import unicodedata
 from collections.abc import Callable, Collection
@@ -18,7 +19,7 @@ from appswitch.model.toml_limits import TooComplex, check_limits
 
 _KINDS = (RUN, ONCE, INCLUDE)
 _OPTIONS = {field.option: field for field in FIELDS}
-_PART_KEYS = (*_KINDS, "needs", "dir", "env", "instances", "restart", "ready", *_OPTIONS)
+_PART_KEYS = (*_KINDS, "needs", "dir", "env", "instances", "restart", "ready", "stop-signal", *_OPTIONS)
 _INCLUDE_KEYS = (INCLUDE, "needs", "env")
 #: What Compose and other tools call them.
 _SYNONYMS = {
@@ -162,6 +163,10 @@ def _set(entry: Entry, key: str, value: object) -> None:
             entry.restart = word.lower()
         case "restart", _:
             raise ValueError(f'takes "no", "on-failure" or "always", not {shown(value)}')
+        case "stop-signal", str(word) if (name := word.upper().removeprefix("SIG")) in document.STOP_SIGNALS:
+            entry.stop_signal = signal.Signals[f"SIG{name}"]
+        case "stop-signal", _:
+            raise ValueError(f"takes one of {', '.join(document.STOP_SIGNALS)}, not {shown(value)}")
         case "ready", str(word) if word.lower() in (document.LISTEN, document.START):
             entry.ready = word.lower()
         case "ready", int(port) if type(port) is int and 1 <= port <= 65535:
@@ -176,7 +181,7 @@ def _set(entry: Entry, key: str, value: object) -> None:
 
 def _text(value: object) -> str:
     if isinstance(value, bool) or not isinstance(value, str | int | float):
-        raise ValueError(f"takes a string or a number, not {shown(value).lower()}")
+        raise ValueError(f"takes a string or a number, not {shown(value)}")
     return check_value(str(value))
 
 

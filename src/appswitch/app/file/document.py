@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import signal
 from dataclasses import dataclass, field
 
 from appswitch.model.app_tags import PART_NAME
@@ -13,6 +14,10 @@ RUN, ONCE, INCLUDE, EXTERNAL = "run", "once", "app", "external"
 NEVER, ON_FAILURE, ALWAYS = RESTARTS = "no", "on-failure", "always"
 #: When a part is ready. With AUTO it may or may not be a server.
 LISTEN, START, AUTO = "listen", "start", "auto"
+
+#: The part that listings and policies see for a command of `app run`.
+COMMAND_PART = "app-run"
+STOP_SIGNALS = ("TERM", "INT", "QUIT", "HUP", "USR1", "USR2", "WINCH", "KILL")
 
 MAX_PARTS, MAX_INSTANCES = 500, 100
 #: Bytes of one argument or environment variable; execve(2) allows 128 KiB.
@@ -46,6 +51,7 @@ class Entry:
     env: dict[str, str] = field(default_factory=dict)
     instances: int = 1
     restart: str = NEVER
+    stop_signal: int = signal.SIGTERM
     ready: str | int = AUTO
     opens_any: bool = False
     options: dict[str, list[str]] = field(default_factory=dict)
@@ -69,7 +75,7 @@ class Document:
 
 
 def shown(value: object) -> str:
-    text = repr(value)
+    text = repr(value).lower() if isinstance(value, bool) else repr(value)
     return text if len(text) <= 80 else text[:80] + "…"
 
 
@@ -78,6 +84,8 @@ def part_name(word: str, others: dict[str, Entry]) -> str:
     name = word.lower()
     if not PART_NAME.fullmatch(name):
         raise ValueError(f"{shown(word)} cannot name a part: use up to 63 letters, digits, '_' and inner '-'")
+    if name == COMMAND_PART:
+        raise ValueError(f"{name} is the name of the commands of `appswitch app run`: choose another")
     if name in others:
         raise ValueError(f"the part {name} is already defined at line {others[name].line}: rename one")
     if len(others) >= MAX_PARTS:

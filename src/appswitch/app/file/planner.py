@@ -9,7 +9,19 @@ from graphlib import CycleError, TopologicalSorter
 from typing import NamedTuple
 
 from appswitch.app.file import run_options
-from appswitch.app.file.document import AUTO, EXTERNAL, INCLUDE, LISTEN, ONCE, RUN, Document, Entry, FileError, shown
+from appswitch.app.file.document import (
+    AUTO,
+    COMMAND_PART,
+    EXTERNAL,
+    INCLUDE,
+    LISTEN,
+    ONCE,
+    RUN,
+    Document,
+    Entry,
+    FileError,
+    shown,
+)
 from appswitch.app.plan import Part, Plan, digest, identity_options, link_options
 from appswitch.model import app_tags
 from appswitch.model.address import pack
@@ -81,7 +93,7 @@ class _Planner:
         self._add_file(root)
         needed = {key for part in self._parts.values() for key in part.needs}
         parts = {key: part._replace(is_needed=key in needed) for key, part in self._parts.items()}
-        options = identity_options(root.host, self._digest)
+        options = [*identity_options(root.host, self._digest), f"--tag={app_tags.PART}={root.host}/{COMMAND_PART}"]
         options += [f"--ip={source.document.ip}"] if source.document.ip else []
         options += link_options(self._links(root))
         options += [f"--tag={tag}" for tag in _shared_groups(source.document)]
@@ -154,6 +166,7 @@ class _Planner:
             needs=needs,
             instances=entry.instances,
             restart=entry.restart,
+            stop_signal=entry.stop_signal,
             ready=LISTEN if isinstance(entry.ready, int) or (entry.ready == AUTO and is_server) else entry.ready,
             ports=[entry.ready] if isinstance(entry.ready, int) else ports,
             health=options.get("health", [""])[0].partition(":")[0].strip().lower(),

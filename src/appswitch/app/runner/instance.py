@@ -55,4 +55,5 @@ class Instance:
             urls=[url(part.host, port) for port in dict.fromkeys(ports)] if self.child else [],
             failures=self.failures,
             last_lines=self.last_lines,
+            stop_signal=part.stop_signal,
         )

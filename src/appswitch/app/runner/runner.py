@@ -13,20 +13,19 @@ from appswitch.app.command import run_command
 from appswitch.app.file.document import AUTO, ONCE
 from appswitch.app.logs import Line
 from appswitch.app.observation import FIRST_EPHEMERAL_PORT, Observation, Program
-from appswitch.app.plan import Plan, identity_options
+from appswitch.app.plan import MANAGED_OPTION, Plan
 from appswitch.app.process_tree import STEP_INTERVAL, STOP_TIMEOUT
 from appswitch.app.runner import rules
 from appswitch.app.runner.child import Child
 from appswitch.app.runner.instance import Instance
+from appswitch.app.runner.markers import Markers
 from appswitch.app.runner.stopper import Stop, Stopper
 from appswitch.app.status import Status
 from appswitch.linux import program_processes
 from appswitch.linux.event_loop import EventLoop
-from appswitch.model import app_tags
 from appswitch.switch import client
 from appswitch.switch.paths import RunDir, SwitchError
 
-_MANAGED = f"--tag={app_tags.MANAGED}=true"
 #: Programs that register with the switch at the same time.
 _MAX_LAUNCHING = 16
 #: Seconds after a start: until a part that is not ready is reported, and for which its ports are watched.
@@ -42,8 +41,8 @@ class Runner:
         self._environment: Mapping[str, str] = {}
         self.distributed = False
         self._instances: dict[str, list[Instance]] = {}
-        self._markers: dict[str, Child] = {}
         self.stopper = Stopper(run_dir, plan.digest, self._note)
+        self._markers = Markers(loop, run_dir, plan.digest, self.stopper, self._note, self._touch)
         self._seen = Observation()
         self._changed_at = self._observe_at = 0.0
         self._waits_for_switch = False
@@ -74,7 +73,9 @@ class Runner:
                 instance.part = part
         self.plan = plan
         self._instances = {key: self._instances[key] for key in plan.parts if key in self._instances}
-        self._seen, self._warned = Observation(self._seen.cluster), set()
+        self._warned = set()
+        self._observe()
+        self._markers.retry([program.pid for program in self._seen.programs])
         self._raise_file_limit()
         self._touch()
 
@@ -88,7 +89,7 @@ class Runner:
 
     def finish(self) -> None:
         """End the markers, when nothing else is left."""
-        self._stop_markers(list(self._markers))
+        self._markers.update({}, {})
         while self.stopper.stops:
             self.stopper.step({})
             time.sleep(STEP_INTERVAL)
@@ -100,7 +101,7 @@ class Runner:
     @property
     def is_active(self) -> bool:
         pending = any(one.child or one.state in (status.WAITING, status.RESTARTING) for one in self._all())
-        return pending or bool(self.stopper.stops) or (self.distributed and bool(self._markers))
+        return pending or bool(self.stopper.stops) or (self.distributed and bool(self._markers.running))
 
     # the cycle --------------------------------------------------------------------------------------
 
@@ -114,7 +115,7 @@ class Runner:
             self._after_exit(instance)
         self.stopper.step(self.plan.graph)
         self._start_due()
-        self._update_markers()
+        self._markers.update(self._wanted_markers(), self._environment)
         deadlines = [one.restart_at for one in self._all() if one.state == status.RESTARTING]
         deadlines += [self._observe_at] if self._must_observe() else []
         deadlines += [time.monotonic() + STEP_INTERVAL] if self.stopper.stops else []
@@ -231,11 +232,13 @@ class Runner:
                 if instance.state not in (status.WAITING, status.BLOCKED):
                     continue
                 part = instance.part._replace(needs=[need for need in instance.part.needs if need in self.plan.parts])
-                if wait := rules.wait_for_needs(part, self.plan.parts, local, self._seen):
+                if key in busy:
+                    instance.state = status.WAITING
+                elif wait := rules.wait_for_needs(part, self.plan.parts, local, self._seen):
                     self._waits_for_switch |= wait.is_remote
                     text = f"waiting {wait.detail}" if wait.state == status.WAITING else f"not started: {wait.detail}"
                     self._set(instance, wait.state, wait.detail, text)
-                elif key in busy or launching >= _MAX_LAUNCHING:
+                elif launching >= _MAX_LAUNCHING:
                     instance.state = status.WAITING
                 else:
                     launching += 1
@@ -249,7 +252,7 @@ class Runner:
         try:
             instance.child = Child(
                 self._loop,
-                run_command(self._run_dir, [*part.arguments(), _MANAGED], part.command),
+                run_command(self._run_dir, [*part.arguments(), MANAGED_OPTION], part.command),
                 part.folder,
                 part.environment({**self._environment, "PAGER": "cat", "GIT_PAGER": "cat"}, instance.number),
                 open_stdin=part.kind != ONCE,
@@ -284,31 +287,24 @@ class Runner:
     def _stop(self, instance: Instance, timeout: float) -> None:
         if instance.child:
             part = instance.part
-            self.stopper.stops[instance.child] = Stop(part.key, instance.name, part.needs, timeout)
+            self.stopper.stops[instance.child] = Stop(part.key, instance.name, part.needs, timeout, part.stop_signal)
         if instance.state != status.FAILED:
             instance.child, instance.state, instance.detail = None, status.STOPPED, ""
 
-    def _update_markers(self) -> None:
+    def _wanted_markers(self) -> dict[str, str]:
+        """Their names, each with the key under which its problems are logged."""
+        if not self._seen.cluster:
+            return {}
         wanted = {
-            key: marker
+            marker: key
             for key, instances in self._instances.items()
-            if self._seen.cluster and (marker := instances[0].part.marker)
-            if rules.is_satisfied(instances[0].part, [instance.status() for instance in instances])
+            if (marker := instances[0].part.marker)
+            and rules.is_satisfied(instances[0].part, [instance.status() for instance in instances])
         }
-        self._stop_markers(self._markers.keys() - wanted.keys())
-        for key in wanted.keys() - self._markers.keys():
-            argv = run_command(self._run_dir, [*identity_options(wanted[key], self.plan.digest), _MANAGED], ["cat"])
-            report = partial(self._on_lines, self._instances[key][0])
-            try:
-                self._markers[key] = Child(
-                    self._loop, argv, "/", self._environment, open_stdin=True, on_lines=report, on_exit=self._touch
-                )
-            except OSError as error:
-                self._note(key, key, f"warning: other hosts cannot see that it is ready: {error.strerror}")
-
-    def _stop_markers(self, keys: Collection[str]) -> None:
-        for key in keys:
-            self.stopper.stops[self._markers.pop(key)] = Stop(key, None, (), STOP_TIMEOUT, is_cleanup=True)
+        waiting = [one.part.key for one in self._all() if one.state == status.WAITING]
+        if self.distributed and waiting and not any(one.child for one in self._all()):
+            wanted[self.plan.name] = waiting[0]  # so that no other host takes the name for a copy of its own
+        return wanted
 
     def _raise_file_limit(self) -> None:
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

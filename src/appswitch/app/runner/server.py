@@ -59,7 +59,8 @@ class _Server:
         self._runner = Runner(self._loop, state.run_dir, plan, self._log)
         self._clients = [Client(self._loop, first, self._on_request, self._on_close)]
         self._clients[0].holds = True
-        self._is_started = self._is_kept = self._is_ending = self._is_disk_full = False
+        self._is_started = self._is_kept = self._is_ending = False
+        self._warning = ""
         self._saved: Record | None = None
         listener.setblocking(False)
         self._loop.watch(listener.fileno(), select.EPOLLIN, self._on_connection)
@@ -146,15 +147,19 @@ class _Server:
         runner, rows = self._runner, self._runner.rows()
         record = Record(runner.plan.name, runner.plan.file, runner.distributed, ended, parts=rows)
         if record != self._saved:
-            with suppress(OSError):  # `down` then finds the parts by way of the switch
+            try:
                 self._state.write(record)
                 self._saved = record
+            except OSError as error:  # commands ask us, and `down` finds the parts by way of the switch
+                self._warn(error)
         event = {
             "event": "status",
             "file": record.file,
+            "distributed": record.distributed,
+            "warning": self._warning,
             "parts": [row._asdict() for row in rows],
             "kept": self._is_kept,
-            "ending": self._is_ending,
+            "ending": self._is_ending or (self._is_started and not (runner.is_active or runner.is_dirty)),
             "ended": ended,
             "survivors": runner.stopper.survivors[:],
         }
@@ -168,12 +173,10 @@ class _Server:
             client.send_lines(key, lines)
         try:
             LogFile(self._state.logs, key).append(lines)
-            self._is_disk_full = False
         except OSError as error:
-            if not self._is_disk_full:
-                note = Line(
-                    time.time(), "", f"warning: logs are not saved in {self._state.logs}: {error.strerror}", True
-                )
-                for client in self._clients:
-                    client.send_lines("", [note])
-            self._is_disk_full = True
+            self._warn(error)
+
+    def _warn(self, error: OSError) -> None:
+        warning = f"some output was not saved in {self._state.logs}: {error.strerror}"
+        self._runner.is_dirty |= warning != self._warning
+        self._warning = warning

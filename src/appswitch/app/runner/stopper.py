@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -13,6 +14,8 @@ from appswitch.app.runner.child import Child
 from appswitch.linux import program_processes
 from appswitch.switch.paths import RunDir, SwitchError
 
+_ADVICE = ", because it did not exit in time: it may need another stop-signal"
+
 
 class Stop(NamedTuple):
     """`name`: the instance's; None for a marker. `is_cleanup`: its first process has exited by itself."""
@@ -21,6 +24,7 @@ class Stop(NamedTuple):
     name: str | None
     needs: Sequence[str]
     timeout: float
+    signal: int = signal.SIGTERM
     is_cleanup: bool = False
 
 
@@ -48,7 +52,7 @@ class Stopper:
         self._begin([child for child in due if child not in self._begun])
         processes, now = program_processes.scan(), time.monotonic()
         for child in due:
-            if child.tree.stop_step(processes, now, self.stops[child].timeout):
+            if child.tree.stop_step(processes, now, self.stops[child].timeout, self.stops[child].signal):
                 self._finish(child)
 
     def _begin(self, children: list[Child]) -> None:
@@ -69,4 +73,8 @@ class Stopper:
         if tree.survivors:
             self._note(stop.key, stop.name, f"cannot end the processes {', '.join(map(str, tree.survivors))}")
         elif not stop.is_cleanup:
-            self._note(stop.key, stop.name, "stopped by SIGKILL" if tree.was_killed else "stopped")
+            self._note(
+                stop.key,
+                stop.name,
+                f"stopped by SIGKILL{_ADVICE if stop.timeout else ''}" if tree.was_killed else "stopped",
+            )
