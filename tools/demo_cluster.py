@@ -22,7 +22,7 @@ sys.path.insert(0, str(ROOT / "tests"))
 
 from support.hosts import PATIENCE, Host, Hosts  # noqa: E402  (the laboratory of the tests)
 from support.program import Program, wait_until  # noqa: E402
-from support.switch import Row, pids_with_environment  # noqa: E402
+from support.switch import pids_with_environment  # noqa: E402
 
 APPSWITCH = Path(sys.executable).with_name("appswitch")
 FIGURE = ROOT / "examples/figure1"
@@ -61,20 +61,18 @@ class Figure:
     """The application on some hosts, and what its clients see."""
 
     def __init__(self, lab: Hosts) -> None:
-        self._lab, self.hosts = lab, list(lab)
+        self.hosts = list(lab)
         self._places: dict[str, str] = {}
-
-    def app(self, host: Host, *words: str) -> Program:
-        show(host, ["app", *words])
-        return host.start([str(APPSWITCH), "app", *words], "app", host.mode.program_owner)
 
     def up(self, parts: dict[Host, list[str]]) -> None:
         """Start these parts on these hosts, all at the same time. An empty list stands for all parts."""
-        commands = [self.app(host, "up", "-d", *(["--only", *keys] if keys else [])) for host, keys in parts.items()]
-        for command in commands:
+        commands = [
+            start(host, "app", "up", "-d", *(["--only", *keys] if keys else [])) for host, keys in parts.items()
+        ]
+        for host, command in zip(parts, commands, strict=True):
             finish(command)
-        for host, rows in zip(parts, self._lab.at_once(_parts, list(parts)), strict=True):
-            self._places |= {str(row["pid"]): f"{row['part']} on H{host.number}" for row in rows}
+            started = re.findall(r"(?m)^(\S+) +\* started, pid (\d+)", command.errors())
+            self._places |= {pid: f"{name} on H{host.number}" for name, pid in started}
 
     def await_instances(self, **counts: int) -> None:
         """Wait until every host knows so many instances of these parts."""
@@ -122,12 +120,11 @@ class Figure:
 
         say("The file is strict, so a part reaches only what it needs:")
         promise("Permission denied" in self.curl(web, "/database"), "Web cannot reach DB")
-        intruder = self.app(db, "exec", "db", "--", *CURL, "http://localhost/")
+        intruder = start(db, "app", "exec", "db", "--", *CURL, "http://localhost/")
         intruder.wait()
         indent(intruder.errors())
         promise(intruder.returncode == 7, "DB cannot reach Web")
-        denied = "".join(host.cli("denials") for host in dict.fromkeys([web, db]))
-        indent(denied)
+        denied = "".join(map(finish, [start(host, "denials") for host in dict.fromkeys([web, db])]))
         promise(all(word in denied for word in ("shop/web", "6379", "shop/db")), "the switch says who was denied")
 
     def power_off(self, host: Host) -> None:
@@ -140,14 +137,9 @@ class Figure:
 
     def down(self) -> None:
         say("The application stops:")
-        for command in [self.app(host, "down") for host in self.hosts]:
+        for command in [start(host, "app", "down") for host in self.hosts]:
             finish(command)
         wait_until(lambda: not any(host.ask("ps") for host in self.hosts), lambda: "all parts to end", PATIENCE)
-
-
-def _parts(host: Host) -> list[Row]:
-    rows: list[Row] = host.cli("app", "ps", "-o", "json")
-    return rows
 
 
 def _processes(host: Host) -> list[int]:
@@ -155,11 +147,23 @@ def _processes(host: Host) -> list[int]:
     return pids_with_environment(f"APPSWITCH_RUN_DIR={host.run_dir}")
 
 
-def finish(command: Program) -> None:
+def start(host: Host, *words: str) -> Program:
+    """Show an appswitch command, and start it on a host."""
+    show(host, words)
+    return host.start([str(APPSWITCH), *words], words[0], host.mode.program_owner)
+
+
+def finish(command: Program) -> str:
+    """Wait for a command that must succeed, show what it says, and return its output."""
     command.wait()
     indent(command.errors() + command.output())
     if command.returncode:
-        raise Broken(f"`appswitch app` ended with exit code {command.returncode}")
+        raise Broken(f"`appswitch {command.label.partition('-')[2]}` ended with exit code {command.returncode}")
+    return command.output()
+
+
+def cli(host: Host, *words: str) -> str:
+    return finish(start(host, *words))
 
 
 @contextmanager
@@ -175,16 +179,6 @@ def hosts(count: int) -> Iterator[Hosts]:
         raise
     finally:
         made.close()
-
-
-def cli(host: Host, *words: str) -> str:
-    """Run an appswitch command on a host and show it with what it says."""
-    show(host, words)
-    done = host.control(*words)
-    indent(done.stdout + done.stderr)
-    if done.returncode:
-        raise Broken(f"`appswitch {words[0]}` ended with exit code {done.returncode}")
-    return done.stdout
 
 
 def on_one_host() -> None:
@@ -206,8 +200,8 @@ def on_three_hosts() -> None:
         one, two, three = lab
         cli(one, "up", "--node-interface", "eth0")
         token = cli(one, "token").strip()
-        for host in (two, three):
-            cli(host, "up", "--join", token)
+        for command in [start(host, "up", "--join", token) for host in (two, three)]:
+            finish(command)
         lab.await_members()
         cli(three, "members")
         say("The same file, with some parts on each host. Each waits for those that it needs:")
@@ -219,7 +213,7 @@ def on_three_hosts() -> None:
 
         say("App moves from H2 to H3. Its clients change nothing:")
         figure.up({three: ["app"]})
-        finish(figure.app(two, "down", "app"))
+        finish(start(two, "app", "down", "app"))
         figure.await_instances(web=4, app=2, db=1)
         apps = figure.visit(two)
         promise(apps == {"app.1 on H3", "app.2 on H3"}, "App answers from its new host")
@@ -229,9 +223,9 @@ def on_three_hosts() -> None:
         wait_until(lambda: one.members("failed"), lambda: "H2 to be given up", PATIENCE)
         cli(one, "members")
         figure.await_instances(web=2, app=2, db=1)
-        client = three.check([*CURL, "http://shop/"], timeout=PATIENCE)
-        show(three, ["run", "--", "curl", "http://shop/"])
-        answer = figure.named(client.stdout + client.stderr)
+        client = start(three, "run", "--", *CURL, "http://shop/")
+        client.wait()
+        answer = figure.named(client.output() + client.errors())
         promise(bool(re.match(r"web\.\d on H1, app\.\d on H3", answer)), "the remaining Web answers")
         figure.down()
 
