@@ -74,7 +74,7 @@ def test_parts_start_in_order_meet_on_localhost_and_stop_in_reverse(folder, own_
     assert "is not running" in shop.app("down").stderr
 
 
-def test_needs_waits_for_the_health_check_and_a_timeout_says_why(folder):
+def test_needs_waits_for_the_health_check_and_a_timeout_says_why(folder, own_host):
     shop = folder(
         "health",
         """
@@ -91,7 +91,7 @@ def test_needs_waits_for_the_health_check_and_a_timeout_says_why(folder):
     )
     (shop.path / "ill").touch()
     assert (
-        "web is not ready after 0.2s: waiting, for api to pass"
+        "web is not ready after 0.2s: waiting for api to pass"
         in shop.app("up", "-d", "--timeout", ".2", status=1).stderr
     )
     wait_until(lambda: all("503" in shop.ps()[f"api.{n}"]["detail"] for n in (1, 2)), lambda: f"checks: {shop.ps()}")
@@ -99,6 +99,10 @@ def test_needs_waits_for_the_health_check_and_a_timeout_says_why(folder):
     (shop.path / "ill").unlink()
     shop.wait_state("web", "ready")
     assert sorted(shop.ask("80", "80")) == ["health/api#1", "health/api#2"]
+    assert "health/app-run" in own_host.cli("flows", "--to", "health/api")
+    (shop.path / "ill").touch()
+    shop.wait_state("api.1", "unhealthy")
+    assert "api.1 is unhealthy: HTTP status 503" in shop.app("up", "-d", status=1).stderr
 
 
 def test_ctrl_c_stops_in_reverse_and_output_is_labelled_and_coloured(folder):
@@ -218,6 +222,37 @@ def test_a_second_ctrl_c_kills_and_a_part_that_exits_takes_its_daemons_along(fol
     wait_until(has_ended, lambda: f"{up}", 8)  # before the stop's timeout
     assert "daemon * stopped by SIGKILL" in up.output()
     assert shop.parts_left() == []
+
+
+@pytest.mark.slow
+def test_a_stop_signal_reaches_a_server_behind_a_shell_and_ctrl_c_spares_other_parts(folder):
+    shop = folder("signal", '[db]\nrun = "bash db.sh; true"\nstop-signal = "SIGINT"\n[other]\nrun = "SERVE 80"')
+    shop.write("db.sh", 'trap "echo db stopped >>$EVENTS; exit" INT; trap "" TERM; echo up; read')
+    shop.app("up", "-d", "other")
+    up = shop.start("up", "db")
+    up.wait_output(r"db \| up")
+    up.send_signal(signal.SIGINT)
+    assert up.wait() == 0, up
+    assert shop.events("stopped") == ["db"]
+    assert shop.app("run", "echo", "-n", "still").stdout == "still"
+    assert shop.ps()["other"]["state"] == "ready"
+
+
+@pytest.mark.slow
+def test_status_is_right_when_it_cannot_be_saved(folder, own_host):
+    shop = folder("unsaved", '[db]\nrun = "SERVE 80"')
+    shop.app("up", "-d")
+    [state] = own_host.work.glob(".local/state/appswitch/apps/*/unsaved")
+    state.chmod(0o500)
+    try:
+        assert "warning: some output was not saved" in shop.app("restart").stderr
+        assert [shop.ps()["db"]["pid"]] == shop.parts_left()
+        os.kill(shop.runner(), signal.SIGKILL)
+        shop.wait_state("db", "orphaned")
+        shop.app("down")
+        assert shop.parts_left() == []
+    finally:
+        state.chmod(0o700)
 
 
 def test_up_again_restarts_only_what_changed(folder):

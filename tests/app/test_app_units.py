@@ -183,5 +183,8 @@ def test_exec_waits_for_a_listener_and_for_a_steps_marker(
     db.stdin.flush()
     api.wait_output("waiting for migrate to finish\n")
     assert api.returncode is None
+    argv = [str(appswitch_command(owner)), "app", "run", "true"]
+    assert (inside := switch.start(argv, "run", owner)).wait() == 0
+    assert inside.errors() == ""  # it has started no part, and repeated no step
     execute("migrate", "--marker")
     assert (api.wait(), api.output()) == (0, "connected\n")

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import NoReturn
 
+from appswitch.launch import confine
 from appswitch.switch.paths import RunDir
 
 
@@ -14,3 +16,7 @@ def run_command(run_dir: RunDir, options: Sequence[str], command: Sequence[str])
     path = [os.path.abspath(entry) for entry in sys.path if entry]
     code = f"import sys; sys.path[:] = {path!a}; from appswitch.__main__ import main; sys.exit(main())"
     return [sys.executable, "-I", "-S", "-c", code, "run", f"--run-dir={run_dir}", *options, "--", *command]
+
+
+def become(argv: Sequence[str], env: Mapping[str, str]) -> NoReturn:
+    confine.become(argv[0], argv, {os.fsencode(name): os.fsencode(value) for name, value in env.items()})

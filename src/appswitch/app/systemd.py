@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import re
+import signal
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -73,8 +74,9 @@ def _service(plan: Plan, part: Part, keys: Sequence[str], site: Site) -> list[st
     if part.kind == ONCE:
         kind = ["Type=oneshot", "RemainAfterExit=yes"]
     else:
-        stop = _command_line(["/bin/sh", "-c", _IF_RUNNING, *site.command, "stop", *site.switch])
-        kind = ["Type=exec", f"ExecStop=-{stop}", "SuccessExitStatus=143"]
+        action = "stop" if part.stop_signal == signal.SIGTERM else "drain"  # `stop` would send SIGTERM
+        stop = _command_line(["/bin/sh", "-c", _IF_RUNNING, *site.command, action, *site.switch])
+        kind = ["Type=exec", f"ExecStop=-{stop}", f"SuccessExitStatus={128 + part.stop_signal}"]
     return [
         *_head(plan, part.label, site),
         *(f"{relation}={unit}" for unit in after for relation in ("Wants", "After")),
@@ -82,6 +84,7 @@ def _service(plan: Plan, part: Part, keys: Sequence[str], site: Site) -> list[st
         *_environment(site),
         f"ExecStart={_exec(plan, part, site)}{instance}",
         *kind,
+        f"KillSignal={signal.Signals(part.stop_signal).name}",
         f"SyslogIdentifier={part.label}",
         f"Restart={part.restart}",
         "RestartSec=1",

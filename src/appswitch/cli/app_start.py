@@ -8,8 +8,8 @@ import subprocess
 import time
 from contextlib import closing
 
-from appswitch.app import observation, status
-from appswitch.app.command import run_command
+from appswitch.app import diagnosis, observation, status
+from appswitch.app.command import become, run_command
 from appswitch.app.logs import Line
 from appswitch.app.plan import APP_VARIABLE, url
 from appswitch.app.process_tree import STOP_TIMEOUT
@@ -19,7 +19,6 @@ from appswitch.cli.app_output import Printer
 from appswitch.cli.app_request import INTERRUPTS, REPEAT_DELAY, Handlers, Start, runner_died
 from appswitch.cli.main import complain, tell, warn
 from appswitch.cli.options import UsageError, Values
-from appswitch.launch import confine
 from appswitch.switch.paths import SwitchError
 
 READY_TIMEOUT, MAX_TIMEOUT = 300.0, 86400.0
@@ -68,6 +67,11 @@ def run(values: Values, command: list[str]) -> int:
     argv = run_command(run_dir, plan.options, command)
     env = app_copy.environment() | plan.env | {APP_VARIABLE: plan.name}
     start = Start(run_dir, plan, plan.select([]), distributed=False, for_command=True)
+    if not start.state.has_runner() and any(
+        diagnosis.is_part(program) and not program.managed
+        for program in observation.observe(run_dir, plan.digest).own(plan.digest)
+    ):
+        become(argv, env)  # systemd runs it
     with closing(start.open(lambda _, lines: start.errors.lines(lines))) as session:
         if interrupt := start.wait_until_settled(timeout):
             start.release()
@@ -79,7 +83,7 @@ def run(values: Values, command: list[str]) -> int:
         code = _run_to_end(argv, env) if not session.is_kept else None
         start.release()
     if code is None:
-        confine.become(argv[0], argv, {os.fsencode(name): os.fsencode(value) for name, value in env.items()})
+        become(argv, env)
     return code
 
 

@@ -25,9 +25,10 @@ def down(values: Values, words: list[str]) -> int:
     copy, record = app_copy.find(values)
     record = app_copy.current(copy, record)
     keys = select(values, record, words) if words else None
-    if not app_copy.is_live(copy, record):
+    is_ours = (stored := copy.read()) is None or stored.digest == record.digest
+    if not (is_ours and app_copy.is_live(copy, record)):
         complain(app_copy.not_running(values, record), 0)
-    if (stored := copy.read()) is None or stored.digest == record.digest:
+    if is_ours:
         survivors = _ask_runner(copy, record, keys, timeout)
         if survivors is None:
             survivors = stop_without_runner(copy, keys, timeout, record)

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from appswitch.app import observation, systemd
-from appswitch.app.command import run_command
+from appswitch.app.command import become, run_command
 from appswitch.app.file.document import EXTERNAL, ONCE
 from appswitch.app.observation import Observation
 from appswitch.app.plan import Part, Plan, identity_options
@@ -21,7 +21,6 @@ from appswitch.cli import app_copy
 from appswitch.cli.main import complain, tell
 from appswitch.cli.options import UsageError, Values
 from appswitch.cli.starting import own_command
-from appswitch.launch import confine
 from appswitch.linux import storage
 from appswitch.model.number import whole
 from appswitch.switch import client, paths
@@ -130,7 +129,7 @@ def become_part(values: Values, words: list[str]) -> int:
         opened = [f"--open={part.env['PORT']}"] if part.opens_any else []
         argv = run_command(run_dir, [*part.arguments(), *opened], words[1:] or part.command)
     os.chdir(part.folder)
-    confine.become(argv[0], argv, {os.fsencode(name): os.fsencode(value) for name, value in env.items()})
+    become(argv, env)
 
 
 def _wait_for_system_switch(values: Values) -> None:
