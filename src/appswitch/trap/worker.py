@@ -37,6 +37,7 @@ from appswitch.trap import engine_network
 from appswitch.trap.accepted_sockets import AcceptedSockets
 from appswitch.trap.backlog_waiters import BacklogWaiters
 from appswitch.trap.decisions import Decisions
+from appswitch.trap.end_sweep import EndSweep
 from appswitch.trap.events import Events
 from appswitch.trap.listeners import Listeners
 from appswitch.trap.memory import GivingBack
@@ -116,6 +117,7 @@ class Worker:
         self.programs: dict[int, Program] = {}
         self.hosts: Final = Hosts()
         self.egress_gateways = EgressGateways(self.table)
+        self._end_sweep = EndSweep()
         self.ends: Final = Ends(settings.ends, self._live_ends)
         self.accepted: Final = AcceptedSockets(f"{settings.run_dir}/state", supervisor)
         #: Ends that a version without `accepted` has accepted. Nothing shows when they close, so no sweep takes them.
@@ -275,9 +277,17 @@ class Worker:
         unsure = {number for number in unsure if self.table.program(number) is not None}
         if UNIX in kinds:
             live |= sock_diag.unix_cookies(self.diag)
-        for number in (number for kind, number in owners if kind == TCP):
+        by_program: dict[int, set[int]] = {number: set() for kind, number in owners if kind == TCP}
+        for end in self.ends if by_program else ():
+            if end.kind == TCP:
+                by_program[end.program].add(end.cookie)
+        chosen = self._end_sweep.choose({number: its for number, its in by_program.items() if number in self.programs})
+        for number, its in by_program.items():
+            if number in self.programs and number not in chosen:
+                live |= its
+                continue
             live |= self.accepted.cookies(number)
-            if number in self.programs:
+            if number in chosen:
                 cookies = self.programs[number].tcp_cookies()
                 if cookies is None:
                     unsure.add(number)
