@@ -65,8 +65,11 @@ class DnsQueries:
 
     def resolve(
         self, query: bytes, number: int, asker: Program | None, server: bytes | None, over_tcp: bool, deliver: Deliver
-    ) -> None:
-        """`number`: the asker's, even if it is not attached. `server`: the address that it asked, if that is known."""
+    ) -> bytes | None:
+        """`number`: the asker's, even if it is not attached. `server`: the address that it asked, if that is known.
+
+        Returns the reply that it has delivered, if that depends only on the asker and the table.
+        """
         submit = partial(self._resolvers.submit, number=number, program=asker, over_tcp=over_tcp, server=server)
         try:
             decision = self._decide(query, self._view(asker, self._find), over_tcp=over_tcp)
@@ -81,7 +84,7 @@ class DnsQueries:
             if self._logged.worth_a_line(None, repr(problem), time.monotonic()):
                 log.error("a DNS query could not be answered from the table: %r", problem)
             deliver(dns.error(query, dns.SERVFAIL))
-            return
+            return None
         if isinstance(decision, Drop):
             deliver(None)
         elif not isinstance(decision, Reply):
@@ -91,8 +94,14 @@ class DnsQueries:
         else:
             self._stats.add("dns_answered")
             deliver(decision.message)
-            if self._recording is not None and asker is not None:
-                self._recording.answered(asker, query, decision.message)
+            self.record(asker, query, decision.message)
+            return decision.message
+        return None
+
+    def record(self, asker: Program | None, query: bytes, reply: bytes) -> None:
+        """A reply from the table was delivered."""
+        if self._recording is not None and asker is not None:
+            self._recording.answered(asker, query, reply)
 
     def _watched(self, asker: Program | None, query: bytes, deliver: Answer) -> Answer:
         return deliver if self._recording is None or asker is None else self._recording.watch(asker, query, deliver)

@@ -30,6 +30,7 @@ from appswitch.model.address import pack
 from appswitch.relay import batches, packets, streams
 from appswitch.relay.datagrams import Datagrams
 from appswitch.relay.dns_queries import Deliver, DnsQueries
+from appswitch.relay.dns_replies import MESSAGE, DnsReplies
 from appswitch.relay.pings import Pings
 from appswitch.relay.program import Program
 from appswitch.relay.refusals import Refusals
@@ -116,6 +117,7 @@ class Relay:
         self._pings = None if route is None else Pings(self._loop, route, self._write)
         answer = partial(decide, domain=domain, virtual_range=virtual_range)
         self._queries = DnsQueries(self._loop, directory, table, self._resolvers, stats, answer)
+        self._replies = None if table is None else DnsReplies(table.version)
         self._expiry = Timer(self._loop, self._expire)
         self._ended = False
         self._turns = 0
@@ -191,6 +193,7 @@ class Relay:
             case messages.SetTags(number, tags, request):
                 if number in self._programs and self._datagrams is not None:
                     self._datagrams.retag(self._programs[number], tags)
+                self._forget_replies()
                 codec.send(self._control, messages.Tagged(request))
             case messages.DetachDevice(number) if number in self._programs:
                 self._detach(self._programs[number])
@@ -212,6 +215,7 @@ class Relay:
         if self._pings is not None:
             self._pings.detach(program)
         self._refusals.forget(program.id)
+        self._forget_replies()
         self._drop_device(program)
         for sock in program.sockets:
             self._loop.forget(sock.fileno())
@@ -250,6 +254,8 @@ class Relay:
                     left -= work - 1
                     continue
                 burst.flush()
+            if self._answer_again(program, frame):
+                continue
             alone = False
             packet = _packet(program.kind, frame)
             if packet is not None and not packets.is_group(packet.destination):
@@ -268,7 +274,14 @@ class Relay:
         if packet.port == DNS_PORT and packet.protocol == packets.UDP and not _is_own_server(program, packet):
             server, reply = packets.stored(packet.destination), partial(self._reply, program, packet)
             for query in packet.payloads:
-                self._queries.resolve(query, program.id, program, server, False, reply)
+                answer = self._queries.resolve(query, program.id, program, server, False, reply)
+                if (
+                    answer
+                    and self._replies
+                    and len(packet.payloads) == 1
+                    and (sent := packets.udp_reply(packet, answer))
+                ):
+                    self._replies.put(program.id, packet.raw, sent)
             if packet.payloads:
                 return False
         elif self._datagrams is not None and program.identity is not None:
@@ -344,6 +357,20 @@ class Relay:
             self._queries.resolve(query, program.id, program, server, False, deliver)
 
     # ---- DNS ----
+
+    def _answer_again(self, program: Program, frame: bytes) -> bool:
+        query = frame[device.BEFORE[program.kind] :]
+        if self._replies is None or (reply := self._replies.get(program.id, query)) is None:
+            return False
+        self._stats.add("dns_answered")
+        self._stats.add("dns_reused")
+        self._write(program, reply)
+        self._queries.record(program, query[MESSAGE:], reply[MESSAGE:])
+        return True
+
+    def _forget_replies(self) -> None:
+        if self._replies is not None:
+            self._replies.clear()
 
     def _resolve_stream(self, query: bytes, program: int, server: bytes | None, deliver: Deliver) -> None:
         self._queries.resolve(query, program, self._programs.get(program), server, True, deliver)

@@ -90,6 +90,7 @@ MEANING = {
     "gateway_refused": "gateway clients that no backend or destination accepted",
     "gateway_full": "connections that this gateway reset at its limit",
     "spliced": "background connects whose data the switch carries: the program did not ask for the result",
+    "dns_reused": "DNS queries answered with an earlier reply from the table",
 }
 PLACE = {name: index for index, name in enumerate(MEANING)}
 _SIZE = 4096
