@@ -198,8 +198,9 @@ fuzz-traps: core ## Feed the trap handlers any calls whatever, then the core und
 	@PYTHONPATH=tests $(VENV_PYTHON) tests/hostile/fuzz.py $(FUZZ_SECONDS)
 	@PYTHONPATH=tests:tools $(VENV_PYTHON) -m core.fuzz $(FUZZ_SECONDS)
 
-bench: core ## Measure beside native loopback and a bridge; writes docs/benchmarks.md
-	@tools/debian-packages.sh iperf nginx-light wrk redis-server redis-tools postgresql iproute2 strace gcc libc6-dev >/dev/null
+bench: core ## Measure beside native loopback, a bridge, HAProxy, pasta and slirp4netns; writes docs/benchmarks.md
+	@tools/debian-packages.sh iperf nginx-light wrk redis-server redis-tools postgresql iproute2 strace gcc libc6-dev \
+	  haproxy passt slirp4netns >/dev/null
 	@$(VENV_PYTHON) bench/run.py $(BENCH_ARGS)
 
 bench-cluster: core ## Measure five hosts beside native TCP (as root); writes docs/cluster-benchmarks.md

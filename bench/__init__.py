@@ -2,9 +2,10 @@
 
 Each runs from the root of the sources; `--help` lists the options. A map:
 
-    __main__    `make bench`: one host; a file a case: throughput, transactions, breakdown, web, stores, startup,
-                footprint, table (with rows, work on a switch's table in processes of its own)
+    __main__    `make bench`: one host; a file a case: throughput, transactions, breakdown, web, stores, peers,
+                startup, footprint, table (with rows, work on a switch's table in processes of its own)
     cluster     `make bench-cluster`: five hosts · detection: when they notice that one fails
+    delay       its case over a link with delay, which is link.c
     health      how soon a failing instance is passed over; a service with a slow or hanging one
     udp         `make bench-udp`, with sockperf
     scale       `make sim`: simulated clusters; scale_scenes: what happens in them
@@ -14,7 +15,9 @@ Each runs from the root of the sources; `--help` lists the options. A map:
     lab         what the cases share: settings, compiled helpers, alternating runs
     procs       child processes that never outlive the run, and commands with a time limit
     switch      one AppSwitch instance of the run's own, driven through its command line
-    bridge      two network namespaces joined by veth pairs and a bridge
+    namespace   a network namespace of the run's own · bridge: several, joined by veth pairs and a bridge
+    forwarders  HAProxy, pasta and slirp4netns between a client and a server
+    cpu         idle cores, and the processor time of a process
     machine     the description of the machine and of the tools
     transact.c  client and server of the transactions · peer: the same in Python, where there is no C compiler
     udp.c       clients and servers of datagrams

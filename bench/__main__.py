@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Sequence
 
-from . import breakdown, footprint, page, plot, startup, stores, table, throughput, transactions, web
+from . import breakdown, footprint, page, peers, plot, startup, stores, table, throughput, transactions, web
 from .lab import Lab
 from .procs import Unavailable
 from .record import Run
@@ -17,6 +17,7 @@ CASES: dict[str, Callable[[Lab], None]] = {
     breakdown.CASE: breakdown.run,
     web.CASE: web.run,
     stores.CASE: stores.run,
+    peers.CASE: peers.run,
     startup.CASE: startup.run,
     footprint.CASE: footprint.run,
     table.CASE: table.run,

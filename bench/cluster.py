@@ -11,14 +11,14 @@ import os
 import sys
 import time
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from appswitch.model.address import pack
 from appswitch.table.store import Table
 
-from . import page, stores, web
+from . import delay, page, stores, web
 from .lab import HERE, Lab, need
 from .procs import Unavailable, until
 from .report import cluster as report
@@ -234,6 +234,12 @@ def busy(cluster: Cluster) -> None:
                     pair.add("busy", cell, web.parse(_printed(program)))
 
 
+def delayed_link(cluster: Cluster) -> None:
+    """New connections between two more hosts, which only a link with delay joins."""
+    with closing(Hosts(2, lambda person: Path(command()), networks=0)) as hosts:
+        delay.run(cluster.lab, hosts)
+
+
 def failure(cluster: Cluster, times: int) -> None:
     """A host that is killed as if its power had gone: until its rows are gone from all the others."""
     *_, last = cluster.hosts
@@ -288,6 +294,7 @@ CASES: dict[str, Callable[[Cluster], None]] = {
     "propagation": lambda cluster: propagation(cluster, cluster.lab.settings.listeners),
     "between": between_two,
     "busy": busy,
+    delay.CASE: delayed_link,
     "failure": lambda cluster: failure(cluster, cluster.lab.settings.deaths),
     "idle": lambda cluster: idle(cluster, 3 * cluster.lab.settings.idle_s),  # tables are compared every 30 s
 }

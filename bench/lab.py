@@ -8,10 +8,11 @@ import sys
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import ClassVar, TypeVar
 
+from .cpu import idle_case, with_idle_cores
 from .procs import Procs, Unavailable, until
 from .stats import Results
 from .switch import Switch
@@ -19,6 +20,9 @@ from .switch import Switch
 HERE = Path(__file__).parent
 
 T = TypeVar("T")
+
+REFERENCE_ROUNDS = 3
+"""The rounds of a variant that is slow, and only shown for reference."""
 
 
 @dataclass(frozen=True)
@@ -85,7 +89,15 @@ class Lab:
     @cached_property
     def udp(self) -> list[str]:
         """The command of the UDP peers: udp.c. Raises Unavailable without a compiler."""
-        program = self._compile("udp.c", "udp")
+        return self._compiled("udp")
+
+    @cached_property
+    def link(self) -> list[str]:
+        """The command of the link with delay: link.c. Raises Unavailable without a compiler."""
+        return self._compiled("link")
+
+    def _compiled(self, name: str) -> list[str]:
+        program = self._compile(f"{name}.c", name)
         if program is None:
             raise Unavailable("there is no C compiler here")
         return [str(program)]
@@ -103,26 +115,30 @@ class Lab:
         cells: Sequence[str],
         variants: dict[str, Callable[[str], T]],
         keep: Callable[[str, str, list[T]], None],
+        reference: str = "",
     ) -> None:
         """Measure every cell with every variant in turn, `rounds` times, so that drift hits all alike.
 
         A cell that fails once is not measured (a lucky rest would hide the failure), and a variant is given
         up after its second failed cell. `keep(cell, variant, samples)` is called for the cells that were
-        measured in all rounds.
+        measured in all rounds; the idle cores during each sample are recorded under `idle_case(case)`.
+        The variant named `reference` stops after REFERENCE_ROUNDS.
         """
-        taken: dict[tuple[str, str], list[T]] = {(c, v): [] for c in cells for v in variants}
+        taken: dict[tuple[str, str], list[tuple[T, float]]] = {(c, v): [] for c in cells for v in variants}
         failed: dict[tuple[str, str], str] = {}
         rounds = self.settings.rounds
         for number in range(1, rounds + 1):
             self.say(f"{case}: round {number} of {rounds}")
             for cell in cells:
                 for variant, measure in variants.items():
+                    if variant == reference and number > REFERENCE_ROUNDS:
+                        continue
                     others = [reason for (_, v), reason in failed.items() if v == variant]
                     if (cell, variant) in failed or len(others) >= 2:
                         failed.setdefault((cell, variant), others[0] if others else "")
                         continue
                     try:
-                        taken[cell, variant].append(measure(cell))
+                        taken[cell, variant].append(with_idle_cores(partial(measure, cell)))
                     except Unavailable as error:
                         failed[cell, variant] = f"run {number} of {rounds}: {error}"
                         self.say(f"{case}: {variant}, {cell}: {error}")
@@ -130,7 +146,8 @@ class Lab:
             if (cell, variant) in failed:
                 self.results.put(case, cell, variant, reason=failed[cell, variant])
             else:
-                keep(cell, variant, samples)
+                keep(cell, variant, [sample for sample, _ in samples])
+                self.results.put(idle_case(case), cell, variant, [idle for _, idle in samples])
 
     def skip(self, case: str, cells: Sequence[str], variant: str, reason: str) -> None:
         """Mark a variant of a case as not measured."""

@@ -6,14 +6,20 @@ import os
 import platform
 import shutil
 import subprocess
+import time
 from pathlib import Path
 
+from .cpu import with_idle_cores
 from .switch import command
+
+IDLE = "Idle cores before the run"
+"""Its value is like `1.98 of 2`."""
 
 
 def describe() -> dict[str, str]:
     """What cannot be told is left out or says `not installed`."""
     cpus = sorted(os.sched_getaffinity(0))
+    _, idle = with_idle_cores(lambda: time.sleep(1))
     rows = [
         ("Processor", f"{_cpu_model()}, {len(cpus)} cores usable"),
         ("Hypervisor", _hypervisor()),
@@ -23,12 +29,14 @@ def describe() -> dict[str, str]:
         ("net.core.wmem_max", f"{_read('/proc/sys/net/core/wmem_max')} bytes"),
         ("User", "root" if os.geteuid() == 0 else "ordinary user"),
         ("Load average at the start", " ".join(f"{load:.2f}" for load in os.getloadavg())),
+        (IDLE, f"{idle:.2f} of {len(cpus)}"),
         ("Python", platform.python_version()),
         ("AppSwitch", _said([command(), "version"]).removeprefix("appswitch ")),
         ("Commit", _commit()),
         ("iperf", _said(["iperf", "-v"])),
         ("nginx", _said(["nginx", "-v"]).removeprefix("nginx version: ")),
         ("wrk", _said(["wrk", "-v"]).split(" Copyright")[0].removeprefix("wrk ")),
+        *((name, _package_version(name.lower())) for name in ("HAProxy", "passt", "slirp4netns")),
         ("C compiler", _said(["gcc", "--version"])),
     ]
     return {name: value for name, value in rows if value}
@@ -41,6 +49,12 @@ def _commit() -> str:
         return subprocess.run(git, capture_output=True, text=True, timeout=10).stdout.strip()
     except (OSError, subprocess.TimeoutExpired):
         return ""
+
+
+def _package_version(package: str) -> str:
+    """The version of a Debian package (its pasta reports none itself); "" when that is not known."""
+    version = _said(["dpkg-query", "--show", "--showformat=${Version}", package])
+    return version if version[0].isdigit() else ""
 
 
 def _read(path: str) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import select
 import signal
 import subprocess
 import tempfile
@@ -130,7 +131,7 @@ class Procs:
             out, err = Path(folder, "out"), Path(folder, "err")
             proc = self.spawn(argv, out=out, err=err, env=env, cpu=cpu)
             try:
-                code = proc.wait(seconds)
+                code = _wait(proc, seconds)
             except subprocess.TimeoutExpired:
                 raise Unavailable(f"`{name}` took longer than {seconds:g} s") from None
             finally:
@@ -141,6 +142,16 @@ class Procs:
             if must_print and not text.strip():
                 raise Unavailable(f"`{name}` failed: {brief(err.read_text(errors='replace'))}")
             return text
+
+
+def _wait(proc: subprocess.Popen[bytes], seconds: float) -> int:
+    """Like `proc.wait`, but returns at once: that polls every 50 ms, which would count as idle time."""
+    pidfd = os.pidfd_open(proc.pid)
+    try:
+        select.select([pidfd], [], [], seconds)
+    finally:
+        os.close(pidfd)
+    return proc.wait(0)
 
 
 def _ending(code: int) -> str:

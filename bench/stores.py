@@ -9,6 +9,7 @@ import re
 import shutil
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
@@ -25,12 +26,17 @@ CELLS = REDIS_CELLS + PG_CELLS
 NATIVE, BRIDGE, APPSWITCH = "native loopback", "veth + bridge", Lab.APPSWITCH
 CLIENTS = 16
 PG_CLIENTS = 4
+TRIAL_REQUESTS = 500
+NEW_CONNECTIONS_FACTOR = 1.5
+"""The length of a run of Redis with new connections, in runs of wrk."""
 REDIS_PORT, PG_PORT = 6379, 5432
 PG_USER = "postgres"  # PostgreSQL refuses to be root
 
 Measure = Callable[[str], float]
-#: (lab, cell, host, port) → the client's command.
-Ask = Callable[[Lab, str, str, int], list[str]]
+#: Runs a client where it belongs, and returns its output.
+Execute = Callable[[list[str]], str]
+#: (lab, execute, port) → a client: (cell, host) → requests per second.
+Ask = Callable[[Lab, Execute, int], Callable[[str, str], float]]
 #: (address, port) → the command of a server of its own.
 Serve = Callable[[str, int], list[str]]
 
@@ -53,17 +59,17 @@ def parse_pgbench(text: str) -> float:
 
 def run(lab: Lab) -> None:
     """Measure both stores, native, over a bridge and under AppSwitch."""
-    _compare(lab, REDIS_CELLS, redis(lab), REDIS_PORT, _ask_redis, parse_redis)
+    _compare(lab, REDIS_CELLS, redis(lab), REDIS_PORT, _ask_redis)
     try:
         database = _database(lab)
     except Unavailable as error:
         for name in (NATIVE, BRIDGE, *lab.BOTH_WAYS):
             lab.skip(CASE, PG_CELLS, name, str(error))
         return
-    _compare(lab, PG_CELLS, database, PG_PORT, _ask_postgres, parse_pgbench)
+    _compare(lab, PG_CELLS, database, PG_PORT, _ask_postgres)
 
 
-def _compare(lab: Lab, cells: Sequence[str], server: Serve, port: int, ask: Ask, parse: Callable[[str], float]) -> None:
+def _compare(lab: Lab, cells: Sequence[str], server: Serve, port: int, ask: Ask) -> None:
     kind = cells[0].partition(",")[0].split()[0]
 
     def errors(name: str) -> Path:
@@ -74,14 +80,16 @@ def _compare(lab: Lab, cells: Sequence[str], server: Serve, port: int, ask: Ask,
         process = lab.procs.spawn(server("127.0.0.1", there), err=errors("native"))
         own.callback(lab.procs.stop, process)
         wait_listening(process.pid, there)
-        return lambda cell: parse(lab.procs.run(ask(lab, cell, "127.0.0.1", there)))
+        client = ask(lab, lab.procs.run, there)
+        return lambda cell: client(cell, "127.0.0.1")
 
     def bridged(own: ExitStack) -> Measure:
         bridge = Bridge(lab.procs)
         process = lab.procs.spawn([*bridge.server, *server(SERVER_ADDRESS, port)], err=errors("bridge"))
         own.callback(lab.procs.stop, process)
         wait_listening(process.pid, port)
-        return lambda cell: parse(lab.procs.run([*bridge.client, *ask(lab, cell, SERVER_ADDRESS, port)]))
+        client = ask(lab, lambda argv: lab.procs.run([*bridge.client, *argv]), port)
+        return lambda cell: client(cell, SERVER_ADDRESS)
 
     def appswitch(without: str, own: ExitStack) -> Measure:
         switch = own.enter_context(lab.switch(without=without))
@@ -90,14 +98,15 @@ def _compare(lab: Lab, cells: Sequence[str], server: Serve, port: int, ask: Ask,
         own.callback(lab.procs.stop, process)
         switch.wait_service(name, process)
         hosts = dict.fromkeys(cells, name) | {REDIS_BY_ADDRESS: switch.address(name)}
-        return lambda cell: parse(lab.procs.run(switch.run(*ask(lab, cell, hosts[cell], port)), env=switch.env))
+        client = ask(lab, lambda argv: lab.procs.run(switch.run(*argv), env=switch.env), port)
+        return lambda cell: client(cell, hosts[cell])
 
     with ExitStack() as stack:
         variants: dict[str, Measure] = {}
         both = [(name, partial(appswitch, without)) for name, without in lab.BOTH_WAYS.items()]
         for name, make in ((NATIVE, native), (BRIDGE, bridged), *both):
             lab.offer(variants, CASE, cells, name, make, stack)
-        lab.alternate(CASE, cells, variants, lambda cell, name, taken: lab.results.put(CASE, cell, name, taken))
+        lab.alternate(CASE, cells, variants, partial(lab.results.put, CASE), reference=lab.NO_CORE)
 
 
 def redis(lab: Lab) -> Serve:
@@ -106,12 +115,43 @@ def redis(lab: Lab) -> Serve:
     return lambda address, port: ["redis-server", "--bind", address, "--port", str(port), *quiet]
 
 
-def _ask_redis(lab: Lab, cell: str, host: str, port: int) -> list[str]:
-    # So many that a run takes about as long as wrk's.
-    count = round(lab.settings.requests_s * {REDIS: 20_000, PIPELINED: 200_000}.get(cell, 2_000))
-    more = {REDIS: [], PIPELINED: ["-P", "16"]}.get(cell, ["-k", "0"])
-    command = ["redis-benchmark", "-h", host, "-p", str(port), "-t", "get", "-c", str(CLIENTS), "-n", str(count)]
-    return [*command, "--csv", *more]
+@dataclass
+class RedisClient:
+    """redis-benchmark against one server."""
+
+    lab: Lab
+    execute: Execute
+    port: int
+    _rates: dict[str, float] = field(default_factory=dict)
+
+    def get(self, host: str, count: float, *options: str) -> float:
+        """Requests per second of one run."""
+        target = ["-h", host, "-p", str(self.port)]
+        load = ["-t", "get", "-c", str(CLIENTS), "-n", str(round(count))]
+        return parse_redis(self.execute(["redis-benchmark", *target, *load, "--csv", *options]))
+
+    def new_connections(self, host: str) -> float:
+        """The same with a new connection for each request.
+
+        It takes a count, not a time, and rates differ twentyfold: the previous run sizes the next, a trial the first.
+        """
+        rate = self._rates.get(host) or self.get(host, TRIAL_REQUESTS, "-k", "0")
+        count = max(TRIAL_REQUESTS, rate * NEW_CONNECTIONS_FACTOR * self.lab.settings.requests_s)
+        self._rates[host] = self.get(host, count, "-k", "0")
+        return self._rates[host]
+
+
+def _ask_redis(lab: Lab, execute: Execute, port: int) -> Callable[[str, str], float]:
+    client, seconds = RedisClient(lab, execute, port), lab.settings.requests_s
+
+    def measure(cell: str, host: str) -> float:
+        if cell == REDIS:
+            return client.get(host, 20_000 * seconds)
+        if cell == PIPELINED:
+            return client.get(host, 200_000 * seconds, "-P", "16")
+        return client.new_connections(host)
+
+    return measure
 
 
 def _database(lab: Lab) -> Serve:
@@ -165,8 +205,11 @@ def _postgres_program(name: str) -> str:
     return found
 
 
-def _ask_postgres(lab: Lab, cell: str, host: str, port: int) -> list[str]:
-    seconds = max(1, round(lab.settings.requests_s))
-    command = [_postgres_program("pgbench"), "-h", host, "-p", str(port), "-U", "postgres", "-n", "-S"]
-    new = ["-C"] if cell == PG_NEW else []
-    return [*command, "-c", str(PG_CLIENTS), "-T", str(seconds), *new, "postgres"]
+def _ask_postgres(lab: Lab, execute: Execute, port: int) -> Callable[[str, str], float]:
+    load = ["-c", str(PG_CLIENTS), "-T", str(max(1, round(lab.settings.requests_s)))]
+
+    def measure(cell: str, host: str) -> float:
+        command = [_postgres_program("pgbench"), "-h", host, "-p", str(port), "-U", "postgres", "-n", "-S"]
+        return parse_pgbench(execute([*command, *load, *(["-C"] if cell == PG_NEW else []), "postgres"]))
+
+    return measure

@@ -21,6 +21,8 @@ NATIVE, APPSWITCH = "native loopback", Lab.APPSWITCH
 OVER_TCP = " over TCP"
 SERVICE_PORT = 7000
 CPU = 0
+UNPINNED_FACTOR = 3
+"""Unpinned runs are longer, so that ticks of 10 ms resolve their idle cores; not the slow ones without the core."""
 
 
 @dataclass(frozen=True)
@@ -61,7 +63,7 @@ def run(lab: Lab) -> None:
             lab.offer(variants, CASE, cells, NATIVE, partial(_native, lab, cpu), stack)
             for name, without in lab.BOTH_WAYS.items():
                 lab.offer(variants, CASE, cells, name, partial(_appswitch, lab, cpu, without), stack)
-            lab.alternate(CASE, cells, variants, partial(_keep, lab))
+            lab.alternate(CASE, cells, variants, partial(_keep, lab), reference=lab.NO_CORE)
 
 
 def _keep(lab: Lab, cell: str, variant: str, taken: list[Taken]) -> None:
@@ -73,9 +75,9 @@ def _keep(lab: Lab, cell: str, variant: str, taken: list[Taken]) -> None:
     put(f"{CASE} {CLOSE}", cell, variant, [one.close for one in taken])
 
 
-def counts(lab: Lab) -> list[str]:
+def counts(lab: Lab, factor: int = 1) -> list[str]:
     """How often the client does it: to warm up, and measured."""
-    count = lab.settings.transactions
+    count = factor * lab.settings.transactions
     return [str(count // 10), str(count)]
 
 
@@ -88,6 +90,7 @@ def _server(
 
 
 def _native(lab: Lab, cpu: int | None, own: ExitStack) -> Measure:
+    repeats = counts(lab, UNPINNED_FACTOR if cpu is None else 1)
     ports: dict[str, str] = {}
     for mode in SERVERS:
         ports[mode] = str(free_port())
@@ -95,7 +98,7 @@ def _native(lab: Lab, cpu: int | None, own: ExitStack) -> Measure:
         wait_listening(server.pid, int(ports[mode]))
 
     def measure(cell: str) -> Taken:
-        argv = [*lab.transact, "client", "127.0.0.1", ports[cell.split()[0]], *counts(lab)]
+        argv = [*lab.transact, "client", "127.0.0.1", ports[cell.split()[0]], *repeats]
         return parse(lab.procs.run(argv, cpu=cpu))
 
     return measure
@@ -103,6 +106,7 @@ def _native(lab: Lab, cpu: int | None, own: ExitStack) -> Measure:
 
 def _appswitch(lab: Lab, cpu: int | None, without: str, own: ExitStack) -> Measure:
     switch = own.enter_context(lab.switch(cpu, without))
+    repeats = counts(lab, UNPINNED_FACTOR if cpu is None and not without else 1)
     ports = {mode: SERVICE_PORT + number for number, mode in enumerate(SERVERS)}
     for mode, port in ports.items():
         name = f"bench-{mode}"
@@ -112,7 +116,7 @@ def _appswitch(lab: Lab, cpu: int | None, without: str, own: ExitStack) -> Measu
 
     def measure(cell: str) -> Taken:
         mode, transport = cell.split()[0], "tcp" if OVER_TCP in cell else "auto"
-        argv = switch.run(*lab.transact, "client", f"bench-{mode}", str(ports[mode]), *counts(lab), transport=transport)
+        argv = switch.run(*lab.transact, "client", f"bench-{mode}", str(ports[mode]), *repeats, transport=transport)
         return parse(lab.procs.run(argv, env=switch.env, cpu=cpu))
 
     return measure

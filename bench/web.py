@@ -57,6 +57,14 @@ def parse(text: str) -> float:
     return float(found[1])
 
 
+def parse_count(text: str) -> int:
+    """The number of requests from wrk's report."""
+    found = re.search(r"^\s*([1-9][0-9]*) requests in ", text, re.MULTILINE)
+    if not found:
+        raise Unavailable("wrk got no answer")
+    return int(found[1])
+
+
 def run(lab: Lab) -> None:
     """Measure all ways of asking, native, over a bridge and under AppSwitch."""
     need("nginx", "wrk")
@@ -66,7 +74,7 @@ def run(lab: Lab) -> None:
         lab.offer(variants, CASE, CELLS, BRIDGE, lambda own: _bridge(lab, own), stack)
         for name, without in lab.BOTH_WAYS.items():
             lab.offer(variants, CASE, CELLS, name, partial(_appswitch, lab, without), stack)
-        lab.alternate(CASE, CELLS, variants, lambda cell, name, taken: lab.results.put(CASE, cell, name, taken))
+        lab.alternate(CASE, CELLS, variants, partial(lab.results.put, CASE), reference=lab.NO_CORE)
 
 
 def nginx(lab: Lab, name: str, listen: str, upstream: str = "") -> list[str]:
@@ -81,11 +89,16 @@ def nginx(lab: Lab, name: str, listen: str, upstream: str = "") -> list[str]:
 
 
 def _wrk(lab: Lab, cell: str, server: str, proxy: str) -> list[str]:
-    header = ["-H", "Connection: close"] if cell in (NEW, PROXY_NEW) else []
     host = proxy if cell in (PROXY_NEW, PROXY_KEEP_ALIVE) else server
+    return wrk(lab, host, keep_alive=cell in (KEEP_ALIVE, PROXY_KEEP_ALIVE))
+
+
+def wrk(lab: Lab, host: str, *, keep_alive: bool, connections: int = CONNECTIONS) -> list[str]:
+    """The command of one run of the client."""
+    header = [] if keep_alive else ["-H", "Connection: close"]
     # wrk takes whole seconds only.
     seconds = max(1, round(lab.settings.requests_s))
-    return ["wrk", f"-t{THREADS}", f"-c{CONNECTIONS}", f"-d{seconds}s", *header, f"http://{host}/"]
+    return ["wrk", f"-t{THREADS}", f"-c{connections}", f"-d{seconds}s", *header, f"http://{host}/"]
 
 
 def _errors(lab: Lab, name: str) -> Path:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ..lab import Lab
 from ..record import Run
 from ..stats import Results, quantile, ratio
+from . import delay
 from .tables import beside, figure, gaps, made, reflow, span, spread, table
 
 NATIVE, OWN = "native", Lab.APPSWITCH
@@ -30,11 +31,18 @@ def markdown(run: Run) -> str:
 
 What AppSwitch costs from one host to another, beside native TCP between the same two, and how soon hosts know of each
 other's services. The five hosts are network namespaces of one machine, on one bridge: they share its processors, and
-no wire has a delay. What a real network takes comes on top, with AppSwitch and without.
+the bridge has no delay. What a real network takes comes on top, with AppSwitch and without.
 
 {made(run, "make bench-cluster", "cluster-benchmarks")}
 """
-    sections = {"connect": _between, "busy": _busy, "propagation": _news, "failure": _failure, "idle": _idle}
+    sections = {
+        "connect": _between,
+        "busy": _busy,
+        delay.CASE: delay.section,
+        "propagation": _news,
+        "failure": _failure,
+        "idle": _idle,
+    }
     parts = [section(run.results) for case, section in sections.items() if run.results.has(case)]
     return reflow("\n\n".join([head, *parts, gaps(run.results)])) + "\n"
 

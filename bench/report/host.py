@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from .. import breakdown, footprint, startup, stores, throughput, transactions, web
+from .. import breakdown, footprint, peers, startup, stores, throughput, transactions, web
 from .. import table as large
-from ..lab import Lab
+from ..lab import REFERENCE_ROUNDS, Lab
 from ..record import Run
 from ..stats import Results, ratio
-from .tables import beside, figure, gaps, made, reflow, span, spread, table
+from . import peers as alternatives
+from .tables import IDLE_CORES, beside, figure, gaps, idle_cores, made, reflow, span, spread, table
 
 NATIVE, BRIDGE, OWN = "native loopback", "veth + bridge", "AppSwitch"
 NO_CORE = Lab.NO_CORE
@@ -23,6 +24,7 @@ def markdown(run: Run) -> str:
         transactions.CASE: _connections,
         breakdown.CASE: _breakdown,
         web.CASE: _requests,
+        peers.CASE: alternatives.section,
         startup.CASE: _start,
         footprint.CASE: _footprint,
         large.CASE: _large,
@@ -36,9 +38,15 @@ bridge between them, as containers have it.
 {made(run, "make bench", "benchmarks")}
 
 *One core*: all processes share one processor, the switch's too. *Unpinned*: the scheduler places them.
-*AppSwitch* has its [compiled core](core.md); *without the core* Python answers all calls (in brackets: ÷ native).
+*AppSwitch* has its [compiled core](core.md); *without the core* Python answers all calls
+({min(run.settings.rounds, REFERENCE_ROUNDS)} runs; in brackets: ÷ native).
+*Idle cores* are those during the measurement, native / AppSwitch: load from elsewhere flatters AppSwitch, because it
+takes cores that native programs would use and AppSwitch may leave idle.
 """
-    parts = [section(run) for case, section in sections.items() if run.results.has(case)]
+    measured = {case for case in sections if run.results.has(case)}
+    if run.results.has(stores.CASE):
+        measured.add(web.CASE)  # they share a table
+    parts = [section(run) for case, section in sections.items() if case in measured]
     return reflow("\n\n".join([head, *parts, gaps(run.results)])) + "\n"
 
 
@@ -84,24 +92,29 @@ connection is made, the kernel alone moves its data (calls that AppSwitch saw in
 def _connections(run: Run) -> str:
     results = run.results
     case = transactions.CASE
-    cells = transactions.cells_of(transactions.PINNED) + transactions.cells_of(transactions.UNPINNED)
+    unpinned = transactions.cells_of(transactions.UNPINNED)
+    cells = transactions.cells_of(transactions.PINNED) + unpinned
     rows = [
         [
             cell,
             spread(results.get(case, cell, NATIVE), 0),
             spread(results.get(case, cell, OWN), 0),
             figure(_share(results, case, cell)),
+            idle_cores(results, case, cell, (NATIVE, OWN)) if cell in unpinned else "",
             figure(results.median(f"{case} {transactions.P90}", cell, OWN), 0),
             _without_core(results, case, cell),
         ]
         for cell in cells
     ]
+    lone = ratio(results.median(case, unpinned[0], NATIVE), results.median(case, unpinned[0], OWN))
     both = [(results.median(case, cell, OWN), results.median(case, cell, NATIVE)) for cell in cells]
     more = [own - native for own, native in both if own is not None and native is not None]
     return f"""
 ## What does a new connection cost?
 
-{table(["µs: connect, 1 byte each way, close", NATIVE, OWN, "÷ native", "9 of 10 within", NO_CORE], rows)}
+{table(["µs: connect, 1 byte each way, close", NATIVE, OWN, "÷ native", IDLE_CORES, "9 of 10 within", NO_CORE], rows)}
+
+A lone blocking client reaches {figure(lone, 2)} of the native rate ({unpinned[0]}; from the medians).
 
 Each new connection takes {span(more, 0)} µs more than natively, and nothing after that. Programs that keep their
 connections do not notice; those that make thousands a second do. A *polling* server waits in epoll_wait(), a
@@ -129,15 +142,21 @@ def _requests(run: Run) -> str:
     new = [(web.CASE, web.NEW), (web.CASE, web.PROXY_NEW), (web.CASE, web.PROXY_KEEP_ALIVE)]
     new += [(stores.CASE, stores.REDIS_NEW), (stores.CASE, stores.PG_NEW)]
     rows = [
-        [f"{name}{row[0]}", *row[1:], _without_core(results, case, row[0])]
+        [
+            name + cell,
+            *figures,
+            idle_cores(results, case, cell, (NATIVE, OWN)),
+            bridge,
+            _without_core(results, case, cell),
+        ]
         for case, cells, name in ((web.CASE, web.CELLS, "nginx, "), (stores.CASE, stores.CELLS, ""))
-        for row in _compared(results, case, cells, 0)
+        for cell, *figures, bridge in _compared(results, case, cells, 0)
     ]
     with_kept, with_new = (span([_share(results, *one) for one in some], 2) for some in (kept, new))
     return f"""
 ## How many requests do servers answer?
 
-{table(["requests/s", *VARIANTS, "÷ native", "÷ bridge", NO_CORE], rows)}
+{table(["requests/s", *VARIANTS, "÷ native", IDLE_CORES, "÷ bridge", NO_CORE], rows)}
 
 Over kept connections servers answer {with_kept} times as many requests as natively; with a new connection for each,
 {with_new} times. So let clients, pools and proxies keep theirs: nginx makes a new one to the server behind it for each

@@ -5,10 +5,15 @@ from __future__ import annotations
 import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 
+from ..cpu import idle_case
+from ..machine import IDLE
 from ..record import Run
 from ..stats import NOT_MEASURED, Figure, Results, ratio
 
 WIDTH = 118
+IDLE_CORES = "idle cores"
+BACKGROUND_CORES = 0.1
+"""The load up to which a machine counts as idle."""
 
 
 def figure(value: float | None, digits: int | None = None) -> str:
@@ -30,6 +35,11 @@ def spread(one: Figure, digits: int | None = None) -> str:
 def beside(value: float | None, native: float | None, digits: int | None = None) -> str:
     """A number, and in brackets what it is to the native one."""
     return NOT_MEASURED if value is None else f"{figure(value, digits)} ({figure(ratio(value, native))})"
+
+
+def idle_cores(results: Results, case: str, cell: str, variants: Sequence[str]) -> str:
+    """`0.1 / 0.9`: the idle cores while each variant was measured."""
+    return " / ".join(figure(results.median(idle_case(case), cell, variant), 1) for variant in variants)
 
 
 def span(values: Iterable[float | None], digits: int = 1) -> str:
@@ -71,8 +81,16 @@ def made(run: Run, command: str, name: str) -> str:
 `{command}` measures this{minutes}, and writes this page; it keeps every run in `build/bench/{name}.json`.
 
 Measured on {run.date}, as {run.machine.get("User", "unknown")}: {machine(run.machine)}. What is compared was measured
-in turn, {run.settings.rounds} times; figures are medians{brackets}.
+in turn, {run.settings.rounds} times; figures are medians{brackets}. {_load_before(run.machine)}
 """
+
+
+def _load_before(about: Mapping[str, str]) -> str:
+    if IDLE not in about:
+        return ""
+    idle, cores = map(float, about[IDLE].split(" of "))
+    state = "idle" if round(cores - idle, 2) <= BACKGROUND_CORES else "**not idle**"
+    return f"The machine was {state} before the run ({about[IDLE]} cores idle)."
 
 
 def gaps(results: Results) -> str:

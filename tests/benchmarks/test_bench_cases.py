@@ -12,8 +12,9 @@ import pytest
 sys.path.insert(0, str(Path(__file__).parents[2]))
 
 from bench import __main__ as host
-from bench import breakdown, footprint, stores, throughput, transactions, udp, web
+from bench import breakdown, cpu, footprint, forwarders, peers, stores, throughput, transactions, udp, web
 from bench.lab import Lab, Settings
+from bench.procs import Unavailable
 from bench.record import Run
 
 SHORT = Settings(rounds=2, transfer_s=0.01, transactions=1, starts=1, idle_s=0)
@@ -91,11 +92,13 @@ class Switch:
 
 @pytest.fixture
 def lab(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Lab:
-    for module in (throughput, transactions, web, stores, udp):
+    for module in (throughput, transactions, web, stores, peers, forwarders, udp):
         for name, stand_in in (
             ("need", lambda *programs: None),
             ("wait_listening", lambda pid, port: None),
             ("_is_bound", lambda pid, port: True),
+            ("Namespace", lambda *_, **__: SimpleNamespace(enter=[], pid=1, ip=lambda words: "ok", close=lambda: None)),
+            ("_publish", lambda api, port: None),
             ("Bridge", lambda procs, count=2: SimpleNamespace(server=[], client=[], ends=[[]] * count)),
         ):
             monkeypatch.setattr(module, name, stand_in, raising=False)
@@ -118,6 +121,39 @@ def test_all_of_one_host(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     assert list(lab.results.gaps()) == []
     text = host.write(Run("2000-01-02", {"AppSwitch": "9.8.7"}, SHORT, lab.results))["benchmarks.md"]
     assert "not measured" not in text
+
+
+def test_a_missing_peer_is_not_measured(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    def need(program: str) -> None:
+        if program == "pasta":
+            raise Unavailable("pasta is not installed")
+
+    monkeypatch.setattr(forwarders, "need", need)
+    peers.run(lab)
+    assert list(lab.results.gaps()) == [(peers.CASE, cell, "pasta", "pasta is not installed") for cell in peers.CELLS]
+
+
+def test_runs_of_redis_are_sized_by_the_previous_rate(lab: Lab) -> None:
+    counts, rates = [], iter([4000, 10_000, 9000])
+
+    def execute(argv: list[str]) -> str:
+        counts.append(int(argv[argv.index("-n") + 1]))
+        return f'"GET","{next(rates)}"'
+
+    client = stores.RedisClient(lab, execute, 6379)
+    assert [client.new_connections("db") for _ in range(2)] == [10_000, 9000]
+    assert counts == [500, 6000, 15_000]
+
+
+def test_idle_time_is_that_of_the_usable_cores() -> None:
+    stat = "cpu  9 9 9 700 70 9\ncpu0 1 1 1 100 10 1\ncpu1 1 1 1 200 20 1\ncpu10 1 1 1 400 40 1\nctxt 5\n"
+    assert cpu.parse_idle_ticks(stat, {0, 1}) == 330
+
+
+def test_the_count_of_requests_of_wrk() -> None:
+    assert web.parse_count("  4 connections\n  1207 requests in 1.00s, 1MB read\n") == 1207
+    with pytest.raises(Unavailable):
+        web.parse_count("  0 requests in 1.00s, 0B read\n")
 
 
 def test_all_of_udp(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -122,6 +122,58 @@ def test_a_host_s_page_has_medians_ranges_and_what_appswitch_is_to_the_others() 
     ElementTree.fromstring(plot.svg(run.results))
 
 
+def test_idle_cores_stand_beside_ratios() -> None:
+    lone, redis = "blocking server, unpinned", "redis, the same by address"
+    run = run_of()
+    for case, cell in (("transactions", lone), ("stores", redis)):
+        for variant, value, idle in ((NATIVE, 100, 0.1), (OWN, 250, 0.9)):
+            run.results.put(case, cell, variant, [value])
+            run.results.put(f"{case} idle cores", cell, variant, [idle])
+    text = host.write(run)["benchmarks.md"]
+    assert row(text, lone)[2:4] == row(text, redis)[3:5] == ["2.50", "0.1 / 0.9"]
+    assert "A lone blocking client reaches 0.40 of the native rate" in text
+
+
+@pytest.mark.parametrize(("cores", "words"), [("1.97 of 2", "was idle"), ("1.20 of 2", "was **not idle**")])
+def test_a_page_says_whether_the_machine_was_idle(cores: str, words: str) -> None:
+    run = run_of()
+    run.machine[machine.IDLE] = cores
+    assert f"{words} before the run ({cores} cores idle)" in " ".join(host.write(run)["benchmarks.md"].split())
+
+
+@pytest.mark.parametrize(
+    ("own", "words"),
+    [
+        ([600], "ahead of the fastest alternative measured, two HAProxy, at 1.50 times its rate."),
+        ([200], "behind the fastest alternative measured, two HAProxy, at 0.50 times its rate."),
+        ([390, 440, 450], "at 1.10 times its rate, but their runs overlap."),
+        ([], "*nginx, new connections*: no comparison was possible."),
+    ],
+)
+def test_who_is_ahead_follows_from_the_figures(own: list[float], words: str) -> None:
+    cell = "nginx, new connections"
+    rates = {NATIVE: [1000.0], OWN: own, "two HAProxy": [400.0], "slirp4netns": [100.0]}
+    run = run_of(*(("peers", cell, variant, samples) for variant, samples in rates.items()))
+    run.results.put("peers idle cores", cell, "two HAProxy", [0.3])
+    text = host.write(run)["benchmarks.md"]
+    assert row(text, cell)[2:4] == ["400 (0.40; 0.3)", "not measured"]
+    assert words in " ".join(text.split())
+
+
+@pytest.mark.parametrize(("load", "words"), [(0.3, "not saturated"), (0.9, "rates: blocking, 1 instance, native.")])
+def test_a_saturated_link_is_reported(load: float, words: str) -> None:
+    cell = "blocking, 1 instance"
+    run = run_of(
+        ("delay", cell, "native", [800]),
+        ("delay", cell, OWN, [600]),
+        ("delay worker time", cell, OWN, [250]),
+        ("delay link load", cell, "native", [load]),
+    )
+    text = cluster.PAGE.write(run)["cluster-benchmarks.md"]
+    assert row(text, cell)[2::2] == ["0.75", "250"]
+    assert words in " ".join(text.split())
+
+
 def test_a_cluster_s_page() -> None:
     run = run_of(
         ("connect", "blocking server, one core", "native", [50]),

@@ -1,0 +1,147 @@
+"""New connections between two hosts over a link with delay (link.c), beside native TCP over the same link.
+
+Over a veth pair the answer to a SYN arrives within the call that sends it, so a switch never has to wait for one.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import time
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING
+
+from . import cpu, transactions, web
+from .lab import Lab, need
+from .procs import Unavailable, brief, until
+
+if TYPE_CHECKING:
+    from support.hosts import Host, Hosts
+    from support.program import Program
+
+CASE = "delay"
+WORKER_TIME, LINK_LOAD = f"{CASE} worker time", f"{CASE} link load"
+NATIVE, APPSWITCH = "native", Lab.APPSWITCH
+BLOCKING, NON_BLOCKING = "blocking", "non-blocking"
+PORTS = {BLOCKING: 7000, NON_BLOCKING: 80}
+INSTANCES = (1, 3)
+CELLS = {f"{kind}, {count} instance{'s' * (count > 1)}": (kind, count) for kind in PORTS for count in INSTANCES}
+DEVICE = "delay0"
+ONE_WAY_US = 250
+CONNECTIONS = 4
+"""Of wrk: few, because the link's process also runs the receiving side of TCP, and must not saturate."""
+TIMEOUT_S = 60.0
+
+
+@dataclass(frozen=True)
+class Sample:
+    """One run of a client."""
+
+    rate: float
+    """Connections a second."""
+    worker_us: float
+    """Processor time of the workers of both hosts for each connection."""
+    link_load: float
+    """The share of the time in which the link's process ran or waited for a core."""
+
+
+def run(lab: Lab, hosts: Hosts) -> None:
+    """Measure between two hosts that have neither a network nor a switch yet."""
+    need("nginx", "wrk")
+    client, server = hosts
+    link = _connect(lab, hosts)
+    client.up("--node-interface", DEVICE)
+    server.up("--node-interface", DEVICE, "--join", client.token())
+    hosts.await_members()
+
+    def keep(cell: str, variant: str, samples: list[Sample]) -> None:
+        lab.results.put(CASE, cell, variant, [one.rate for one in samples])
+        lab.results.put(WORKER_TIME, cell, variant, [one.worker_us for one in samples])
+        lab.results.put(LINK_LOAD, cell, variant, [one.link_load for one in samples])
+
+    with ExitStack() as stack:
+        _serve(lab, stack, client, server)
+        variants = {name: partial(_measure, lab, hosts, link.pid, name) for name in (NATIVE, APPSWITCH)}
+        lab.alternate(CASE, list(CELLS), variants, keep)
+
+
+def _connect(lab: Lab, hosts: Hosts) -> subprocess.Popen[bytes]:
+    """Start the link, which ends with the run, and give both hosts an address on it."""
+    log = lab.folder / "link.log"
+    paths = [host.namespace.path for host in hosts]
+    link = lab.procs.spawn([*lab.link, DEVICE, str(ONE_WAY_US), *paths], out=log, err=log)
+    if until(log.read_text, "the start of the link").strip() != "ready":
+        raise Unavailable(f"the link could not be made: {brief(log.read_text())}")
+    for host in hosts:
+        host.addresses.append(f"192.0.2.{host.number}")
+        host.namespace.ip(f"address add {host.address}/24 dev {DEVICE}")
+        host.namespace.ip(f"link set {DEVICE} up")
+        host.namespace.sysctl("net/ipv4/tcp_tw_reuse", 1)
+    return link
+
+
+def _service(kind: str, count: int) -> str:
+    return f"{kind}-{count}"
+
+
+def _native(host: Host, argv: Sequence[str]) -> Program:
+    return host.start(argv, NATIVE, host.mode.switch_owner)
+
+
+def _serve(lab: Lab, stack: ExitStack, client: Host, server: Host) -> None:
+    """One native server of each kind, and a service for each cell."""
+
+    def command(kind: str, label: str) -> list[str]:
+        if kind == BLOCKING:
+            return [*lab.transact, "server", "0.0.0.0", str(PORTS[kind]), "blocking"]
+        return web.nginx(lab, f"delay-{label}", str(PORTS[kind]))
+
+    for kind, port in PORTS.items():
+        stack.callback(_native(server, command(kind, NATIVE)).stop)
+        until(partial(server.namespace.do, "ss", "-Hltn", f"sport = :{port}"), "a native server")
+        for count in INSTANCES:
+            name = _service(kind, count)
+            for number in range(count):
+                stack.callback(server.run(command(kind, f"{name}-{number}"), name=name).stop)
+            for host in (server, client):
+                host.wait_service(name, port, count)
+
+
+def _measure(lab: Lab, hosts: Hosts, link: int, variant: str, cell: str) -> Sample:
+    client, server = hosts
+    kind, count = CELLS[cell]
+    target = server.address if variant == NATIVE else _service(kind, count)
+    start: Callable[[list[str]], Program] = partial(_native, client) if variant == NATIVE else client.run
+    counts = transactions.counts(lab)
+    blocking = [*lab.transact, "client", target, str(PORTS[kind]), *counts]
+    non_blocking = web.wrk(lab, target, keep_alive=False, connections=CONNECTIONS)
+
+    drops, workers = _drops(hosts), _worker_seconds(hosts)
+    began, link_before = time.monotonic(), sum(cpu.process_times(link))
+    program = start(blocking if kind == BLOCKING else non_blocking)
+    if program.wait(TIMEOUT_S):
+        raise Unavailable(f"the client failed: {brief(program.errors())}")
+    link_load = (sum(cpu.process_times(link)) - link_before) / (time.monotonic() - began)
+    spent = sum(seconds - workers.get(pid, 0.0) for pid, seconds in _worker_seconds(hosts).items())
+    if lost := _drops(hosts) - drops:
+        raise Unavailable(f"the link lost {lost} packets")
+
+    if kind == BLOCKING:
+        rate, connections = 1e6 / transactions.parse(program.output()).median, sum(map(int, counts))
+    else:
+        rate, connections = web.parse(program.output()), web.parse_count(program.output())
+    return Sample(rate, 1e6 * spent / connections, link_load)
+
+
+def _worker_seconds(hosts: Hosts) -> dict[int, float]:
+    """Processor time so far by pid: a switch may start more workers during a run."""
+    processes = [process for host in hosts for process in host.ask("status")["processes"]]
+    return {one["pid"]: cpu.process_times(one["pid"]).running for one in processes if one["role"].startswith("worker")}
+
+
+def _drops(hosts: Hosts) -> int:
+    devices = [json.loads(host.namespace.ip(f"-json -statistics link show {DEVICE}"))[0] for host in hosts]
+    return sum(device["stats64"][way]["dropped"] for device in devices for way in ("rx", "tx"))
