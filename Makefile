@@ -33,9 +33,10 @@ help: ## Show this list
 
 # What Python has compiled is kept by who may write here alone; all others who run it would compile it at each start.
 # Who may not write goes on without.
-venv: $(INSTALLED) ## Make .venv with .venv/bin/appswitch, and the compiled core where a C compiler is there
+venv: $(INSTALLED) ## Make .venv with .venv/bin/appswitch, and the compiled parts where a C compiler is there
 	@$(VENV_PYTHON) tools/build_core.py
 	@$(VENV_PYTHON) tools/build_runtime.py
+	@$(VENV_PYTHON) tools/build_launcher.py
 	@$(VENV_PYTHON) -m compileall -q src >/dev/null || true
 
 # PYTHON, a path or a command, chooses another interpreter than the one that .venv was made with.
@@ -53,6 +54,7 @@ dev: venv $(INSTALLED)-dev ## Add the tools for tests and static checks to .venv
 
 $(INSTALLED)-dev: $(INSTALLED) | venv
 	@tools/venv.sh $(VENV) dev
+	@$(VENV_PYTHON) tools/build_launcher.py
 	@touch $@
 
 # What needs the compiled core installs a compiler for it, where it may.
@@ -60,6 +62,7 @@ core: dev
 	@tools/debian-packages.sh gcc libc6-dev python3-dev >/dev/null
 	@$(VENV_PYTHON) tools/build_core.py
 	@$(VENV_PYTHON) tools/build_runtime.py
+	@$(VENV_PYTHON) tools/build_launcher.py
 
 lock: venv ## Renew requirements-dev.txt: the newest versions that pyproject.toml allows
 	@$(VENV_PYTHON) tools/lock.py
@@ -92,7 +95,7 @@ test-slow: core ## All other tests; installs Docker, Chromium and servers (2.5 G
 	@$(call pytest,--for-tests,-m slow)
 
 test-no-core: core ## The tests of trapped calls, with Python alone and one worker
-	@export APPSWITCH_WITHOUT=core APPSWITCH_WORKERS=1 && \
+	@export APPSWITCH_WITHOUT=core,launcher APPSWITCH_WORKERS=1 && \
 	  $(call pytest,--for-tests,--one-mode tests/trap tests/hostile tests/security)
 
 test-all: test test-slow test-no-core ## Every test
@@ -184,7 +187,7 @@ compat: dev ## Some forty programs, natively and by every transport; writes docs
 lint: dev ## Style, types and import layers
 	$(VENV)/bin/ruff check .
 	$(VENV)/bin/ruff format --check --quiet .
-	$(VENV)/bin/clang-format --dry-run --Werror native/*.[ch] native/container/*.c
+	$(VENV)/bin/clang-format --dry-run --Werror native/*.[ch] native/*/*.[ch]
 	$(VENV)/bin/mypy
 	$(VENV)/bin/lint-imports
 

@@ -1,4 +1,4 @@
-"""What `appswitch run` adds to the start of a program: `appswitch run -- true` against `true`."""
+"""What `appswitch run` adds to the start of a program: `appswitch run -- true`, by the launcher and by Python."""
 
 from __future__ import annotations
 
@@ -14,33 +14,36 @@ from .procs import Unavailable, brief
 CASE = "startup"
 CELL = "true"
 NATIVE, APPSWITCH = "native", Lab.APPSWITCH
+PYTHON = "AppSwitch without the launcher"
 
 Measure = Callable[[], float]
 
 
 def run(lab: Lab) -> None:
-    """Start both in turn, a switch being up: wall-clock milliseconds from before the fork to the exit."""
+    """Start each in turn, a switch being up: wall-clock milliseconds from before the fork to the exit."""
     with ExitStack() as stack:
         env = dict(os.environ)
         variants: dict[str, list[str]] = {NATIVE: ["true"]}
-        samples: dict[str, list[float]] = {NATIVE: [], APPSWITCH: []}
+        samples: dict[str, list[float]] = {NATIVE: [], APPSWITCH: [], PYTHON: []}
         try:
             switch = stack.enter_context(lab.switch())
             env |= switch.env
             variants[APPSWITCH] = [*switch.run("true")]
+            variants[PYTHON] = variants[APPSWITCH]
         except Unavailable as error:
             lab.skip(CASE, [CELL], APPSWITCH, str(error))
         lab.say(f"{CASE}: {lab.settings.starts} starts")
-        for argv in variants.values():
+        environments = {NATIVE: env, APPSWITCH: env, PYTHON: env | {"APPSWITCH_WITHOUT": "launcher"}}
+        for name, argv in variants.items():
             try:
-                _timed(argv, env)  # warms the file cache
+                _timed(argv, environments[name])  # warms the file cache
             except Unavailable as error:
                 lab.skip(CASE, [CELL], APPSWITCH, str(error))
-                variants.pop(APPSWITCH, None)
+                variants = {NATIVE: variants[NATIVE]}
                 break
         for _ in range(lab.settings.starts):
             for name, argv in variants.items():
-                samples[name].append(_timed(argv, env))
+                samples[name].append(_timed(argv, environments[name]))
         for name in variants:
             lab.results.put(CASE, CELL, name, samples[name])
 

@@ -8,7 +8,7 @@ Version: $version
 Release: $release
 Summary: Names, addresses and policy for unmodified programs
 License: Apache-2.0 AND MIT AND LGPL-2.1-or-later
-# The container runtime is statically linked.
+# The container runtime and the launcher are statically linked.
 Provides: bundled(glibc) = $static_libc
 AutoReqProv: no
 Requires: python3 >= $python, glibc >= $libc, $libraries

@@ -17,7 +17,8 @@ def build(package_root: Path = _ROOT / "src") -> None:
     folder = package_root / "appswitch/container/bin"
     for source in (_ROOT / "native/container").glob("*.c"):
         target = folder / f"appswitch-{source.stem}"
-        if target.exists() and target.stat().st_mtime >= source.stat().st_mtime:
+        changed = max(path.stat().st_mtime for path in (source, *source.parent.glob("*.h")))
+        if target.exists() and target.stat().st_mtime >= changed:
             continue
         try:
             folder.mkdir(parents=True, exist_ok=True)

@@ -150,12 +150,14 @@ clients call their server by name, elsewhere by address. redis-benchmark looks a
 def _start(run: Run) -> str:
     results = run.results
     native, own = (results.get(startup.CASE, startup.CELL, name) for name in (startup.NATIVE, startup.APPSWITCH))
+    python = results.get(startup.CASE, startup.CELL, startup.PYTHON)
     more = own.median - native.median if own.median is not None and native.median is not None else None
     return f"""
 ## What do a program's start and an idle switch cost?
 
-`appswitch run -- true` takes {spread(own, 0)} ms, `true` alone {spread(native, 1)} ms: a program starts
-{figure(more, 0)} ms later ({len(own.samples)} starts of each).
+`appswitch run -- true` takes {spread(own, 1)} ms, `true` alone {spread(native, 1)} ms: a program starts
+{figure(more, 0)} ms later ({len(own.samples)} starts of each). Without the
+[compiled launcher](core.md#the-launcher) it takes {spread(python, 0)} ms.
 """
 
 

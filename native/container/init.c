@@ -5,11 +5,9 @@
  * FD is a socket to the switch; container/init.py is the other side. The next two descriptors are ours, too.
  */
 #define _GNU_SOURCE
+#include "confine.h"
 #include <errno.h>
 #include <linux/capability.h>
-#include <linux/filter.h>
-#include <linux/seccomp.h>
-#include <sched.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -18,8 +16,6 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-enum { FAILED = 125, NOT_EXECUTABLE = 126, NOT_FOUND = 127 };
-enum { LANDLOCK_CREATE_RULESET = 444, LANDLOCK_RESTRICT_SELF = 446, LANDLOCK_CONNECT_TCP = 1 << 1 };
 static const char HIDDEN[] = "APPSWITCH_HIDDEN_";
 
 static struct {
@@ -38,33 +34,17 @@ static _Noreturn void fail(const char *what)
     _exit(FAILED);
 }
 
-/* A call that the container's seccomp profile allows because of its last argument. */
-static long marked(long number, long first, long second, long third)
-{
-    return syscall(number, first, second, third, 0L, 0L, order.mark);
-}
-
-static void deny_tcp_connect(void)
-{
-    uint64_t handled[2] = {0, LANDLOCK_CONNECT_TCP};
-    long ruleset = marked(LANDLOCK_CREATE_RULESET, (long)handled, sizeof handled, 0);
-    if (ruleset < 0 || marked(LANDLOCK_RESTRICT_SELF, ruleset, 0, 0))
-        fail("apply Landlock's rule");
-    close((int)ruleset);
-}
-
 /* Returns the filter's listener. */
 static int confine(void)
 {
-    if (marked(SYS_unshare, CLONE_NEWNET, 0, 0))
+    if (unshare_network(0, order.mark))
         fail("make a network namespace");
-    if (order.landlock)
-        deny_tcp_connect();
-    struct sock_fprog program = {(unsigned short)order.length, order.filter};
-    long listener = marked(SYS_seccomp, SECCOMP_SET_MODE_FILTER, SECCOMP_FILTER_FLAG_NEW_LISTENER, (long)&program);
+    if (order.landlock && deny_tcp_connect(order.mark))
+        fail("apply Landlock's rule");
+    int listener = install_filter(order.filter, order.length, order.mark);
     if (listener < 0)
         fail("install the seccomp filter");
-    return (int)listener;
+    return listener;
 }
 
 static void give_back(void)

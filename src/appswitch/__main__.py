@@ -13,6 +13,12 @@ def main() -> int:
 
     if sys.argv[1:2] == ["run"]:
         gc.disable()  # this process soon becomes the program: collecting would only delay that
+    elif sys.argv[0].rpartition("/")[2] == "appswitch":
+        try:  # the compiled launcher has executed Python, and `ps` would show that name
+            with open("/proc/self/comm", "wb") as name:
+                name.write(b"appswitch")
+        except OSError:
+            pass
 
     from appswitch.cli.main import main
 

@@ -14,10 +14,11 @@ from pathlib import Path
 from packaging.requirements import Requirement
 
 import appswitch
+from appswitch.launch import launcher
 
 from .modes import MYSELF, ORDINARY, Person
 
-_LAUNCHER = """#!{python}
+_SCRIPT = """#!{python}
 import sys
 from appswitch.cli.main import main
 sys.exit(main())
@@ -102,9 +103,11 @@ def _copy_environment(target: Path) -> None:
             path.chmod(0o755 if path.is_dir() or path.stat().st_mode & 0o100 else 0o644)
     # As `make venv` does; the ordinary user cannot write what Python compiles.
     subprocess.run([target / "bin" / "python", "-m", "compileall", "-q", site_packages], check=True)
-    launcher = target / "bin" / "appswitch"
-    launcher.write_text(_LAUNCHER.format(python=target / "bin" / "python"))
-    launcher.chmod(0o755)
+    script, interpreter = target / "bin" / "appswitch", str(target / "bin" / "python")
+    if compiled := launcher.of_script(installed_command()):
+        interpreter = f"{shutil.copy(compiled, target / 'bin')} {interpreter}"
+    script.write_text(_SCRIPT.format(python=interpreter))
+    script.chmod(0o755)
 
 
 def _copy_distribution(name: str, site_packages: Path) -> None:

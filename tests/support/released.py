@@ -20,7 +20,7 @@ _LAUNCHER = """#!{python} -P
 import sys
 sys.path.insert(0, {source!r})
 from appswitch.linux import features
-features._UNTOLD |= {{"core"}}  # so that it passes APPSWITCH_WITHOUT=core on to the version after it
+features._UNTOLD |= {{"core", "launcher"}}  # so that it passes APPSWITCH_WITHOUT on to the version after it
 from appswitch.cli.main import main
 sys.exit(main())
 """

@@ -12,6 +12,7 @@ from pathlib import Path
 from string import Template
 
 from appswitch import __version__
+from appswitch.launch import launcher
 
 from .python import run, write
 
@@ -21,7 +22,8 @@ _LIBRARIES = dict(re.findall(r"([\w-]+)>=([\w.]+)", " ".join(_PROJECT["dependenc
 #: The rpm brings these along, for not every distribution has them.
 _BUNDLED = ("xstatic-dagre",)
 _COMPILED = ("trap/_core.abi3.so", "container/bin/appswitch-runc", "container/bin/appswitch-init")
-_COMMAND = """#!/usr/bin/python3 -sP
+_LAUNCHER = f"usr/libexec/appswitch/{launcher.NAME}"
+_COMMAND = """#!/{launcher} /usr/bin/python3 -sP
 import sys
 {path}
 from appswitch.__main__ import main
@@ -38,7 +40,7 @@ _CHANGELOG = """appswitch ({version}) unstable; urgency=medium
 
 def deb(wheel: Path, root: Path, release: str, out: Path) -> None:
     site = root / "usr/lib/python3/dist-packages"
-    _lay_out(wheel, root, site, _COMMAND.format(path=""))
+    _lay_out(wheel, root, site, _COMMAND.format(launcher=_LAUNCHER, path=""))
     (root / "usr/share/zsh/site-functions").rename(root / "usr/share/zsh/vendor-completions")
     write(root / "usr/share/lintian/overrides/appswitch", Path("packaging/lintian-overrides").read_text())
     changelog = _CHANGELOG.format(version=f"{__version__}-{release}", date=formatdate(localtime=True))
@@ -69,7 +71,9 @@ def rpm(wheel: Path, top: Path, release: str, out: Path) -> None:
     """Its folder is its own, for the system's has the version of Python in its name."""
     root = top / "root"
     site = root / "usr/lib/appswitch"
-    _lay_out(wheel, root, site, _COMMAND.format(path=f'sys.path.insert(0, "/{site.relative_to(root)}")'))
+    _lay_out(
+        wheel, root, site, _COMMAND.format(launcher=_LAUNCHER, path=f'sys.path.insert(0, "/{site.relative_to(root)}")')
+    )
     _unpack(site, "--constraint=requirements-dev.txt", *_BUNDLED)
     _set_modes(root)
     needed = [f"python3dist({name}) >= {oldest}" for name, oldest in _LIBRARIES.items() if name not in _BUNDLED]
@@ -104,6 +108,7 @@ def _lay_out(wheel: Path, root: Path, site: Path, command: str) -> None:
         shutil.copy(page, documents)
     write(root / "usr/bin/appswitch", command, 0o755)
     write(root / "usr/libexec/appswitch/hook", Path("packaging/hook.sh").read_text(), 0o755)
+    run(sys.executable, "tools/build_launcher.py", root / _LAUNCHER)
     write(root / "etc/appswitch/appswitch.toml", Path("packaging/appswitch.toml").read_text())
 
 

@@ -6,6 +6,7 @@ import os
 import sys
 from collections.abc import Sequence
 
+from appswitch.launch import launcher
 from appswitch.switch.paths import RunDir
 
 
@@ -13,4 +14,6 @@ def run_command(run_dir: RunDir, options: Sequence[str], command: Sequence[str])
     """`appswitch run` of this installation. It gets the part's environment, but ignores PYTHONPATH and its like."""
     path = [os.path.abspath(entry) for entry in sys.path if entry]
     code = f"import sys; sys.path[:] = {path!a}; from appswitch.__main__ import main; sys.exit(main())"
-    return [sys.executable, "-I", "-S", "-c", code, "run", f"--run-dir={run_dir}", *options, "--", *command]
+    compiled = launcher.installed() if " " not in sys.executable else None
+    python = [str(compiled), f"{sys.executable} -IS"] if compiled else [sys.executable, "-IS"]
+    return [*python, f"-c{code}", "run", f"--run-dir={run_dir}", *options, "--", *command]

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from appswitch.cli import options, which_switch
 from appswitch.cli.options import VARIABLES, Command, UsageError
 from appswitch.linux import arch, features
+from appswitch.model import diagnostics
 from appswitch.switch import paths
 from appswitch.switch.paths import SwitchError
 
@@ -72,8 +73,6 @@ OTHER_VARIABLES = frozenset(
         *(VARIABLES + name for name in ("CONFIG", "APP", "PART", "INSTANCE")),
     }
 )
-#: Characters that are shown of a word of an error message.
-_WORD = 300
 
 
 def _help(command: Command | None = None) -> int:
@@ -191,7 +190,7 @@ def show(text: str) -> int:
 def complain(sentence: str, code: int) -> int:
     """Say what is wrong on standard error; returns `code`."""
     try:
-        os.write(2, f"appswitch: {one_line(sentence)}\n".encode(errors="backslashreplace"))
+        os.write(2, diagnostics.line(sentence))
     except OSError:
         pass
     return code
@@ -199,13 +198,7 @@ def complain(sentence: str, code: int) -> int:
 
 def warn(sentence: str) -> None:
     """Say on standard error what is not as it should be, though what was asked is done."""
-    complain(f"warning: {sentence}", 0)
-
-
-def one_line(sentence: str) -> str:
-    """The sentence as a line that can be read and commands no terminal, whatever words of the user's are in it."""
-    words = (word if len(word) <= _WORD else word[:_WORD] + "…" for word in sentence.split(" "))
-    return "".join(char if char.isprintable() else repr(char)[1:-1] for char in " ".join(words))
+    complain(diagnostics.warning(sentence), 0)
 
 
 if __name__ == "__main__":

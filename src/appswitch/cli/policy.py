@@ -7,13 +7,14 @@ from base64 import b64encode
 from typing import Any
 
 from appswitch.cli.ask import ask, switch
-from appswitch.cli.main import complain, one_line, show, tell, warn
+from appswitch.cli.main import complain, show, tell, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, suggestion
 from appswitch.cli.output import local_time, report
 from appswitch.cli.policy_report import PAIRS_MOST, Inventory, Row, pair
 from appswitch.cli.policy_rollout import wait_for_members, why_missing
 from appswitch.cli.settings_file import decoded
 from appswitch.model.access import Policy
+from appswitch.model.diagnostics import one_line
 from appswitch.model.documents import indented
 from appswitch.model.policy_document import review
 from appswitch.model.policy_document.reader import (

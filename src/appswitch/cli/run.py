@@ -6,13 +6,14 @@ import errno
 import os
 import sys
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from appswitch.cli.main import complain, leave_out_features, warn
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.launch import confine
-from appswitch.launch.namespace_setup import Plan
-from appswitch.model.program_spec import FIELDS, Field, ProgramSpec, Repeated
+from appswitch.launch.namespace_setup import Plan, source4
+from appswitch.model import run_arguments
+from appswitch.model.program_spec import ProgramSpec
 from appswitch.switch import capabilities, client, wire
 from appswitch.switch.client import Connection
 from appswitch.switch.paths import SwitchError
@@ -25,8 +26,6 @@ _OURS, _NOT_EXECUTABLE, _NOT_FOUND = 125, 126, 127
 #: Seconds that a switch may take to start.
 _START = 120.0
 _TRIES = 3
-#: What of a command line is sent along, for `appswitch ps`.
-_SHOWN = 4096
 
 
 def main(values: Values) -> int:
@@ -40,8 +39,8 @@ def main(values: Values) -> int:
     try:
         path = confine.find_program(argv[0], os.environ)
         confine.check_nested()
-        spec = _spec(values)
-        request = {"op": "register", **spec.request(), "argv": _shown(argv)} | ({"user": user.uid} if user else {})
+        spec = run_arguments.spec_of(values)
+        request = run_arguments.request(spec, argv) | ({"user": user.uid} if user else {})
         runner = _runner(spec)
         switch, ours = _register(values.one("--run-dir"), request, user)
         for sentence in ours.get("warnings", ()):
@@ -93,20 +92,10 @@ def _become(who: User, environment: Mapping[bytes, bytes]) -> dict[bytes, bytes]
     return user.environment(who, environment)
 
 
-def _option(field: Field[Any]) -> Option:
-    many, optional = isinstance(field, Repeated), field is ProgramSpec.hostname
-    return Option(field.flag, field.metavar, field.help, field.choices, many, optional=optional)
-
-
-def _spec(values: Values) -> ProgramSpec:
-    given = {field: (values.all if isinstance(field, Repeated) else values.one)(field.flag) for field in FIELDS}
-    return ProgramSpec({**given, ProgramSpec.hostname: _hostname(values)})
-
-
 def _runner(spec: ProgramSpec) -> Runner | None:
     """For --health cmd:COMMAND."""
-    kind, _, command = (spec.health or "").strip().partition(":")
-    if kind.lower() != "cmd":
+    command = run_arguments.health_command(spec)
+    if command is None:
         return None
     from appswitch.launch.check_runner import Runner  # here, for few programs have one
 
@@ -137,17 +126,6 @@ def _check_master(switch: Connection, user: User | None) -> None:
         )
 
 
-def _hostname(values: Values) -> str | None:
-    """The program's own, if it is to have one. UsageError when it is not said which."""
-    given = values.one("--hostname")
-    if given != "":
-        return given
-    name = values.one("--name")
-    if name is None:
-        raise UsageError("--hostname defaults to the program's name: give --name, or --hostname=NAME")
-    return name
-
-
 def _enter(
     switch: Connection, ours: wire.Message, hostname: str | None, trace_to: str | None, runner: list[int]
 ) -> None:
@@ -158,23 +136,13 @@ def _enter(
         nameserver=ours["nameserver"],
         resolv_conf=ours["resolv_conf"],
         aside=os.path.join(os.path.dirname(ours["resolv_conf"]), "stats"),  # the counters of the switch's processes
-        source4=_source4(ours["addresses"][0]),
+        source4=source4(ours["addresses"][0]),
         hostname=hostname or "",
     )
     trace = _trace(trace_to, switch.uid)
     handover = confine.confine(plan)
     counts = handover.counts | {"trace": len(trace), "runner": len(runner)}
     switch.request({"op": "attach", "device": handover.device, "fds": counts}, handover.fds + trace + runner)
-
-
-def _source4(address: str) -> str:
-    """Of an IPv6 address, the IPv4 one that IPv4 peers see in its place."""
-    if ":" not in address:
-        return ""
-    from appswitch.model.address import pack, unpack  # here, for most programs have an IPv4 address
-    from appswitch.model.identity import link_local
-
-    return unpack(link_local(pack(address)))
 
 
 def _trace(wanted: str | None, uid: int) -> list[int]:
@@ -196,16 +164,6 @@ def _trace(wanted: str | None, uid: int) -> list[int]:
         raise SwitchError(
             f"the trace cannot be written to {where} ({error.strerror}): name a file with --trace=FILE"
         ) from None
-
-
-def _shown(argv: list[str]) -> list[str]:
-    room, shown = _SHOWN, []
-    for word in argv:
-        shown.append(word[:room])
-        room -= len(word) + 1
-        if room <= 0:
-            break
-    return shown
 
 
 def _check_readable(path: str, switch: Connection) -> None:
@@ -269,7 +227,7 @@ COMMAND = Command(
     "[OPTIONS] [--] CMD [ARG]...",
     "Run a program with its own name, virtual IP and tags. This process becomes the program.",
     (
-        *map(_option, FIELDS),
+        *run_arguments.OPTIONS,
         Option("--trace", "FILE", "show its trapped calls on standard error, or write them to a file", optional=True),
         Option("--user", "USER[:GROUP]", "as root: run it as this user, by name or number"),
         RUN_DIR,

@@ -29,6 +29,7 @@ def main(values: Values) -> int:
     rows: list[tuple[str, object]] = [
         ("version", capabilities.release(found)),
         *([("core", core.in_words(found["core"]["reason"]))] if "core" in found else []),
+        *([("launcher", f"has started {found['launched']} programs")] if "launched" in found else []),
         ("run dir", found["run_dir"]),
         (
             "log",
@@ -102,6 +103,7 @@ COMMAND = Command(
     """
 JSON: {version, run_dir, log (null: standard error), uptime_s, programs, services, traps, denied, strangers, workers,
 restarts, processes: [{role, pid}], counters: {name: number}, core: {compiled, reason (why not, or null)},
+launched (programs that the compiled launcher has started since the supervisor began),
 cluster: {label, name, address, key: {name, worn (from 0 to 1)}, serf: {port, encrypted} or null} or null,
 missing: [{feature (of the kernel), since (when there is such), without (what follows)}],
 unserved (they have outlived their switch and must be restarted): [{pid, uid, name, command}],

@@ -19,8 +19,8 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from appswitch.cli.main import one_line
 from appswitch.cli.top_table import COLUMNS, Row, in_order, is_troubled, rate, state
+from appswitch.model.diagnostics import one_line
 from appswitch.switch.paths import SwitchError
 
 _EVERY = 1.0

@@ -8,22 +8,25 @@ import os
 from appswitch import __version__
 from appswitch.cli.main import leave_out_features, show
 from appswitch.cli.options import OUTPUT, Command, Values
+from appswitch.launch import launcher
 from appswitch.trap import core
 
 
 def main(values: Values) -> int:
     leave_out_features()
+    reason = launcher.why_not()
     if values.one("--output") == "json":
-        return show(json.dumps({"version": __version__, "core": core.document()}))
-    for_people = f"\ncore: {core.in_words(core.why_not())}" if os.isatty(1) else ""  # scripts rely on one line
-    return show(f"appswitch {__version__}{for_people}")
+        used = {"compiled": reason is None, "reason": reason}
+        return show(json.dumps({"version": __version__, "core": core.document(), "launcher": used}))
+    for_people = f"\ncore: {core.in_words(core.why_not())}\nlauncher: {core.in_words(reason)}"
+    return show(f"appswitch {__version__}{for_people if os.isatty(1) else ''}")  # scripts rely on one line
 
 
 COMMAND = Command(
     "version",
     "[OPTIONS]",
-    "Print the version. On a terminal, and in JSON, also whether it has the compiled core.",
+    "Print the version. On a terminal, and in JSON, also whether it has the compiled core and launcher.",
     (OUTPUT,),
     main,
-    "\nJSON: {version, core: {compiled, reason (why not, or null)}}",
+    "\nJSON: {version, core: {compiled, reason (why not, or null)}, launcher: {compiled, reason}}",
 )

@@ -142,13 +142,16 @@ def find_program(name: str, environ: Mapping[str, str]) -> str:
 
 
 def inherited_environment() -> dict[bytes, bytes]:
-    """The environment as our caller gave it: Python may have added LC_CTYPE for itself (PEP 538)."""
+    """The environment as our caller gave it: Python may have set LC_CTYPE for itself (PEP 538)."""
     environment = dict(os.environb)
     if environment.get(b"LC_CTYPE") == b"C.UTF-8":
         try:
             with open("/proc/self/environ", "rb") as file:
-                if b"\0LC_CTYPE=" not in b"\0" + file.read():
-                    del environment[b"LC_CTYPE"]
+                _, given, rest = (b"\0" + file.read()).partition(b"\0LC_CTYPE=")
+            if given:
+                environment[b"LC_CTYPE"] = rest.partition(b"\0")[0]
+            else:
+                del environment[b"LC_CTYPE"]
         except OSError:
             pass
     return environment

@@ -12,7 +12,7 @@ from appswitch.linux import netlink
 Prefixed = tuple[str, int]
 
 
-def update(route: netlink.Route, index: int, before: Collection[Prefixed], now: Collection[Prefixed]) -> None:
+def update(route: netlink.Requests, index: int, before: Collection[Prefixed], now: Collection[Prefixed]) -> None:
     """Change them on the device with this index. Raises OSError."""
     for address, prefix in before:
         if (address, prefix) not in now:
@@ -26,12 +26,12 @@ def update(route: netlink.Route, index: int, before: Collection[Prefixed], now: 
         _ask(route, netlink.default_route_message(index, socket.AF_INET))
 
 
-def set_gateway(route: netlink.Route, index: int, gateway: str) -> None:
+def set_gateway(route: netlink.Requests, index: int, gateway: str) -> None:
     """Show the engine's gateway: scripts find the host by it, and the kernel picks the default source address by it."""
     route.ask(netlink.gateway_message(index, gateway))
 
 
-def _ask(route: netlink.Route, message: netlink.Message) -> None:
+def _ask(route: netlink.Requests, message: netlink.Message) -> None:
     try:
         route.ask(message)
     except OSError as error:

@@ -31,7 +31,8 @@ def hosts(text: bytes, hostname: str, address: str) -> bytes:
         words = text[start:end].partition(b"#")[0].split()
         if name in (word.lower() for word in words[1:]):
             mine = [word for word in words[1:] if _is_same(word.lower(), name)]
-            rest = [word for word in words if word not in mine]
+            moved = set(mine)
+            rest = [word for word in words if word not in moved]
             parts += [text[done:start], b"\t".join(rest) + b"\n" if len(rest) > 1 else b""]
             own += mine
             done = end

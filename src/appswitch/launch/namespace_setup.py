@@ -2,7 +2,7 @@
 
 A network namespace with loopback, the virtual addresses and one point-to-point device whose other end is the
 relay's; and a mount namespace in which the host's resolv.conf is covered, and the host's own name leads to
-the program. The host stays as it is.
+the program. The host stays as it is. native/launcher/namespaces.c makes the same.
 """
 
 import errno
@@ -26,6 +26,7 @@ MAPPED_LOOPBACK = "::ffff:127.0.0.2"
 """Where clients of IPv4 are accepted for servers that listen on IPv6."""
 
 _BACKLOG = 128
+_LOOPBACK_INDEX = 1
 _DNS_PORT = 53
 _DNS_ADDRESSES = ("127.0.0.1", "127.0.0.53", "::1")
 _DOCKER_DNS = "127.0.0.11"
@@ -134,9 +135,7 @@ def furnish(plan: Plan) -> ProgramNamespace:
     with netlink.Route() as route:
         with _Step("bring up loopback", _NO_REMEDY):
             loopback = socket.if_nametoindex("lo")
-            route.ask(netlink.link_message(loopback, up=True))
-            with suppress(OSError):  # a kernel that knows no such packets
-                route.ask(netlink.large_packets_message(loopback, _LARGE))
+            _bring_up_loopback(route, loopback)
             acceptor_v4 = _bound_socket("127.0.0.1", ACCEPTOR_PORT, socket.SOCK_STREAM)
             acceptor_v6 = _acceptor_v6("::1")
             acceptor_mapped = _acceptor_v6(MAPPED_LOOPBACK)
@@ -153,7 +152,9 @@ def furnish(plan: Plan) -> ProgramNamespace:
         with _Step(f"send through the device {DEVICE}", _NO_REMEDY):
             if plan.as_engine:
                 route.ask(netlink.alternative_name_message(end.ifindex, DEVICE))
-            _connect_device(route, name, end.ifindex, plan, ipv6=ipv6)
+            if ipv6:
+                _write_sysctl(f"net/ipv6/conf/{name}/accept_ra", "0", needed=False)  # else it would ask for a router
+            _connect_device(route, end.ifindex, plan, ipv6=ipv6)
             engine = [address for address, _ in plan.engine or () if ":" not in address]
             routes = _let_out(route, end.ifindex, list(dict.fromkeys([*plan.addresses, *engine])))
     with _Step("listen for DNS queries on the program's loopback", _NO_REMEDY):
@@ -162,6 +163,31 @@ def furnish(plan: Plan) -> ProgramNamespace:
             addresses = [_DOCKER_DNS] if plan.owns_port_53 else [*addresses, _DOCKER_DNS]
         dns = [_bound_socket(address, _DNS_PORT, socket.SOCK_DGRAM) for address in addresses]
     return ProgramNamespace(end.kind, end.fd, end.ifindex, acceptor_v4, acceptor_v6, acceptor_mapped, dns, routes)
+
+
+def netlink_requests(plan: Plan, index: int) -> bytes:
+    """All that `furnish` asks of rtnetlink for the device with this index, with IPv6 and without an engine.
+
+    The compiled launcher sends this datagram, and leaves the start to Python if the kernel refuses any part.
+    """
+    batch = netlink.Batch()
+    device.bring_up(batch, index)
+    _bring_up_loopback(batch, _LOOPBACK_INDEX)
+    for address in plan.addresses:
+        batch.ask(*_address_messages(_LOOPBACK_INDEX, address))
+    _connect_device(batch, index, plan, ipv6=True)
+    batch.ask(*_let_out_messages(index, plan.addresses))
+    return netlink.datagram(batch.messages)
+
+
+def source4(address: str) -> str:
+    """Of an IPv6 address, the IPv4 one that IPv4 peers see in its place."""
+    if ":" not in address:
+        return ""
+    from appswitch.model.address import pack, unpack  # here, for most programs have an IPv4 address
+    from appswitch.model.identity import link_local
+
+    return unpack(link_local(pack(address)))
 
 
 def remedy(error: OSError, otherwise: str) -> str:
@@ -184,7 +210,13 @@ class _Step:
             raise SetupError(error.errno, f"cannot {self._what} ({reason}): {helps}") from None
 
 
-def _connect_device(route: netlink.Route, name: str, index: int, plan: Plan, *, ipv6: bool) -> None:
+def _bring_up_loopback(route: netlink.Requests, index: int) -> None:
+    route.ask(netlink.link_message(index, up=True))
+    with suppress(OSError):  # a kernel that knows no such packets
+        route.ask(netlink.large_packets_message(index, _LARGE))
+
+
+def _connect_device(route: netlink.Requests, index: int, plan: Plan, *, ipv6: bool) -> None:
     """Send through the device whatever is not local.
 
     It has the program's addresses, too: who looks for his own passes loopback over, and getaddrinfo(3) with
@@ -209,7 +241,6 @@ def _connect_device(route: netlink.Route, name: str, index: int, plan: Plan, *, 
         messages += (netlink.address_message(index, address) for address in (*addresses, plan.source4) if address)
         messages.append(netlink.default_route_message(index, socket.AF_INET, source))
     if ipv6:
-        _write_sysctl(f"net/ipv6/conf/{name}/accept_ra", "0", needed=False)  # else it would ask for a router
         source = next((address for address in addresses if ":" in address), "")
         if not source:
             source = _LINK_LOCAL
@@ -227,13 +258,17 @@ def _connect_device(route: netlink.Route, name: str, index: int, plan: Plan, *, 
 def _let_out(route: netlink.Route, index: int, addresses: list[str]) -> list[int]:
     """Prepare the way by which datagrams to the program's own addresses can leave, and come from outside."""
     try:
-        route.ask(device_settings.ipv4_message(index, route_localnet=1, accept_local=1, rp_filter=0))
+        route.ask(*_let_out_messages(index, addresses))
         # Netlink cannot set this one. Only strict filtering (1) drops those datagrams.
         _write_sysctl(_RP_FILTER, "0", needed=_read_sysctl(_RP_FILTER).strip() == "1")
-        route.ask(*rules.routes(index, ["127.0.0.1", *addresses]))
     except OSError:
         return []
     return [netlink.Route().detach()]
+
+
+def _let_out_messages(index: int, addresses: list[str]) -> list[netlink.Message]:
+    settings = device_settings.ipv4_message(index, route_localnet=1, accept_local=1, rp_filter=0)
+    return [settings, *rules.routes(index, ["127.0.0.1", *addresses])]
 
 
 def _address_messages(index: int, address: str, *, deprecated: bool = False) -> list[netlink.Message]:

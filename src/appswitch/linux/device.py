@@ -74,7 +74,7 @@ def open_device(name: str) -> Device:
             raise OSError(error.errno, f"no TUN device ({tun_error}), no veth pair ({error})") from None
     try:
         with netlink.Route() as route:
-            _bring_up(route, name)
+            bring_up(route, socket.if_nametoindex(name))
         return Device(kind, fd, socket.if_nametoindex(name))
     except OSError:
         os.close(fd)
@@ -152,7 +152,7 @@ def _open_veth(name: str) -> tuple[str, int]:
         if kind == PACKET:
             _complete_checksums(name)
         with netlink.Route() as route:
-            _bring_up(route, name)
+            bring_up(route, socket.if_nametoindex(name))
         # The carrier comes with the second end that is up, but the first sends only when the kernel's link
         # watch has run: without this wait its first packets may be dropped.
         hidden.wait_until_running(index)
@@ -164,7 +164,7 @@ def _hidden_end(name: str, program_namespace: int) -> tuple[netlink.Route, socke
     pair = netlink.veth_message(_PEER, _RELAY_ADDRESS, name, _PROGRAM_ADDRESS, program_namespace, MTU)
     route = netlink.Route(watch=True)
     route.ask(pair)
-    _bring_up(route, _PEER)
+    bring_up(route, socket.if_nametoindex(_PEER))
     flags = socket.SOCK_RAW | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC
     end = socket.socket(socket.AF_PACKET, flags, 0)
     end.setsockopt(_SOL_PACKET, _PACKET_IGNORE_OUTGOING, 1)
@@ -177,10 +177,8 @@ def _has_header(end: socket.socket) -> bool:
     if features.left_out(features.VNET):
         return False
     end.setsockopt(_SOL_PACKET, _PACKET_VNET_HDR, 1)
-    batch = vnet.pack(vnet.Unfinished(20, 1), _ETHERNET)
-    packet = struct.pack("!B8xB10xHHHH", 0x45, socket.IPPROTO_UDP, 9, 9, 10, 0) + bytes(2)
     try:
-        end.send(batch + V4_HEADER + packet)  # lost: the other end is down
+        end.send(_batch_probe())  # lost: the other end is down
     except OSError as error:
         if error.errno == errno.EINVAL:
             end.setsockopt(_SOL_PACKET, _PACKET_VNET_HDR, 0)
@@ -188,8 +186,21 @@ def _has_header(end: socket.socket) -> bool:
     return True
 
 
-def _bring_up(route: netlink.Route, name: str) -> None:
-    index = socket.if_nametoindex(name)
+def _batch_probe() -> bytes:
+    batch = vnet.pack(vnet.Unfinished(20, 1), _ETHERNET)
+    return batch + V4_HEADER + struct.pack("!B8xB10xHHHH", 0x45, socket.IPPROTO_UDP, 9, 9, 10, 0) + bytes(2)
+
+
+def veth_recipe(name: str, program_namespace: int) -> tuple[bytes, bytes, bytes]:
+    """For native/launcher/device.c: the requests for the hidden namespace, the probe, those for the program's."""
+    up = netlink.Batch()
+    bring_up(up, 0)
+    pair = netlink.veth_message(_PEER, _RELAY_ADDRESS, name, _PROGRAM_ADDRESS, program_namespace, MTU)
+    hidden, own = ([netlink.by_name(message, end) for message in up.messages] for end in (_PEER, name))
+    return netlink.datagram([pair, *hidden]), _batch_probe(), netlink.datagram(own)
+
+
+def bring_up(route: netlink.Requests, index: int) -> None:
     try:
         route.ask(netlink.no_link_local_message(index))
     except OSError:

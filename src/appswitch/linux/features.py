@@ -14,8 +14,8 @@ LANDLOCK, PASS_RIGHTS, PIDFD_THREAD = "landlock", "pass-rights", "pidfd-thread"
 USER_NAMESPACES, TUN, VETH, VNET, PTRACE = "user-namespaces", "tun", "veth", "vnet", "ptrace"
 UDP_OFFLOAD = "udp-offload"
 ACCESS = "process-access"
-#: Not the kernel's: the compiled core (trap/core.py).
-CORE = "core"
+#: Not the kernel's: the compiled core (trap/core.py) and the compiled launcher (launch/launcher.py).
+CORE, LAUNCHER = "core", "launcher"
 
 
 class Feature(NamedTuple):
@@ -86,7 +86,7 @@ FEATURES = {
     ),
 }
 #: What there is no use in telling of, but can be left out.
-_UNTOLD = frozenset({VETH, VNET, CORE})
+_UNTOLD = frozenset({VETH, VNET, CORE, LAUNCHER})
 _left_out: frozenset[str] = frozenset()
 
 

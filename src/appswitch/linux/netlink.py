@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from appswitch.linux import netlink_frames as frames
 from appswitch.linux.netlink_frames import ACK, CREATE, attribute
@@ -51,6 +51,12 @@ def link_message(index: int, *, up: bool = False, arp: bool = True, multicast: b
     state = _IFF_UP * up | _IFF_NOARP * (not arp)
     change = state | _IFF_MULTICAST * (not multicast)
     return _link(ACK, index, state, change, attribute(_IFLA_MTU, struct.pack("=I", mtu)) if mtu else b"")
+
+
+def by_name(message: Message, name: str) -> Message:
+    """Turn a request about the link with index 0 into one about the link with this name."""
+    kind, flags, body = message
+    return kind, flags, body + attribute(_IFLA_IFNAME, name.encode() + b"\0")
 
 
 def large_packets_message(index: int, size: int) -> Message:
@@ -175,7 +181,28 @@ def query(kind: int, flags: int, request: bytes) -> Iterator[bytes]:
                 return
 
 
-class Route:
+class Requests:
+    """Where requests go: to the kernel, or into a batch."""
+
+    def ask(self, *messages: Message) -> None:
+        raise NotImplementedError
+
+
+class Batch(Requests):
+    """Collects requests that another process will send."""
+
+    def __init__(self) -> None:
+        self.messages: list[Message] = []
+
+    def ask(self, *messages: Message) -> None:
+        self.messages += messages
+
+
+def datagram(messages: Iterable[Message]) -> bytes:
+    return b"".join(frames.pack(*message, number) for number, message in enumerate(messages))
+
+
+class Route(Requests):
     """A NETLINK_ROUTE socket. It belongs to the network namespace in which it was opened.
 
     With `watch` it also notes what becomes of the devices there, for wait_until_running.
@@ -202,7 +229,7 @@ class Route:
 
     def ask(self, *messages: Message) -> None:
         """Send requests in order. OSError with the errno of the first refused; the others are still tried."""
-        self._socket.send(b"".join(frames.pack(*message, number) for number, message in enumerate(messages)))
+        self._socket.send(datagram(messages))
         left = set(range(len(messages)))
         failed = 0
         while left:

@@ -57,6 +57,12 @@ def granted(document: str) -> bytes:
     return _LENGTH.pack(len(body)) + body
 
 
+def parts(*values: bytes) -> bytes:
+    """A reply for the compiled launcher, which reads no JSON: a zero byte, then each value after its length."""
+    body = b"\0" + b"".join(_LENGTH.pack(len(value)) + value for value in values)
+    return _LENGTH.pack(len(body)) + body
+
+
 def result(body: bytes) -> str | None:
     """The JSON that such a reply has as its result; None for any other."""
     return body[len(_GRANTED) : -1].decode() if body.startswith(_GRANTED) else None

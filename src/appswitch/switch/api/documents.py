@@ -34,6 +34,7 @@ class Status(TypedDict):
 
     version: str
     core: Annotated[dict[str, Any], "Whether the compiled core is used, and why not."]
+    launched: Annotated[int, "Programs that the compiled launcher has started since the supervisor began."]
     run_dir: str
     range: Annotated[str, "Of the virtual IPs of names."]
     log: str | None

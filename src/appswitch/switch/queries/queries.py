@@ -53,6 +53,7 @@ def status(view: View, table: Table) -> Row:
         "version": __version__,
         "capabilities": list(capabilities.CURRENT),
         "core": core.document(),
+        "launched": view.launched,
         "run_dir": view.run_dir.path,
         "range": str(view.network),
         "log": view.run_dir.log if logfile.is_ours(view.run_dir.log) else None,

@@ -38,6 +38,8 @@ class View:
     cluster_problems: tuple[str, ...] = ()
     #: The last programs that `appswitch stop` was applied to. Their runner must not restart them.
     stopped: tuple[int, ...] = ()
+    #: Programs that the compiled launcher has started.
+    launched: int = 0
 
     @property
     def host(self) -> str | None:

@@ -30,13 +30,14 @@ _PAUSE = 1.0
 class Client:
     """A connection to the control socket. `entry`: the identity that it holds; `busy`: it waits for our answer."""
 
-    __slots__ = ("busy", "entry", "incoming", "pid", "sock", "uid")
+    __slots__ = ("busy", "entry", "incoming", "is_launcher", "pid", "sock", "uid")
 
     def __init__(self, sock: socket.socket) -> None:
         self.sock = sock
         self.pid, self.uid = wire.credentials(sock)
         self.incoming = wire.Incoming()
         self.entry: Entry | None = None
+        self.is_launcher = False
         self.busy = False
 
 
@@ -99,7 +100,10 @@ class Control:
 
     def reply(self, client: Client, reply: wire.Message) -> bool:
         """Replies are small: one that does not fit into the socket's buffer is to a client that reads nothing."""
-        data = wire.encode(reply)
+        return self.send(client, wire.encode(reply))
+
+    def send(self, client: Client, data: bytes) -> bool:
+        """The same with a reply that is encoded already."""
         try:
             return client.sock.send(data, socket.MSG_NOSIGNAL | socket.MSG_DONTWAIT) == len(data)
         except OSError:

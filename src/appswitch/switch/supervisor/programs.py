@@ -53,7 +53,9 @@ class Programs:
         self._cluster, self._isolation, self._shutdown = cluster, isolation, shutdown
         self._shared = len(self._workers)
         self._uid = os.geteuid()
-        self._nameserver = resolver_address(self._registry.network)
+        self.nameserver = resolver_address(self._registry.network)
+        #: How many the compiled launcher has started under this supervisor.
+        self.launched = 0
         self.starting = StartingPrograms(self._loop, self._relay, self._begin)
         self.tagging = Tagging(context, self._keep, lambda entries: self.sandboxes.retagged(entries))
         self.sandboxes: Sandboxes = Sandboxes(context, self.tagging, self._keep)
@@ -92,6 +94,22 @@ class Programs:
     # clients ------------------------------------------------------------------------------------------
 
     def register(self, client: Client, message: wire.Message) -> None:
+        entry, warnings = self.admit(client, message)
+        reply = {
+            "ok": True,
+            "id": entry.number,
+            "vip": unpack(entry.identity.vip),
+            "addresses": [unpack(entry.identity.vip)],
+            "nameserver": self.nameserver,
+            "resolv_conf": self._run_dir.resolv_conf,
+            "label": entry.identity.name_or_address,
+            "warnings": warnings,
+        }
+        if not self._control.reply(client, reply):
+            self._control.drop(client)
+
+    def admit(self, client: Client, message: wire.Message) -> tuple[Entry, list[str]]:
+        """Give the client the identity that a `register` request asks for. Returns it with warnings for its user."""
         if client.entry is not None:
             raise SwitchError("this connection already has an identity: use `appswitch run` of the same version")
         try:
@@ -112,21 +130,7 @@ class Programs:
         warnings += unit_filters.warnings(systemd_units.of_process(pid), entry.options)
         for sentence in warnings if container and not container.is_exec else ():
             log.warning("%s: %s", entry.identity.label, sentence)
-        sent = self._control.reply(
-            client,
-            {
-                "ok": True,
-                "id": entry.number,
-                "vip": unpack(entry.identity.vip),
-                "addresses": [unpack(entry.identity.vip)],
-                "nameserver": self._nameserver,
-                "resolv_conf": self._run_dir.resolv_conf,
-                "label": entry.identity.name_or_address,
-                "warnings": warnings,
-            },
-        )
-        if not sent:
-            self._control.drop(client)
+        return entry, warnings
 
     def _user(self, request: Request, client: Client) -> int:
         """Whose the program is. SwitchError when its client may not say so, or this switch not serve that user."""
@@ -219,6 +223,7 @@ class Programs:
         log.debug("program %d of user %d is %s", entry.number, entry.identity.uid, entry.identity.label)
 
     def _begin(self, client: Client) -> None:
+        self.launched += client.is_launcher
         self._control.reply(client, {"ok": True})
         self._control.drop(client)
 

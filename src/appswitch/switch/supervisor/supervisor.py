@@ -52,6 +52,7 @@ from appswitch.switch.supervisor.gateway import GatewayLink
 from appswitch.switch.supervisor.host_files_watch import HostFiles
 from appswitch.switch.supervisor.isolation import Isolation
 from appswitch.switch.supervisor.keeper_link import KeeperLink
+from appswitch.switch.supervisor.launch_requests import LaunchRequests
 from appswitch.switch.supervisor.node_agent import NodeAgent
 from appswitch.switch.supervisor.orphans import await_orphans
 from appswitch.switch.supervisor.policy import PolicyUpdates
@@ -104,6 +105,7 @@ class Supervisor:
         self._gateway = GatewayLink(context)
         self._isolation = Isolation(self._workers, self._add_worker, self._registry, self._children)
         self._programs = Programs(context, self._cluster, self._isolation, self._shutdown)
+        self._launches = LaunchRequests(context, self._programs)
         self._serve_runtime = partial(containers.serve_runtime, context, self._programs.sandboxes)
         self._node_agent = NodeAgent(context, self._programs.sandboxes.set_pods)
         self._watchdog = Watchdog(self._loop, self._children, self._pending_of, self._programs.held_up)
@@ -279,6 +281,12 @@ class Supervisor:
         descriptors.close_all(fds)
         if operation == "register":
             self._programs.register(client, message)
+        elif operation == "launch-check":
+            self._launches.check(client, message)
+        elif operation == "launch-veth":
+            self._launches.describe_veth(client, message)
+        elif operation == "launch":
+            self._launches.register(client, message)
         elif operation == "capabilities":
             result = {"version": __version__, "capabilities": capabilities.CURRENT}
             self._control.reply(client, {"ok": True, "result": result})
@@ -397,4 +405,5 @@ class Supervisor:
             self._settings.missing,
             cluster_problems=self._cluster.problems(),
             stopped=tuple(self._draining.stopped),
+            launched=self._programs.launched,
         )

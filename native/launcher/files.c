@@ -1,0 +1,51 @@
+/* Small files, and messages on standard error. */
+#include "launcher.h"
+#include <stdarg.h>
+
+enum { MAX_WORD = 256 };
+
+/* Whether this word stays unchanged in JSON, and in Python's messages (model/diagnostics.py). */
+bool is_plain(const char *text)
+{
+    for (const char *at = text; *at; at++)
+        if (*at < ' ' || *at > '~' || *at == '"' || *at == '\\')
+            return false;
+    return strlen(text) <= MAX_WORD;
+}
+
+/* Returns the size, or -1 if the file cannot be read or is not smaller than the buffer. */
+ssize_t read_file(const char *path, char *buffer, size_t capacity)
+{
+    int fd = open(path, O_RDONLY | O_CLOEXEC);
+    if (fd < 0)
+        return -1;
+    size_t size = 0;
+    ssize_t more = -1;
+    while (size < capacity && (more = read(fd, buffer + size, capacity - size)) > 0)
+        size += (size_t)more;
+    close(fd);
+    return more ? -1 : (ssize_t)size;
+}
+
+/* With O_CREAT everybody may read the file, whatever the umask is. */
+bool write_file(const char *path, int flags, struct bytes text)
+{
+    int fd = open(path, O_WRONLY | O_CLOEXEC | flags, 0644);
+    if (fd < 0 || write(fd, text.data, text.size) != (ssize_t)text.size || (flags & O_CREAT && fchmod(fd, 0644)))
+        return false;
+    return !close(fd);
+}
+
+void fail(int code, const char *format, ...)
+{
+    char text[2048];
+    va_list values;
+    va_start(values, format);
+    vsnprintf(text, sizeof text, format, values);
+    va_end(values);
+    for (char *at = text; *at; at++)
+        if (*at < ' ' || *at > '~')
+            *at = '?';
+    dprintf(STDERR_FILENO, "appswitch: %s\n", text);
+    _exit(code);
+}

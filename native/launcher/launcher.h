@@ -1,0 +1,94 @@
+/* The compiled launcher of `appswitch run`: see docs/core.md. A function that returns false leaves the start to Python.
+ * All descriptors are close-on-exec, so none is closed after a failure.
+ */
+#pragma once
+#define _GNU_SOURCE
+#include "../container/confine.h"
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+
+#define DEVICE_NAME "as0"
+#define COUNT(array) (sizeof(array) / sizeof *(array))
+
+/* What the switch gets with `attach`, in this order (switch/supervisor/descriptors.py). */
+enum { LISTENER, DEVICE, ACCEPTORS, DIAGS = ACCEPTORS + 3, DNS = DIAGS + 3, ROUTE = DNS + 3, HANDED_OVER };
+/* Bytes of the arguments, and of /etc/hosts, that the switch accepts. */
+enum { MAX_TEXT = 32 << 10 };
+
+struct bytes {
+    const char *data;
+    size_t size;
+};
+
+struct connection {
+    int sock;
+    uid_t uid; /* of the switch */
+    bool has_run_dir_option;
+    char run_dir[96];
+};
+
+/* The replies to `launch-veth` and to `launch`. Each is valid until the next request. */
+struct veth_recipe {
+    struct bytes hidden_netlink, probe, own_netlink;
+};
+
+struct recipe {
+    struct bytes warnings, netlink, hosts, filter;
+};
+
+struct namespaces {
+    int user, mounts, network, root, directory;
+};
+
+struct launch {
+    char **arguments; /* those after `run` */
+    struct connection control;
+    struct recipe recipe;
+    struct namespaces namespaces;
+    const char *device_kind;
+    int ifindex, fds[HANDED_OVER];
+};
+
+/* find_switch.c */
+bool connect_to_switch(struct connection *control, char **arguments);
+
+/* requests.c */
+char **ask_for_command(struct launch *launch);
+bool ask_for_veth(struct launch *launch, int namespace_fd, struct veth_recipe *recipe);
+bool ask_for_recipe(struct launch *launch);
+void withdraw(struct launch *launch);
+void attach(struct launch *launch);
+
+/* namespaces.c */
+bool build_namespaces(struct launch *launch);
+
+/* device.c */
+bool open_device(struct launch *launch);
+
+/* netlink.c */
+int route_socket(void);
+bool configure_network(struct bytes requests);
+int watch_links(void);
+bool wait_until_running(int watch, int ifindex);
+
+/* entering.c */
+bool prepare_namespaces(struct launch *launch);
+bool enter_namespaces(struct launch *launch);
+void confine(struct launch *launch);
+
+/* program.c */
+bool find_program(const char *name, char path[PATH_MAX]);
+_Noreturn void become_program(char *path, char **command);
+
+/* files.c */
+bool is_plain(const char *text);
+ssize_t read_file(const char *path, char *buffer, size_t capacity);
+bool write_file(const char *path, int flags, struct bytes text);
+__attribute__((format(printf, 2, 3))) _Noreturn void fail(int code, const char *format, ...);

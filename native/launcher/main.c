@@ -1,0 +1,79 @@
+/* appswitch-launcher 'PYTHON [OPTION]' SCRIPT [ARG]...: the interpreter of the `appswitch` script.
+ *
+ * It carries out the common cases of `appswitch run` itself. For all else it executes Python with the script, as the
+ * kernel would have.
+ */
+#include "launcher.h"
+#include <signal.h>
+#include <sys/prctl.h>
+
+enum { MAX_VARIABLES = 1024 };
+
+/* Python drops repeated names, and entries without a name or a value. */
+static bool has_regular_environment(void)
+{
+    for (char **entry = environ; *entry; entry++) {
+        size_t size = strcspn(*entry, "=");
+        if (!size || !(*entry)[size] || entry - environ >= MAX_VARIABLES)
+            return false;
+        for (char **earlier = environ; earlier < entry; earlier++)
+            if (!strncmp(*earlier, *entry, size + 1))
+                return false;
+    }
+    return true;
+}
+
+static bool is_ordinary_process(void)
+{
+    const char *without = getenv("APPSWITCH_WITHOUT");
+    for (int fd = STDIN_FILENO; fd <= STDERR_FILENO; fd++)
+        if (fcntl(fd, F_GETFD) < 0)
+            return false;
+    /* A seccomp filter may be AppSwitch's own or another supervisor's, or may forbid a later step. */
+    return !(without && *without) && !prctl(PR_GET_SECCOMP, 0L, 0L, 0L, 0L) && getuid() == geteuid() &&
+           getgid() == getegid() && has_regular_environment();
+}
+
+/* Returns only if Python is to start the program. */
+static void run(char **arguments)
+{
+    static struct launch launch;
+    char path[PATH_MAX];
+    launch.arguments = arguments;
+    signal(SIGPIPE, SIG_IGN); /* as in Python */
+    signal(SIGXFSZ, SIG_IGN);
+    if (!is_ordinary_process() || !connect_to_switch(&launch.control, arguments))
+        return;
+    char **command = ask_for_command(&launch);
+    if (!command || !find_program(command[0], path))
+        return;
+    if (launch.control.uid && access(path, R_OK)) /* only root's switch can look into such a program */
+        return;
+    if (!prepare_namespaces(&launch) || !enter_namespaces(&launch)) {
+        withdraw(&launch);
+        return;
+    }
+    if (launch.recipe.warnings.size)
+        dprintf(STDERR_FILENO, "%.*s", (int)launch.recipe.warnings.size, launch.recipe.warnings.data);
+    confine(&launch);
+    attach(&launch);
+    become_program(path, command);
+}
+
+int main(int argc, char **argv)
+{
+    if (argc < 3)
+        fail(FAILED, "this is the interpreter of the `appswitch` command: run that instead");
+    if (argc > 4 && !strcmp(argv[3], "run"))
+        run(argv + 4);
+    char **python = argv + 1, *space = strchr(argv[1], ' ');
+    if (space) {
+        *space = '\0';
+        argv[0] = argv[1];
+        argv[1] = space + 1;
+        python = argv;
+    }
+    execv(python[0], python);
+    fail(errno == ENOENT ? NOT_FOUND : NOT_EXECUTABLE, "cannot execute %s (%s): reinstall AppSwitch", python[0],
+         strerror(errno));
+}

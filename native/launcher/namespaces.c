@@ -1,0 +1,122 @@
+/* Makes a program's namespaces around this process, as launch/namespace_setup.py does on a host with IPv6.
+ * Addresses, routes and the text of /etc/hosts come from that code, through the switch.
+ */
+#include "launcher.h"
+#include <arpa/inet.h>
+#include <linux/netlink.h>
+#include <sys/mount.h>
+
+#define SYSCTL(name) "/proc/sys/net/" name
+
+enum { ACCEPTOR_PORT = 1, DNS_PORT = 53, BACKLOG = 128 };
+/* Older C libraries lack these. */
+enum { CALL_OPEN_TREE = 428, CALL_MOVE_MOUNT = 429, CALL_MOUNT_SETATTR = 442 };
+enum { CLONE_TREE = 1, FROM_DESCRIPTOR = 4, READ_ONLY = 1 };
+
+static bool set(const char *path, const char *value)
+{
+    return write_file(path, 0, (struct bytes){value, strlen(value)});
+}
+
+static bool map_to_itself(const char *path, unsigned id)
+{
+    char line[32];
+    snprintf(line, sizeof line, "%u %u 1", id, id);
+    return set(path, line);
+}
+
+static bool unshare_all(void)
+{
+    uid_t uid = geteuid();
+    gid_t gid = getegid();
+    if (unshare_network(CLONE_NEWNS | (uid ? CLONE_NEWUSER : 0), 0))
+        return false;
+    if (uid && !(set("/proc/self/setgroups", "deny") && map_to_itself("/proc/self/gid_map", gid) &&
+                 map_to_itself("/proc/self/uid_map", uid)))
+        return false;
+    return !mount("none", "/", NULL, MS_REC | MS_SLAVE, NULL);
+}
+
+static bool unshare_with_host_settings(void)
+{
+    static const char *const inherited[] = {SYSCTL("unix/max_dgram_qlen"), SYSCTL("ipv4/ip_local_port_range")};
+    char values[COUNT(inherited)][64] = {0};
+    for (size_t at = 0; at < COUNT(inherited); at++)
+        read_file(inherited[at], values[at], sizeof *values - 1);
+    if (!unshare_all())
+        return false;
+    for (size_t at = 0; at < COUNT(inherited); at++)
+        set(inherited[at], values[at]); /* some kernels hide one in a user namespace */
+    return true;
+}
+
+static bool has_ipv6(void)
+{
+    char disabled[8];
+    return read_file(SYSCTL("ipv6/conf/lo/disable_ipv6"), disabled, sizeof disabled) > 0 && *disabled == '0';
+}
+
+static bool set_sysctls(void)
+{
+    return set(SYSCTL("ipv4/ip_unprivileged_port_start"), "0") && set(SYSCTL("ipv4/conf/all/rp_filter"), "0") &&
+           set(SYSCTL("ipv6/conf/" DEVICE_NAME "/accept_ra"), "0");
+}
+
+/* An acceptor (SOCK_STREAM) or a socket for DNS queries (SOCK_DGRAM). Returns -1 on failure. */
+static int bound_socket(const char *address, int type)
+{
+    uint16_t port = htons(type == SOCK_STREAM ? ACCEPTOR_PORT : DNS_PORT);
+    struct sockaddr_in v4 = {.sin_family = AF_INET, .sin_port = port};
+    struct sockaddr_in6 v6 = {.sin6_family = AF_INET6, .sin6_port = port};
+    bool is_v6 = inet_pton(AF_INET6, address, &v6.sin6_addr);
+    inet_pton(AF_INET, address, &v4.sin_addr);
+    int sock = socket(is_v6 ? AF_INET6 : AF_INET, type | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+    int only_v6 = !IN6_IS_ADDR_V4MAPPED(&v6.sin6_addr), reuse = type == SOCK_DGRAM;
+    if ((is_v6 && setsockopt(sock, IPPROTO_IPV6, IPV6_V6ONLY, &only_v6, sizeof only_v6)) ||
+        setsockopt(sock, SOL_SOCKET, SO_REUSEADDR, &reuse, sizeof reuse) ||
+        bind(sock, is_v6 ? (struct sockaddr *)&v6 : (struct sockaddr *)&v4, is_v6 ? sizeof v6 : sizeof v4))
+        return -1;
+    return type == SOCK_STREAM && listen(sock, BACKLOG) ? -1 : sock;
+}
+
+static bool open_sockets(int fds[HANDED_OVER])
+{
+    static const char *const acceptors[] = {"127.0.0.1", "::1", "::ffff:127.0.0.2"};
+    static const char *const resolvers[] = {"127.0.0.1", "127.0.0.53", "::1"};
+    for (int at = 0; at < 3; at++)
+        if ((fds[ACCEPTORS + at] = bound_socket(acceptors[at], SOCK_STREAM)) < 0 ||
+            (fds[DNS + at] = bound_socket(resolvers[at], SOCK_DGRAM)) < 0 ||
+            (fds[DIAGS + at] = socket(AF_NETLINK, SOCK_RAW | SOCK_CLOEXEC, NETLINK_SOCK_DIAG)) < 0)
+            return false;
+    return (fds[ROUTE] = route_socket()) >= 0;
+}
+
+/* Mounts `source` read-only over `target`, even if that is a symbolic link. */
+static bool cover(const char *target, const char *source)
+{
+    uint64_t attributes[4] = {READ_ONLY};
+    int tree = (int)syscall(CALL_OPEN_TREE, AT_FDCWD, source, CLONE_TREE | O_CLOEXEC);
+    return tree >= 0 && !syscall(CALL_MOUNT_SETATTR, tree, "", AT_EMPTY_PATH, attributes, sizeof attributes) &&
+           !syscall(CALL_MOVE_MOUNT, tree, "", AT_FDCWD, target, FROM_DESCRIPTOR) && !close(tree);
+}
+
+/* As launch/host_files.py. */
+static bool cover_host_files(const char *run_dir, struct bytes hosts_text)
+{
+    char aside[PATH_MAX], hosts[PATH_MAX], resolv_conf[PATH_MAX];
+    struct stat found;
+    snprintf(aside, sizeof aside, "%s/stats", run_dir);
+    snprintf(hosts, sizeof hosts, "%s/stats/hosts", run_dir);
+    snprintf(resolv_conf, sizeof resolv_conf, "%s/resolv.conf", run_dir);
+    return !mount("none", aside, "tmpfs", MS_NOSUID | MS_NODEV, "mode=755,size=0") &&
+           write_file(hosts, O_CREAT, hosts_text) &&
+           (lstat("/etc/resolv.conf", &found) || cover("/etc/resolv.conf", resolv_conf)) && cover("/etc/hosts", hosts);
+}
+
+/* What a host may lack comes first, so that it is missed before the program is registered. */
+bool build_namespaces(struct launch *launch)
+{
+    return unshare_with_host_settings() && has_ipv6() && open_device(launch) && set_sysctls() &&
+           ask_for_recipe(launch) && configure_network(launch->recipe.netlink) && open_sockets(launch->fds) &&
+           cover_host_files(launch->control.run_dir, launch->recipe.hosts);
+}

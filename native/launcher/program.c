@@ -1,0 +1,42 @@
+/* Finds the program and becomes it, as launch/confine.py does. */
+#include "launcher.h"
+#include <signal.h>
+
+static bool is_executable(const char *path)
+{
+    struct stat found;
+    return !stat(path, &found) && S_ISREG(found.st_mode) && !access(path, X_OK);
+}
+
+bool find_program(const char *name, char path[PATH_MAX])
+{
+    if (!is_plain(name))
+        return false;
+    if (strchr(name, '/'))
+        return is_executable(strcpy(path, name));
+    for (const char *directory = getenv("PATH"); directory;) {
+        int size = (int)strcspn(directory, ":");
+        const char *slash = size && directory[size - 1] != '/' ? "/" : "";
+        if (snprintf(path, PATH_MAX, "%.*s%s%s", size, directory, slash, name) < PATH_MAX && is_executable(path))
+            return true;
+        directory = directory[size] ? directory + size + 1 : NULL;
+    }
+    return false;
+}
+
+/* `command` lies in main()'s argv, after words that are no longer needed. */
+void become_program(char *path, char **command)
+{
+    const char *name = command[0];
+    signal(SIGPIPE, SIG_DFL);
+    signal(SIGXFSZ, SIG_DFL);
+    execv(path, command);
+    if (errno == ENOEXEC) {
+        command[-1] = "/bin/sh";
+        command[0] = path;
+        execv(command[-1], command - 1);
+    }
+    if (errno != ENOENT)
+        fail(NOT_EXECUTABLE, "%s: %s", name, strerror(errno));
+    fail(NOT_FOUND, "%s: %s", name, access(path, F_OK) ? "not found" : "its interpreter was not found");
+}

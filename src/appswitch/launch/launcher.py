@@ -1,0 +1,62 @@
+"""The compiled launcher (native/launcher/): whether this installation has one, and which build fits this code.
+
+It is the interpreter of the `appswitch` script, whose first line is `#!LAUNCHER PYTHON`.
+"""
+
+from __future__ import annotations
+
+import os
+import zlib
+from pathlib import Path
+
+from appswitch import __version__
+from appswitch.linux import apparmor, features
+
+NAME = "appswitch-launcher"
+#: In a checkout.
+SOURCES = Path(__file__).parents[3] / "native/launcher"
+#: Raise the number when the launcher's requests or their replies change.
+_RELEASE = f"{__version__}/1/"
+
+
+def build_id() -> str:
+    """What a launcher's build id must begin with. In a checkout it is the whole id, which covers the sources."""
+    sources = sorted(SOURCES.glob("*.[ch]"))
+    if not sources:
+        return _RELEASE
+    try:
+        text = b"".join(path.read_bytes() for path in (*sources, SOURCES.parent / "container/confine.h"))
+    except OSError:
+        return f"{_RELEASE}unreadable"
+    return f"{_RELEASE}{zlib.crc32(text):08x}"
+
+
+def is_current(program: Path) -> bool:
+    try:
+        return build_id().encode() in program.read_bytes()
+    except OSError:
+        return False
+
+
+def of_script(script: Path) -> Path | None:
+    """The launcher that a script's first line names."""
+    try:
+        with script.open("rb") as file:
+            interpreter = Path(os.fsdecode(file.readline(4096).removeprefix(b"#!").partition(b" ")[0]))
+    except OSError:
+        return None
+    return interpreter if interpreter.name == NAME else None
+
+
+def installed() -> Path | None:
+    return of_script(Path(apparmor.command_path()))
+
+
+def why_not() -> str | None:
+    """Why Python starts all programs, and what to do about it; None if the launcher is used."""
+    if os.environ.get(features.ENVIRONMENT):
+        return f"{features.ENVIRONMENT} is set"
+    program = installed()
+    if program is None:
+        return "it is not installed: it comes with the deb, the rpm, and `make venv` where there is a C compiler"
+    return None if is_current(program) else "it was built from other sources: run `make venv`"

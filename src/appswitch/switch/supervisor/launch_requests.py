@@ -1,0 +1,124 @@
+"""Answers the compiled launcher (native/launcher/), which sends the arguments of `appswitch run` unparsed.
+
+`launch-check` changes nothing, and says where the command begins. `launch-veth` describes the device for a user
+without TUN. `launch` registers the program, and returns what the launcher needs to confine it.
+After any refusal the launcher executes Python, which reports the error to the user.
+"""
+
+from __future__ import annotations
+
+import struct
+
+from appswitch.launch import filter, host_files, launcher, namespace_setup
+from appswitch.linux import device, features
+from appswitch.model import command_line, diagnostics, run_arguments
+from appswitch.model.address import unpack
+from appswitch.model.command_line import RUN_DIR, UsageError
+from appswitch.model.identity import Refusal
+from appswitch.switch import wire
+from appswitch.switch.paths import SwitchError
+from appswitch.switch.program_request import check_request
+from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.control import Client
+from appswitch.switch.supervisor.programs import Programs
+
+#: Any other option is left to Python.
+_OPTIONS = (*run_arguments.OPTIONS, RUN_DIR)
+#: These bound the work for one request.
+_MAX_ARGUMENTS, _MAX_TEXT = 1024, 32 << 10
+#: Read with this code, for a checkout may change before a supervisor restarts.
+_BUILD_ID = launcher.build_id()
+_MALFORMED = "the launcher's request is malformed or too large"
+
+
+class LaunchRequests:
+    """Each handler may raise SwitchError. The client is then dropped, and its identity with it."""
+
+    def __init__(self, context: Context, programs: Programs) -> None:
+        self._run_dir, self._control, self._programs = context.run_dir, context.control, programs
+        self._filter = filter.build()
+
+    def check(self, client: Client, message: wire.Message) -> None:
+        request, command_index = self._parse(message)
+        try:
+            check_request(request)
+        except Refusal as refusal:
+            raise SwitchError(str(refusal)) from None
+        self._reply(client, struct.pack("!I", command_index))
+
+    def describe_veth(self, client: Client, message: wire.Message) -> None:
+        self._reply(client, *device.veth_recipe(namespace_setup.DEVICE, _number(message.get("namespace_fd"))))
+
+    def register(self, client: Client, message: wire.Message) -> None:
+        request, _ = self._parse(message)
+        index = _number(message.get("ifindex"))
+        hosts, hostname = _bytes(message.get("hosts")), _text(message.get("nodename"))
+        if len(hostname) > 64 or not hostname.isascii():
+            raise SwitchError(_MALFORMED)
+        entry, warnings = self._programs.admit(client, request)
+        client.is_launcher = True
+        address = unpack(entry.identity.vip)
+        plan = namespace_setup.Plan(
+            user=client.uid != 0,
+            addresses=[address],
+            nameserver=self._programs.nameserver,
+            resolv_conf=self._run_dir.resolv_conf,
+            source4=namespace_setup.source4(address),
+        )
+        if address == plan.nameserver:
+            raise SwitchError(f"{address} is the resolver's address")
+        self._reply(
+            client,
+            b"".join(diagnostics.line(diagnostics.warning(sentence)) for sentence in warnings),
+            namespace_setup.netlink_requests(plan, index),
+            host_files.hosts(hosts, hostname, address),
+            self._filter,
+        )
+
+    def _parse(self, message: wire.Message) -> tuple[wire.Message, int]:
+        """Returns the `register` request that `appswitch run` would send, and the index of the command's first word."""
+        if features.left_out(features.LAUNCHER) or not _text(message.get("build")).startswith(_BUILD_ID):
+            raise SwitchError("this switch does not serve this launcher")
+        arguments = _text(message.get("arguments")).split("\0")[:-1]
+        if len(arguments) > _MAX_ARGUMENTS:
+            raise SwitchError(_MALFORMED)
+        try:
+            values = command_line.parse(_OPTIONS, arguments)
+            if values is None or not values.words:
+                raise UsageError("missing program to run")
+            spec = run_arguments.spec_of(values)
+        except UsageError as error:
+            raise SwitchError(str(error)[:200]) from None
+        # The launcher has to find a switch before anything is parsed, so it guesses which word is --run-dir.
+        guessed_right = (values.one(RUN_DIR.name) is not None) is message.get("has_run_dir_option")
+        run_dirs = {_text(message.get("run_dir")), *values.all(RUN_DIR.name)}
+        if not guessed_right or run_dirs != {self._run_dir.path}:
+            raise SwitchError("the arguments may mean another switch")
+        if spec.hostname is not None or run_arguments.health_command(spec) is not None:
+            raise SwitchError("the launcher supports neither --hostname nor health commands")
+        return run_arguments.request(spec, values.words), len(arguments) - len(values.words)
+
+    def _reply(self, client: Client, *parts: bytes) -> None:
+        if not self._control.send(client, wire.parts(*parts)):
+            self._control.drop(client)
+
+
+def _number(value: object) -> int:
+    if type(value) is not int or not 0 < value < 2**31:
+        raise SwitchError(_MALFORMED)
+    return value
+
+
+def _bytes(value: object) -> bytes:
+    """The launcher sends each byte as one character."""
+    if not isinstance(value, str) or len(value) > _MAX_TEXT:
+        raise SwitchError(_MALFORMED)
+    try:
+        return value.encode("latin-1")
+    except UnicodeEncodeError:
+        raise SwitchError(_MALFORMED) from None
+
+
+def _text(value: object) -> str:
+    """As Python decodes its own arguments."""
+    return _bytes(value).decode(errors="surrogateescape")

@@ -1,0 +1,22 @@
+"""Runs the compiled launcher so that a test sees when it leaves a start to Python."""
+
+from pathlib import Path
+
+import pytest
+
+from appswitch.launch import launcher
+
+#: What the stand-in for Python prints first.
+FELL_BACK = "python run"
+
+
+def launcher_of(command: Path) -> Path:
+    found = launcher.of_script(command)
+    if found is None:
+        pytest.skip("the compiled launcher is not installed: run `make core`")
+    return found
+
+
+def without_python(program: Path, *arguments: str) -> list[str]:
+    """`appswitch run ARGUMENTS`, with echo(1) in Python's place."""
+    return [str(program), "/bin/echo", "python", "run", *arguments]

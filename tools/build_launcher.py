@@ -1,0 +1,67 @@
+"""Builds the compiled launcher into this virtual environment, and makes it the interpreter of `appswitch` there.
+
+Without a C compiler it says so and succeeds: Python then starts all programs.
+With a path as its argument, it only builds the launcher there, or fails.
+"""
+
+import os
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+
+from appswitch.launch import launcher
+
+_FLAGS = ("-std=gnu11", "-Os", "-static", "-s", "-fstack-protector-strong", "-Wall", "-Wextra", "-Wconversion")
+#: Bytes of a script's first line that the kernel reads.
+_MAX_LINE = 255
+
+
+def build(target: Path, flags: Iterable[str] = _FLAGS) -> None:
+    """Raises OSError or CalledProcessError."""
+    new, sources = target.with_suffix(".new"), sorted(launcher.SOURCES.glob("*.c"))
+    compiler = shlex.split(os.environ.get("CC") or "cc")
+    subprocess.run([*compiler, *flags, f'-DBUILD_ID="{launcher.build_id()}"', "-o", new, *sources], check=True)
+    new.chmod(0o755)
+    new.replace(target)
+
+
+def install(script: Path) -> None:
+    """Raises OSError or CalledProcessError, and then Python is the script's interpreter."""
+    program = script.with_name(launcher.NAME)
+    first, rest = script.read_bytes().split(b"\n", 1)
+    python = first.removeprefix(b"#!")
+    if launcher.of_script(script):
+        if launcher.is_current(program):
+            return
+        python = python.partition(b" ")[2]
+        _replace(script, b"#!%b\n%b" % (python, rest))
+    line = b"#!%b %b" % (bytes(program), python)
+    if len(line) > _MAX_LINE or len(line.split()) != 2 or python == b"/bin/sh":  # pip's way around such paths
+        raise OSError(f"the path of {script.parent} is too long for a script's first line, or contains a space")
+    if not launcher.is_current(program):
+        build(program)
+    _replace(script, b"%b\n%b" % (line, rest))
+
+
+def _replace(script: Path, text: bytes) -> None:
+    new = script.with_suffix(".new")
+    new.write_bytes(text)
+    new.chmod(0o755)
+    new.replace(script)
+
+
+def main() -> None:
+    if sys.argv[1:]:
+        build(Path(sys.argv[1]))
+        return
+    try:
+        install(Path(sys.executable).with_name("appswitch"))
+    except (OSError, subprocess.CalledProcessError) as error:
+        problem = error if isinstance(error, OSError) else "the compiler failed; it needs libc6-dev"
+        print(f"The compiled launcher is not built ({problem}). Programs start without it, but later.", file=sys.stderr)
+
+
+if __name__ == "__main__":
+    main()
