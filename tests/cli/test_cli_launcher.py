@@ -1,5 +1,6 @@
 """The compiled launcher: programs and users see what they see with Python, and it is really used."""
 
+import difflib
 import os
 import re
 import resource
@@ -34,7 +35,8 @@ SURROUNDINGS = """
 pwd -P; ls /proc/$$/fd; hostname; cat /etc/hosts /etc/resolv.conf /proc/$$/uid_map /proc/$$/gid_map /proc/$$/setgroups
 stat -Lc '%a %u' /etc/hosts /etc/resolv.conf; cut -d' ' -f4- /proc/$$/mountinfo
 for kind in user net mnt uts ipc pid; do readlink /proc/$$/ns/$kind | grep -cFx "$(echo "$HOST" | grep ^$kind)"; done
-ip -d address; for family in -4 -6; do ip $family route show table all; ip $family rule; done
+ip -d address | sed 's/state UNKNOWN/state UP/'  # the kernel updates that within a second
+for family in -4 -6; do ip $family route show table all; ip $family rule; done
 for table in tcp tcp6 udp udp6; do awk '{print $2, $4, $8}' /proc/net/$table | sort; done
 grep -rs '' /proc/sys/net --exclude='*_key' --exclude='*_count' | sort
 "$0" -ISc '
@@ -81,10 +83,11 @@ def same_on_both_paths(switch: Switch, arguments: Sequence[str], *, launched: bo
             program = switch.start([*prefix, "run", *arguments], "run", person, env, **options)
         code = program.wait()
         output = program.output().replace(f"\nPid:\t{program.pid}\n", "\nthe caller's pid\n")
-        outcomes.append((code, VARYING.sub("", output).splitlines(), program.errors()))
+        outcomes.append([str(code), *VARYING.sub("", output).split("\n"), program.errors()])
         wait_until(lambda: not switch.ask("ps"), lambda: "the program to be gone")
         assert switch.ask("status")["launched"] == before + launched, program
-    assert outcomes[0] == outcomes[1]
+    differences = "\n".join(difflib.unified_diff(*outcomes, "launcher", "Python", n=0))
+    assert not differences, differences
     return code, output, program.errors()
 
 
