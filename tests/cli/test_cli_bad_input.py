@@ -15,6 +15,7 @@ from appswitch.cli import main as cli_main
 from appswitch.cli.options import Command, UsageError
 from appswitch.cli.settings import SETTINGS
 from appswitch.model import number
+from appswitch.model.diagnostics import one_line
 from appswitch.model.identity import Refusal, check_address, check_name, check_tags
 from appswitch.switch import membership
 from appswitch.switch.membership import Wish
@@ -36,7 +37,7 @@ OPTIONS = sorted({option.name for command in COMMANDS for option in command.opti
 def sentence(text: str) -> None:
     """It is one, and short enough to be read."""
     assert text
-    assert len(cli_main.one_line(text)) < 600
+    assert len(one_line(text)) < 600
     assert "Traceback" not in text
 
 

@@ -321,8 +321,8 @@ def test_starting_a_program_imports_no_library() -> None:
     heavy = {"lmdb", "msgpack", "dnslib", "argparse", "dataclasses", "asyncio", "logging", "subprocess", "shutil"}
     assert not loaded & heavy
     assert not loaded & {"random", "appswitch.trap", "appswitch.table"}
-    light = {"appswitch.model.program_spec", "appswitch.model.capabilities"}
-    assert {name for name in loaded if name.startswith("appswitch.model.")} == light
+    light = {"program_spec", "capabilities", "command_line", "run_arguments", "diagnostics"}
+    assert {name.split(".")[2] for name in loaded if name.startswith("appswitch.model.")} == light
 
 
 def _source() -> str:

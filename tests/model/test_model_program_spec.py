@@ -6,7 +6,7 @@ import pytest
 
 from appswitch.cli import options, run
 from appswitch.container import wishes
-from appswitch.model import duration
+from appswitch.model import duration, run_arguments
 from appswitch.model.identity import DEFAULT_RANGE, Refusal, check_range
 from appswitch.switch.container_runtime import _request_like
 from appswitch.switch.program_request import check_request
@@ -18,7 +18,9 @@ GIVEN = INHERITED | {"expose": "8080:80", "health": "tcp", "health-timeout": "10
 
 
 def from_flags(given):
-    return run._spec(options.read(run.COMMAND, [f"--{key}={value}" for key, value in given.items()])).request()
+    return run_arguments.spec_of(
+        options.read(run.COMMAND, [f"--{key}={value}" for key, value in given.items()])
+    ).request()
 
 
 def from_labels(given):
