@@ -36,7 +36,7 @@ static int child_main(void *argument)
 {
     struct launch *launch = argument;
     struct namespaces *made = &launch->namespaces;
-    _exit(!(build_namespaces(launch) && open_namespaces(made) && restore_directories(made) && apply_landlock()));
+    return !(build_namespaces(launch) && open_namespaces(made) && restore_directories(made) && apply_landlock());
 }
 
 /* After unshare(CLONE_NEWPID) the child would be that namespace's init, and its exit would end the namespace. */
