@@ -14,6 +14,8 @@ def launcher_of(command: Path) -> Path:
     found = launcher.of_script(command)
     if found is None:
         pytest.skip("the compiled launcher is not installed: run `make core`")
+    if "\nSeccomp:\t0" not in Path("/proc/self/status").read_text():
+        pytest.skip("under a seccomp filter the launcher leaves every start to Python")
     return found
 
 
