@@ -236,6 +236,8 @@ def test_a_stop_signal_reaches_a_server_behind_a_shell_and_ctrl_c_spares_other_p
     assert shop.events("stopped") == ["db"]
     assert shop.app("run", "echo", "-n", "still").stdout == "still"
     assert shop.ps()["other"]["state"] == "ready"
+    shop.start("up", "db").wait_output(r"db \| up")
+    shop.app("down", "--timeout", "1h")  # the shell's child does not wait for its turn
 
 
 @pytest.mark.slow
@@ -328,7 +330,9 @@ def test_a_procfile_works_as_it_is(folder, own_host):
     (shop.path / "Procfile").write_bytes(
         b"\xef\xbb\xbf" + (shop.path / "Procfile").read_bytes().replace(b"\n", b"\r\n")
     )
-    (shop.path / ".env").write_bytes(b"\xef\xbb\xbfexport A='x y'\r\nB=\"${A}!\"\r\nPYTHONPATH=.\r\n")
+    (shop.path / ".env").write_bytes(
+        b"\xef\xbb\xbfexport A='x y'\r\nB=\"${A}!\"\r\nPYTHONPATH=.\r\nAPPSWITCH_WITHOUT=launcher"
+    )
     shop.write("json.py", "raise SystemExit('the launcher must not import the application')")
     assert shop.app("up", "-d").stdout == "http://heroku.localhost:3000\n"
     assert browse(own_host, "heroku", 3000) == (200, "heroku/web#1")
