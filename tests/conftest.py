@@ -74,7 +74,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Most machines have several workers by default, but one with two cores does not. APPSWITCH_WORKERS overrides."""
+    """By default a program's worker depends on the machine; these tests get three. APPSWITCH_WORKERS overrides."""
     with pytest.MonkeyPatch.context() as patch:
         if item.path.parent.name in ("trap", "service"):
             patch.setenv("APPSWITCH_WORKERS", os.environ.get("APPSWITCH_WORKERS", "3"))

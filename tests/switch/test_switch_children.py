@@ -66,3 +66,13 @@ def test_a_child_may_die_while_it_is_heard() -> None:
         its.close()
         assert [message.number for message in receive_last(ours, "worker-0")] in ([0, 1], [1])
         words.close()
+
+
+def test_workers_that_come_and_go_do_not_push_the_others_out(tmp_path: Path) -> None:
+    ring = PidRing()
+    ring.open(str(tmp_path / "pids"))
+    ring.add(FIRST)
+    for pid in range(FIRST + 1, FIRST + 5000):
+        ring.add(pid)
+        ring.retire(pid)
+    assert entered(tmp_path / "pids") >= {FIRST, *range(FIRST + 4900, FIRST + 5000)}

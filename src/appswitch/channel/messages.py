@@ -90,6 +90,10 @@ class Renew(Message, op="renew"):
     """Replace this worker, to free its memory."""
 
 
+class Idle(Message, op="idle"):
+    """This worker serves no program and holds no connection, so it may be ended."""
+
+
 class Attached(Message, op="attached"):
     number: int
 

@@ -10,10 +10,11 @@ from appswitch.cli.meanings import group_id
 from appswitch.cli.settings import Settings as Given
 from appswitch.cluster import token, underlay
 from appswitch.cluster.serf import OFF
-from appswitch.linux import addresses
+from appswitch.linux import addresses, cpus
 from appswitch.model.exposure import ANY4, ANY6
 from appswitch.model.gateway import CONNECTIONS, GatewaySettings
 from appswitch.model.identity import DEFAULT_RANGE
+from appswitch.model.placement import MAX_DEFAULT_WORKERS
 from appswitch.switch import address_range, membership
 from appswitch.switch.membership import Membership, Wish
 from appswitch.switch.paths import RunDir
@@ -31,7 +32,7 @@ def switch(given: Given, run_dir: RunDir, uid: int) -> Settings:
     return Settings(
         run_dir,
         IPv4Network(given.one("range") or DEFAULT_RANGE),
-        int(workers) if workers else _usual_workers(),
+        int(workers) if workers else min(cpus.usable(), MAX_DEFAULT_WORKERS),
         mode,
         gid,
         tuple(given.all("share")),
@@ -41,6 +42,7 @@ def switch(given: Given, run_dir: RunDir, uid: int) -> Settings:
         egress=given.one("egress") or ALLOW,
         gateway=_gateway(given),
         metrics=given.one("metrics") or "",
+        workers_on_demand=not workers,
     )
 
 
@@ -103,11 +105,6 @@ def is_for_a_cluster(wish: Wish) -> bool:
     return any(value is not None for value in (wish.token, wish.interface, wish.advertise)) or (
         wish.serf is not None and wish.serf != OFF
     )
-
-
-def _usual_workers() -> int:
-    cpus = len(os.sched_getaffinity(0))
-    return 1 if cpus <= 2 else min(4, cpus // 2)
 
 
 def _socket(given: Given, uid: int) -> tuple[int, int | None]:

@@ -40,7 +40,7 @@ SWITCH_OPTIONS = (
         f"range of the virtual IPs that are derived from names (default: {DEFAULT_RANGE}, if free on this host)",
     ),
     Option("--per-user", "N", "programs that a user may run at a time, with 4 x N listeners in all (default: 1000)"),
-    Option("--workers", "K", "trap workers (default: 1 on up to two CPUs, else half of them, at most 4)"),
+    Option("--workers", "K", "trap workers (default: started on demand, up to one for each CPU, at most 8)"),
     Option("--socket-mode", "MODE", "mode of the control socket, which decides who may run programs (default: 0600)"),
     Option(
         "--socket-group",

@@ -23,7 +23,7 @@ class Settings:
     `memory`: the file that keeps the membership. `missing`: features that this kernel lacks, and what follows.
     `per_user`: programs that a user may have at a time. `egress`: of programs that do not choose.
     `metrics`: the address and port for them, if any. `rejoining`: it was a member before, so the seeds may be down.
-    `options`: those of `up` as they were given.
+    `options`: those of `up` as they were given. `workers_on_demand`: `workers` is only the limit.
     """
 
     run_dir: RunDir
@@ -43,6 +43,12 @@ class Settings:
     metrics: str = ""
     rejoining: bool = False
     options: Mapping[str, membership.SavedOption] = field(default_factory=dict)
+    workers_on_demand: bool = False
+
+    @property
+    def permanent_workers(self) -> int:
+        """How many run even without a program."""
+        return 1 if self.workers_on_demand else self.workers
 
     def by_option(self, log_level: str) -> dict[str, list[str]]:
         """The effective value of each switch option of `up`, in a form that can be compared and given again."""
@@ -76,6 +82,7 @@ class Settings:
             "run_dir": self.run_dir.path,
             "network": str(self.network),
             "workers": self.workers,
+            "workers_on_demand": self.workers_on_demand,
             "shared": self.shared,
             "upstreams": self.upstreams,
             "memory": self.memory,
@@ -100,4 +107,5 @@ class Settings:
             per_user=document.get("per_user", PER_USER),
             egress=document.get("egress", ALLOW),
             gateway=GatewaySettings(**document.get("gateway", {})),
+            workers_on_demand=document.get("workers_on_demand", False),
         )

@@ -69,6 +69,14 @@ class AcceptedSockets:
         """The program has exited. Its epoll stays while sockets that it has passed to other programs are open."""
         if program in self._epolls:
             self._exited.add(program)
+        self._close_unused()
+
+    def tracks_exited(self) -> bool:
+        """Is a socket still open that a program accepted before it exited?"""
+        self._close_unused()
+        return bool(self._exited)
+
+    def _close_unused(self) -> None:
         for number in list(self._exited):
             with suppress(OSError):
                 if not self.cookies(number):

@@ -24,6 +24,9 @@ class BacklogWaiters:
         #: The instance and the note of each connection that waits, by our descriptor of the server's end.
         self.held: Final[dict[int, tuple[Service, Note]]] = {}
 
+    def __bool__(self) -> bool:
+        return bool(self._waiting)
+
     def hold(self, row: Service, end: int, note: Note, callback: Callable[[], None]) -> None:
         """Like `when`, for a connection that exists already. `end` must stay open until the callback."""
         self.held[end] = row, note

@@ -33,6 +33,7 @@ from appswitch.trap.calls import HANDLERS, reconnect
 from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.health.monitor import Monitor
+from appswitch.trap.idle import IdleReport
 from appswitch.trap.opened_ports import OpenedPorts
 from appswitch.trap.options import ProgramOptions, WorkerSettings
 from appswitch.trap.program import Program
@@ -73,6 +74,7 @@ class Loop:
         self._opened = OpenedPorts(self._worker)
         self._monitor = Monitor(self._worker)
         self._queue_export = QueueExport(self._worker)
+        self._idle = IdleReport(self._worker, supervisor)
         self._by_fd: dict[int, Program] = {}
         #: Event handles of the programs that are not in `_by_fd`, by program.
         self._watches: dict[int, int] = {}
@@ -99,6 +101,7 @@ class Loop:
     def run(self) -> NoReturn:
         self._events.watch(self._supervisor.fileno(), self._on_message)
         self._supervisor.tell(messages.Alarm([self._events.alarm]))
+        self._idle.programs_changed()
         if core.why_not() is None:
             from appswitch.trap import _core
 
@@ -191,6 +194,7 @@ class Loop:
             assert message.engine is not None
             program.engine, program.acting_uid = EngineNetwork(message.container, message.engine), NOBODY
         self._worker.programs[program.number] = program
+        self._idle.programs_changed()
         if message.again:
             self._recover(program)
         self._offer(program, message)
@@ -296,6 +300,7 @@ class Loop:
         self._ingress.forget(self._worker, program)
         self._opened.forget(program.number)
         program.close()
+        self._idle.programs_changed()
 
 
 def reserve_files(settings: WorkerSettings) -> None:

@@ -84,7 +84,7 @@ class ProgramOptions:
 class WorkerSettings:
     """Of one trap worker. Paths are below the run directory, which is also its working directory.
 
-    `listeners_per_user`: at a time, but for root's and the switch's own user's.
+    `listeners_per_user`: at a time, but for root's and the switch's own user's. `on_demand`: it exits when idle.
     """
 
     run_dir: str
@@ -92,6 +92,7 @@ class WorkerSettings:
     workers: int
     virtual_range: str = DEFAULT_RANGE
     listeners_per_user: int = 4000
+    on_demand: bool = False
 
     @property
     def table(self) -> str:

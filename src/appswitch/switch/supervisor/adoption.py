@@ -141,8 +141,9 @@ def _enter(context: Context, programs: Programs, snapshot: Snapshot, settings: S
     entries = entries_of(snapshot.items)
     keeper.put("numbers", snapshot.items["numbers"].document)
     context.children.trust(snapshot.pids)
-    for index, entry in enumerate(entries):
-        entry.worker, entry.fenced = index % len(workers), ""
+    programs.pool.distribute(entries)
+    for entry in entries:
+        entry.fenced = ""
         # The default never loosens it: a plain `run` may have started this switch.
         if not entry.chose_egress and "egress" in settings.options:
             entry.options = replace(entry.options, egress=settings.egress)
@@ -156,6 +157,7 @@ def _enter(context: Context, programs: Programs, snapshot: Snapshot, settings: S
     programs.greet_relay()
     for worker in workers:
         programs.greet_worker(worker)
+    programs.pool.start_wanted()
     with suppress(OSError):
         unserved_programs.forget(context.run_dir, {namespace.of_socket(entry.diags.queries) for entry in entries})
     log.info("adopted %d programs of the previous switch", len(entries))

@@ -27,6 +27,8 @@ log = logging.getLogger("appswitch.supervisor")
 
 _PID = struct.Struct("=Q")
 _PIDS = 4096
+#: So many workers that exited when idle stay in the ring: their connections may still wait in listeners' queues.
+_RETIRED_PIDS = 512
 
 #: Read at one go before others get their turn.
 _BATCH = 64
@@ -41,19 +43,35 @@ class PidRing:
 
     They know by it which connections to a listener come from the switch itself (SO_PEERCRED). An old one stays:
     a listener that its process made, and the client's end of each connection to it, have its number for life.
+    Workers that come and go on demand reuse each other's slots, or they would push the others out.
     """
 
     def __init__(self, count: int = 0) -> None:
         """`count`: how many were entered before."""
         self.count, self._fd = count, -1
+        self._slots: dict[int, int] = {}
+        self._retired: deque[int] = deque()
 
     def open(self, path: str) -> None:
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         reserve(self._fd, _PIDS * _PID.size)
 
     def add(self, pid: int) -> None:
-        os.pwrite(self._fd, _PID.pack(pid), self.count % _PIDS * _PID.size)
-        self.count += 1
+        if len(self._retired) > _RETIRED_PIDS:
+            slot = self._retired.popleft()
+        else:
+            slot = self.count % _PIDS
+            self.count += 1
+            if slot in self._retired:
+                self._retired.remove(slot)
+        os.pwrite(self._fd, _PID.pack(pid), slot * _PID.size)
+        self._slots[slot] = pid
+
+    def retire(self, pid: int) -> None:
+        """This worker has no program any more."""
+        for slot in [slot for slot, each in self._slots.items() if each == pid]:
+            del self._slots[slot]
+            self._retired.append(slot)
 
 
 class Deaths:
@@ -93,7 +111,7 @@ class Child:
         self.pid = 0
         self.pidfd = -1
         self.killed = False
-        #: It ends because it wants to be followed by another.
+        #: It ends at its own wish: another follows only if one is needed.
         self.renewed = False
         #: When it last did, by the monotonic clock.
         self.renewed_at = float("-inf")
@@ -104,6 +122,11 @@ class Child:
     @property
     def alive(self) -> bool:
         return self.pid != 0
+
+    @property
+    def serving(self) -> bool:
+        """It runs, and is not about to end."""
+        return self.control is not None and not self.renewed and not self.killed
 
     def start(self, forks: Forks, on_exit: OnExit) -> None:
         """Fill the place; OSError when no process can be had."""

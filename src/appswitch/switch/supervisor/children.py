@@ -132,6 +132,13 @@ class Children:
             child.renewed, child.renewed_at = True, now
             child.orphan()
 
+    def retire(self, child: Child) -> None:
+        """End an idle worker, as soon as it is between two calls."""
+        if child.serving:
+            self._pids.retire(child.pid)
+            child.renewed = True
+            child.orphan()
+
     def replace(self, child: Child) -> None:
         """Its place is free though it has not ended: it was killed, and will end when the kernel lets it."""
         pid = child.pid

@@ -6,7 +6,7 @@ import logging
 import os
 import select
 import time
-from collections import Counter, deque
+from collections import deque
 from functools import partial
 
 from appswitch.channel import messages
@@ -34,6 +34,7 @@ from appswitch.switch.supervisor.shutdown import Shutdown
 from appswitch.switch.supervisor.starting import StartingPrograms
 from appswitch.switch.supervisor.tagging import Tagging
 from appswitch.switch.supervisor.worker_memory import WorkerMemory
+from appswitch.switch.supervisor.worker_pool import WorkerPool
 from appswitch.table import changes
 from appswitch.table.store import Table
 
@@ -46,12 +47,14 @@ _AT_ONCE = 16
 class Programs:
     """Gives each an identity and a worker, tells the children of it, and removes what it leaves."""
 
-    def __init__(self, context: Context, cluster: Cluster, isolation: Isolation, shutdown: Shutdown) -> None:
+    def __init__(
+        self, context: Context, cluster: Cluster, pool: WorkerPool, isolation: Isolation, shutdown: Shutdown
+    ) -> None:
         self._run_dir, self._registry, self._loop = context.run_dir, context.registry, context.loop
         self._keeper, self._children, self._control = context.keeper, context.children, context.control
         self._relay, self._workers = context.roles.relay, context.roles.workers
         self._cluster, self._isolation, self._shutdown = cluster, isolation, shutdown
-        self._shared = len(self._workers)
+        self.pool = pool
         self._uid = os.geteuid()
         self._nameserver = resolver_address(self._registry.network)
         self.starting = StartingPrograms(self._loop, self._relay, self._begin)
@@ -105,6 +108,7 @@ class Programs:
         except Refusal as refusal:
             raise SwitchError(str(refusal)) from None
         client.entry = entry
+        self.pool.sample_load()
         self._keeper.put("numbers", {"next": entry.number + 1})
         self._control.renew(client)
         warnings += slips(key for key, _ in entry.identity.tags)
@@ -183,7 +187,7 @@ class Programs:
         entry.since = time.time()
         fenced = self._isolation.worker_for(entry.identity.uid)
         if fenced is None:
-            entry.worker = self._idlest_worker()
+            entry.worker = self.pool.place(entry)
         else:
             entry.worker, entry.fenced = fenced, "its user's programs have stalled workers"
         entry.attached = client.busy = True
@@ -241,10 +245,6 @@ class Programs:
 
     # their lives --------------------------------------------------------------------------------------
 
-    def _idlest_worker(self) -> int:
-        loads = Counter(entry.worker for entry in self._registry.attached())
-        return min(range(self._shared), key=lambda i: (not self._workers[i].alive, loads[i], i))
-
     def _introduce_to_relay(self, entry: Entry) -> None:
         told = introductions.to_relay(entry, answer=self.starting.awaits_relay(entry.number))
         self._children.tell(self._relay, entry.number, told)
@@ -288,6 +288,7 @@ class Programs:
         self._children.tell(self._relay, entry.number, messages.DetachDevice(entry.number))
         self._worker_memory.forget_program(entry.worker, entry.number)
         self._isolation.left(entry)
+        self.pool.left(entry)
         if (client := self.starting.forget(entry.number)) is not None:
             self._control.drop(client)
         log.debug("program %d (%s) has exited", entry.number, entry.identity.label)

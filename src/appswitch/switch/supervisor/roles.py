@@ -44,6 +44,7 @@ class Roles:
             len(self.workers),
             virtual_range=str(self._settings.network),
             listeners_per_user=LISTENERS_EACH * self._settings.per_user,
+            on_demand=self._settings.permanent_workers <= index < self._settings.workers,
         )
 
     def _be_worker(self, index: int, ours: socket.socket) -> NoReturn:

@@ -60,6 +60,7 @@ from appswitch.switch.supervisor.query_processes import QueryProcesses
 from appswitch.switch.supervisor.roles import Roles
 from appswitch.switch.supervisor.shutdown import Shutdown
 from appswitch.switch.supervisor.watchdog import Watchdog
+from appswitch.switch.supervisor.worker_pool import WorkerPool
 from appswitch.table import store
 from appswitch.table.counters import Counters
 from appswitch.trap import loop as trap_loop
@@ -103,7 +104,8 @@ class Supervisor:
         self._serve_settings = partial(settings_request.handle, context, self._cluster)
         self._gateway = GatewayLink(context)
         self._isolation = Isolation(self._workers, self._add_worker, self._registry, self._children)
-        self._programs = Programs(context, self._cluster, self._isolation, self._shutdown)
+        self._pool = WorkerPool(context, settings)
+        self._programs = Programs(context, self._cluster, self._pool, self._isolation, self._shutdown)
         self._serve_runtime = partial(containers.serve_runtime, context, self._programs.sandboxes)
         self._node_agent = NodeAgent(context, self._programs.sandboxes.set_pods)
         self._watchdog = Watchdog(self._loop, self._children, self._pending_of, self._programs.held_up)
@@ -147,8 +149,8 @@ class Supervisor:
                 f"cannot set up the run directory {self._run_dir} ({error.strerror or error}): free a few MiB "
                 "there, or choose another with --run-dir"
             ) from None
-        for child in (self._relay, *self._workers):
-            self._children.start(child)
+        self._children.start(self._relay)
+        self._pool.start_wanted()
         self._join_first()
         listener = control.listen(self._run_dir.control, self._settings.socket_mode, self._settings.socket_gid)
         self._keeper.put("control", {}, [listener.fileno()])
@@ -158,7 +160,7 @@ class Supervisor:
             self._policy.programs_adopted()
         self._start_gateway()
         self._draining.attend()
-        log.info("the switch is up: %d workers, names in %s", len(self._workers), self._settings.network)
+        log.info("the switch is up: %d workers, names in %s", self._pool.count(), self._settings.network)
 
     def _resume(self) -> None:
         """Take over from a supervisor that died."""
@@ -175,8 +177,8 @@ class Supervisor:
         await_orphans(self._keeper, self._workers, self._programs.heard)
         self._policy.open()
         self._cluster.resume()  # first: a worker that is told of its host at once can go on with the real ports
-        for child in (*filter(self._isolation.wanted, self._workers), self._relay):
-            self._children.start(child)
+        self._pool.start_wanted()
+        self._children.start(self._relay)
         self._node_agent.resume()  # first, or pods would leave their network for a moment
         self._programs.enter_all()
         self._start_gateway()
@@ -344,6 +346,8 @@ class Supervisor:
                 self._watchdog.watch(child, alarm)
             case messages.Renew():
                 self._children.renew(child)
+            case messages.Idle():
+                self._pool.retire(child)
             case messages.Keep() | messages.Forget() if child is self._roles.gateway:
                 self._gateway.heard(message)
             case _:
@@ -357,7 +361,7 @@ class Supervisor:
         if self._shutdown.begun:
             return False
         if child in self._workers:
-            return self._isolation.wanted(child)
+            return self._pool.wanted(child)
         return child is not self._cluster.router or self._cluster.ended()
 
     def _add_worker(self) -> None:
@@ -390,7 +394,7 @@ class Supervisor:
             self._children.started,
             [("supervisor", os.getpid()), *others, *self._api.processes()],
             self._keeper.restarts,
-            len(self._workers),
+            self._pool.count(),
             self._registry.attached(),
             self._cluster.summary(),
             self._settings.network,

@@ -1,0 +1,112 @@
+"""The workers that all programs share: which of them run, and which one gets a new program."""
+
+from __future__ import annotations
+
+import logging
+import os
+import time
+from collections.abc import Iterable
+
+from appswitch.model import placement
+from appswitch.model.placement import Candidate, Resident
+from appswitch.model.service import program_of
+from appswitch.switch.registry import Entry
+from appswitch.switch.settings import Settings
+from appswitch.switch.supervisor.child import Child
+from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.worker_load import WorkerLoad
+
+log = logging.getLogger("appswitch.supervisor")
+
+
+class WorkerPool:
+    """The first `settings.permanent_workers` always run. The others start for a program, and exit when idle."""
+
+    def __init__(self, context: Context, settings: Settings) -> None:
+        self._registry, self._children, self._workers = context.registry, context.children, context.roles.workers
+        self._listeners = f"{context.run_dir}/l"
+        self._permanent = settings.permanent_workers
+        self._loads = [WorkerLoad(context.roles.worker_settings(index).counters) for index in range(settings.workers)]
+
+    def wanted(self, child: Child) -> bool:
+        """Must this worker run? Also answers for fenced ones."""
+        index = self._workers.index(child)
+        return index < self._permanent or bool(self._registry.programs_of(index))
+
+    def start_wanted(self) -> None:
+        for child in self._workers:
+            if self.wanted(child) and not child.alive:
+                self._children.start(child)
+
+    def count(self) -> int:
+        """The workers that run, or are being restarted."""
+        return sum(child.alive or self.wanted(child) for child in self._workers)
+
+    def retire(self, child: Child) -> None:
+        """It reports that it is idle. It may have been given a program since."""
+        if not self.wanted(child):
+            log.debug("%s is idle, and exits", child.role)
+            self._children.retire(child)
+
+    def sample_load(self) -> None:
+        """A program is about to start: `place` will know what the workers have done in between."""
+        for load, child in zip(self._loads, self._workers, strict=False):
+            if child.alive:
+                load.sample()
+
+    def left(self, entry: Entry) -> None:
+        """A program has exited."""
+        if entry.worker < len(self._loads):
+            self._loads[entry.worker].reset()
+
+    def place(self, entry: Entry) -> int:
+        """The worker for a program that is not attached yet. Starts it if need be."""
+        candidates = self._candidates(entry, self._registry.attached())
+        running = {index: each for index, each in candidates.items() if self._workers[index].serving}
+        startable = {
+            index: each
+            for index, each in candidates.items()
+            if index >= self._permanent and not each.residents and not self._workers[index].alive
+        }
+        if running and not all(each.residents for each in running.values()):
+            startable = {}
+        index = placement.choose(running | startable or candidates)
+        if index in startable:
+            self._children.start(self._workers[index])
+            if running and not self._workers[index].alive:  # no process can be had
+                self._children.dismiss(self._workers[index])
+                return placement.choose(running)
+        return index
+
+    def distribute(self, entries: list[Entry]) -> None:
+        """Assign adopted programs to workers, in the order of their start. Starts no worker."""
+        ordered, listening = sorted(entries, key=lambda entry: entry.number), self._listening()
+        residents: dict[int, list[Resident]] = {index: [] for index in range(len(self._loads))}
+        for entry in ordered:
+            entry.worker = placement.choose({index: Candidate(each) for index, each in residents.items()})
+            residents[entry.worker].append(Resident(ordered[-1].since - entry.since, entry.number in listening))
+
+    def _candidates(self, new: Entry, entries: Iterable[Entry]) -> dict[int, Candidate]:
+        if len(self._loads) == 1:
+            return {0: Candidate()}
+        now, listening, called = time.time(), self._listening(), _names_called(new)
+        residents: dict[int, list[Resident]] = {index: [] for index in range(len(self._loads))}
+        for entry in entries:
+            if entry.worker in residents:
+                peer = entry.identity.name in called or new.identity.name in _names_called(entry)
+                resident = Resident(now - entry.since, entry.number in listening, entry.identity.named, peer)
+                residents[entry.worker].append(resident)
+        return {index: Candidate(each, self._loads[index].sample() if each else 0) for index, each in residents.items()}
+
+    def _listening(self) -> set[int]:
+        """The programs that have a TCP listener. Each has a file, named by the number of its instance."""
+        try:
+            return {program_of(int(name, 16)) for name in os.listdir(self._listeners)}
+        except OSError:
+            return set()
+
+
+def _names_called(entry: Entry) -> set[str]:
+    """The services that a program's options say it will call."""
+    options = entry.options
+    return {*options.link.values(), *(options.linked(wanted.name) for wanted in options.wait_for)}

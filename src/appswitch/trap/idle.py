@@ -1,0 +1,33 @@
+"""A worker that was started on demand reports when it could exit."""
+
+from __future__ import annotations
+
+from appswitch.channel import messages
+from appswitch.linux.timers import Timer
+from appswitch.trap.supervisor_link import SupervisorLink
+from appswitch.trap.worker import Worker
+
+#: Seconds without a program until it reports, so that a series of short programs starts only one worker.
+IDLE_AFTER = 10.0
+
+
+class IdleReport:
+    """The supervisor decides, because a new program may be on its way."""
+
+    def __init__(self, worker: Worker, supervisor: SupervisorLink) -> None:
+        self._worker, self._supervisor = worker, supervisor
+        self._timer = Timer(worker.events, self._check)
+
+    def programs_changed(self) -> None:
+        if self._worker.programs:
+            self._timer.cancel()
+        elif self._worker.settings.on_demand:
+            self._timer.start(IDLE_AFTER)
+
+    def _check(self) -> None:
+        worker = self._worker
+        # Connections outlive their programs: in a wait for room in a queue, or passed on to another program.
+        if worker.backlog_waiters or worker.late_carriers or worker.accepted.tracks_exited():
+            self._timer.start(IDLE_AFTER)
+        else:
+            self._supervisor.tell(messages.Idle())
