@@ -77,19 +77,54 @@ void give_to_waiter(Object listener, Object waiter, int end, const struct note *
         PYTHON(to_waiting_call, core.worker, listener, integer(end), note_object(note));
 }
 
+/* The end at the head of the listener's queue; -1 when nothing good is there. */
+static int take(int sock, struct note *note)
+{
+    int carrier = accept4(sock, NULL, NULL, SOCK_CLOEXEC);
+    return carrier < 0 ? -1 : carrier_receive(own(carrier), note);
+}
+
+static void announce_room(Object listener)
+{
+    Object backlog_waiters = FINAL(GET(core.worker, backlog_waiters));
+    if (length(FINAL(GET(backlog_waiters, _waiting))))
+        METHOD(backlog_waiters, made, GET(listener, cookie));
+}
+
+/* Another worker may empty the queue before us: then accept() must not wait for longer than a tick. */
+static bool may_take(int sock) { return IS(core.worker, alone) || is_untimed(sock); }
+
 /* False when the queue had nothing good at its head. */
 static bool give_from_queue(const struct call *call, Object listener, int sock)
 {
     struct note note;
-    int carrier = accept4(sock, NULL, NULL, SOCK_CLOEXEC);
-    int end = carrier < 0 ? -1 : carrier_receive(own(carrier), &note);
+    int end = take(sock, &note);
     if (end < 0)
         return false;
     if (!give(call, NULL, listener, end, &note))
         PYTHON(put_back, core.worker, listener, integer(disown(end)), note_object(&note));
-    Object backlog_waiters = FINAL(GET(core.worker, backlog_waiters));
-    if (length(FINAL(GET(backlog_waiters, _waiting))))
-        METHOD(backlog_waiters, made, GET(listener, cookie));
+    announce_room(listener);
+    return true;
+}
+
+/* The listener's watch has fired: serve one call that waits. False leaves the event to resume() in Python. */
+bool wake_waiter(Object listener)
+{
+    SET(listener, armed, Py_False);
+    Object waiter = waiter_first(listener);
+    if (!waiter)
+        return true;
+    int sock = (int)GET_INT(listener, number), events = poll_readable(sock, 0);
+    if (events) {
+        struct note note;
+        int end = events == POLLIN && may_take(sock) ? take(sock, &note) : -1;
+        if (end < 0)
+            return false;
+        give_to_waiter(listener, waiter, end, &note);
+        announce_room(listener);
+    }
+    if (IS(listener, waiting))
+        listener_arm(listener);
     return true;
 }
 
@@ -109,9 +144,8 @@ bool handle_accept(struct call *call)
     int events = poll_readable(sock, 0);
     if (events & (POLLHUP | POLLRDHUP))
         return false;
-    /* Another worker may empty the queue before us: then accept() must not wait for longer than a tick. */
     if (events)
-        return (IS(core.worker, alone) || is_untimed(sock)) && give_from_queue(call, listener, sock);
+        return may_take(sock) && give_from_queue(call, listener, sock);
     if (checked(fcntl(sock, F_GETFL)) & O_NONBLOCK) {
         close_now(sock);
         call_answer(call, EAGAIN);

@@ -54,13 +54,6 @@ void attempt_name_ends(struct attempt *attempt, enum kind kind)
     copy_bytes(note->server.address, sizeof note->server.address, GET(attempt->reach, destination));
 }
 
-/* From here on the call is not declined: Python would give it to the next instance. */
-void attempt_count_turn(const struct attempt *attempt)
-{
-    if (length(attempt->rows) > 1)
-        METHOD(FINAL(GET(core.worker, balancer)), count, attempt->rows);
-}
-
 /* Close our copy of the caller's old socket; true if nobody else has it. As linux.epoll.LastReference. */
 bool attempt_close_last(struct attempt *attempt)
 {

@@ -6,7 +6,7 @@ enum { DNS_PORT = 53 };
 bool memory_is_short(void)
 {
     Object memory = SUPPORT(memory);
-    return now() < as_float(GET(memory, _until)) ? IS(memory, _short) : is_true(METHOD(memory, short));
+    return now() < as_float(GET(memory, _until)) ? IS(memory, _short) : is_true(UPKEEP(memory, short));
 }
 
 /* The only time that the address is read. */
@@ -42,8 +42,8 @@ static Object decide(Object program, struct name to)
     Object known =
         lookup(FINAL(GET(GET(core.worker, decisions), _known)), TUPLE(GET(program, number), destination, port));
     if (known) {
-        Object reading = CALL(FINAL(GET(GET(GET(core.worker, table), _env), begin))), version = METHOD(reading, id);
-        METHOD(reading, abort);
+        Object reading = C_CALL(FINAL(GET(GET(GET(core.worker, table), _env), begin))), version = C_METHOD(reading, id);
+        C_METHOD(reading, abort);
         if (as_int(version) == as_int(item(known, 0)))
             return item(known, 1);
     }
@@ -78,15 +78,13 @@ bool handle_connect(struct call *call)
     attempt.cookie = cookie_of(attempt.sock);
     Object end = lookup(core.ends_by_cookie, attempt.cookie);
     if (end)
-        return confirm(&attempt, end);
+        return GET_INT(end, kind) == REMOTE ? handshake_connect_again(&attempt, end) : confirm(&attempt, end);
     if (!is_new_socket(&attempt) || memory_is_short())
         return false;
     attempt.reach = decide(call->program, attempt.note.server);
     if ((Object)Py_TYPE(attempt.reach) != SUPPORT(Reach))
         return false;
-    attempt.rows = GET(attempt.reach, instances);
-    if (length(attempt.rows) > 1)
-        attempt.rows = METHOD(FINAL(GET(core.worker, balancer)), order, attempt.reach, call->program);
+    attempt_order(&attempt);
     attempt.row = item(attempt.rows, 0);
     attempt.touched = lookup(GET(call->program, touched), attempt.cookie);
     return IS(attempt.row, host) ? connect_remote(&attempt) : connect_local(&attempt);

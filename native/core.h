@@ -22,14 +22,27 @@
 /* As in table/ends.py. */
 enum kind { UNIX = 1, TCP, EGRESS, REMOTE, INGRESS };
 /* In the order of core_support.COUNTERS. */
-enum counter { TRAPS, BY_CORE, OVER_UNIX, OVER_TCP, TO_REMOTE, ACCEPTED, ARRIVED, ARRIVED_BY_CORE, COUNTER_COUNT };
+enum counter {
+    TRAPS,
+    BY_CORE,
+    ASSISTED,
+    PYTHON_EVENTS,
+    OVER_UNIX,
+    OVER_TCP,
+    TO_REMOTE,
+    ACCEPTED,
+    ARRIVED,
+    ARRIVED_BY_CORE,
+    COUNTER_COUNT
+};
 
 /* module.c: the parts of the worker that stay the same for its life. */
 extern struct core {
     Object worker, support, events, ends, ends_by_cookie, listeners, listeners_by_cookie, accepting, pending, hosts;
+    Object handshakes;
     uint64_t *counters[COUNTER_COUNT], *pending_slots;
     struct timeval shortest;
-    int buffer_option, buffer_size, nothing;
+    int buffer_option, buffer_size, nothing, epoll, handshakes_epoll;
     bool pass_rights, roomy;
     pid_t pid;
     uid_t uid;
@@ -38,6 +51,8 @@ uint64_t *words_of(Object view);
 
 #define SUPPORT(name) FINAL(GET(core.support, name))
 #define PYTHON(name, ...) CALL(SUPPORT(name), __VA_ARGS__)
+/* For a function behind functools.lru_cache: only its first call with these arguments runs Python code. */
+#define CACHED(name, ...) C_CALL(SUPPORT(name), __VA_ARGS__)
 static inline void count(enum counter which) { ++*core.counters[which]; }
 
 struct call {
@@ -112,23 +127,28 @@ int carrier_open(Object row);
 bool carrier_send(int carrier, int end, const struct note *);
 int carrier_receive(int carrier, struct note *);
 
-/* waiting_calls.c: those in accept(). */
+/* waiting_calls.c */
+bool can_park(const struct call *);
+Object call_park(const struct call *, Object clean_ups);
+void call_unpark(Object waiter);
 bool is_untimed(int listener);
 void waiter_park(const struct call *, Object listener, int fd);
 Object waiter_first(Object listener);
 void waiter_leave(Object listener, Object waiter);
 void waiter_answered(Object waiter);
+void listener_arm(Object listener);
 void listener_let_go(Object listener);
 
 /* accept.c */
 bool handle_accept(struct call *);
+bool wake_waiter(Object listener);
 void give_to_waiter(Object listener, Object waiter, int end, const struct note *);
 
 /* One connect() on its way, as in trap/transports/attempt.py. */
 struct attempt {
     const struct call *call;
     int sock, number, family;
-    Object cookie, touched, reach, rows, row;
+    Object cookie, touched, reach, rotation, rows, row;
     uint64_t began;
     struct note note;
     /* On this host the server's end goes to a call that waits, or else by a carrier. */
@@ -150,9 +170,12 @@ struct attempt {
 /* attempt.c */
 void attempt_describe(struct attempt *);
 void attempt_name_ends(struct attempt *, enum kind);
-void attempt_count_turn(const struct attempt *);
 void attempt_dress(const struct attempt *, int ours);
 bool attempt_close_last(struct attempt *);
+
+/* balance.c */
+void attempt_order(struct attempt *);
+void attempt_count_turn(const struct attempt *);
 
 /* flows.c */
 void flows_attach(void);
@@ -170,17 +193,26 @@ bool memory_is_short(void);
 bool connect_local(struct attempt *);
 bool connect_remote(struct attempt *);
 
+/* handshakes.c */
+void answer_connected(const struct attempt *, Object end, int ours);
+bool handshake_begin(const struct attempt *, Object end, int ours);
+bool handshake_settle(Object cookie, int sock);
+bool handshake_connect_again(const struct attempt *, Object end);
+void handshakes_serve(void);
+
 /* header.c */
 enum { HEADER_LARGEST = 2048 };
 size_t header_write(uint8_t header[HEADER_LARGEST], const struct attempt *);
 size_t header_check(const uint8_t *data, size_t size, Object listener, struct note *);
 
-/* arrivals.c, options.c, socket_names.c, loop.c */
+/* arrivals.c, options.c, socket_names.c, pass_through.c, loop.c */
 void take_arrival(Object arrivals, Object listener);
 bool handle_getsockopt(struct call *);
 bool handle_setsockopt(struct call *);
 bool handle_getsockname(struct call *);
 bool handle_getpeername(struct call *);
+bool pass_through(struct call *);
 bool answer_call(struct call *);
+bool guarded(void (*body)(void *), void *argument);
 void serve(Object programs, Object answer_in_python, Object program_ended);
 double now(void);

@@ -72,7 +72,16 @@ int carrier_receive(int carrier, struct note *note)
     struct iovec data = {note, sizeof *note};
     struct msghdr message = {
         .msg_iov = &data, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};
-    ssize_t size = is_of_switch(carrier) ? recvmsg(carrier, &message, MSG_DONTWAIT | MSG_CMSG_CLOEXEC) : -1;
+    if (!is_of_switch(carrier))
+        return receive_in_python(carrier, note);
+    ssize_t size = recvmsg(carrier, &message, MSG_DONTWAIT | MSG_CMSG_CLOEXEC);
+    if (size < 0 && errno == EAGAIN) { /* another worker is between its connect and its send */
+        if (!poll_readable(carrier, (int)as_int(SUPPORT(ARRIVAL_MS)))) {
+            METHOD(GET(core.worker, receiver), _postpone, integer(disown(carrier)));
+            return -1;
+        }
+        size = recvmsg(carrier, &message, MSG_DONTWAIT | MSG_CMSG_CLOEXEC);
+    }
     if (size < 0)
         return receive_in_python(carrier, note);
     int end = -1;

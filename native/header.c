@@ -16,9 +16,19 @@ static void fill_in(uint8_t *header, uint16_t port, uint64_t counter)
     memcpy(header + port_at(header) + COUNTER_AFTER_PORT, &counter, sizeof counter);
 }
 
+static Object hash(Object start, Object data)
+{
+    Object state = C_METHOD(start, copy);
+    C_METHOD(state, update, data);
+    return C_METHOD(state, digest);
+}
+
+/* As Key.mac(). */
 static void authenticate(uint8_t mac[MAC_SIZE], Object ring, const uint8_t *data, size_t size)
 {
-    copy_bytes(mac, MAC_SIZE, METHOD(GET(ring, first), mac, bytes_of(data, size)));
+    Object key = GET(ring, first);
+    size_t digest_size;
+    memcpy(mac, as_bytes(hash(GET(key, outer), hash(GET(key, inner), bytes_of(data, size))), &digest_size), MAC_SIZE);
 }
 
 /* The next header to the attempt's instance. Returns its size; 0 when Python is to write it, as the first one. */
@@ -28,7 +38,7 @@ size_t header_write(uint8_t header[HEADER_LARGEST], const struct attempt *attemp
     Object epoch = GET(attempt->row, epoch), last = lookup(counters, epoch);
     if (ring == Py_None || !last)
         return 0;
-    Object pattern = PYTHON(pattern, ring, GET(attempt->reach, source), GET(attempt->reach, destination),
+    Object pattern = CACHED(pattern, ring, GET(attempt->reach, source), GET(attempt->reach, destination),
                             integer(ntohs(attempt->note.server.port)), GET(GET(attempt->call->program, identity), tags),
                             GET(attempt->row, instance), epoch, GET(sender, _id), GET(attempt->reach, client));
     size_t size = copy_bytes(header, HEADER_LARGEST - MAC_SIZE, pattern);
@@ -53,8 +63,8 @@ static bool is_authentic(Object ring, const uint8_t *data, size_t size)
 /* Any write to the table may have brought another policy. */
 static bool still_holds(Object admitted)
 {
-    Object reading = CALL(FINAL(GET(GET(GET(core.worker, table), _env), begin))), version = METHOD(reading, id);
-    METHOD(reading, abort);
+    Object reading = C_CALL(FINAL(GET(GET(GET(core.worker, table), _env), begin))), version = C_METHOD(reading, id);
+    C_METHOD(reading, abort);
     return as_int(version) == as_int(item(admitted, Admitted_version));
 }
 

@@ -9,7 +9,7 @@ enum { LOOPBACK_MS = 50 };
 
 static bool has_set_any(const struct attempt *attempt, Object options)
 {
-    return !is_true(METHOD(options, isdisjoint, attempt->touched));
+    return !is_true(C_METHOD(options, isdisjoint, attempt->touched));
 }
 
 static void deliver(const struct attempt *attempt, int theirs, const struct note *note)
@@ -51,13 +51,13 @@ static void over_tcp(struct attempt *attempt)
     const struct call *call = attempt->call;
     attempt->note.kind = TCP;
     Object v4 = boolean(is_v4(attempt->note.server));
-    Object way = PYTHON(acceptor_for, integer(attempt->family), v4, GET(attempt->row, dual));
+    Object way = CACHED(acceptor_for, integer(attempt->family), v4, GET(attempt->row, dual));
     Object found = lookup(GET(call->program, acceptors), item(way, 0));
     if (!found) {
         fail(attempt, EADDRNOTAVAIL);
         return;
     }
-    int acceptor = (int)as_int(METHOD(found, fileno)), stray;
+    int acceptor = (int)as_int(C_METHOD(found, fileno)), stray;
     while (poll_readable(acceptor, 0) && (stray = accept4(acceptor, NULL, NULL, SOCK_CLOEXEC)) >= 0)
         close(stray); /* it came without us */
     union address inside;
@@ -90,8 +90,8 @@ static bool unix_is_wanted(const struct attempt *attempt)
         return false;
     Object by_service = GET(attempt->row, transport), place = unsigned_integer(call->raw.data.instruction_pointer);
     bool as_good = core.roomy && no_exception(PyUnicode_Compare(by_service, SUPPORT(AUTO_TCP))) &&
-                   !is_true(PYTHON(kills, caller_thread(call), place));
-    return is_true(PYTHON(unix_is_wanted, GET(GET(call->program, options), transport), by_service, boolean(as_good)));
+                   !is_true(CACHED(kills, caller_thread(call), place));
+    return is_true(CACHED(unix_is_wanted, GET(GET(call->program, options), transport), by_service, boolean(as_good)));
 }
 
 /* Put our end in the place of the caller's socket. False when the caller keeps its own. */

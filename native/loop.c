@@ -42,9 +42,9 @@ static void dispatch(void *argument)
         handler = handle_setsockopt;
         break;
     default:
-        return;
+        handler = NULL;
     }
-    handling->answered = handler(handling->call);
+    handling->answered = (handler && handler(handling->call)) || pass_through(handling->call);
 }
 
 static Object take_exception(void)
@@ -62,28 +62,56 @@ static Object take_exception(void)
 bool answer_call(struct call *call)
 {
     struct handling handling = {call, false};
+    uint64_t entries = python_entries;
     if (!in_scope(dispatch, &handling)) {
         Object error = take_exception();
         METHOD(core.worker, failed, call->program, call_object(call), error);
     } else if (!handling.answered) {
         return false;
     }
-    count(BY_CORE);
+    count(python_entries == entries ? BY_CORE : ASSISTED);
     return true;
+}
+
+/* As Events.guard(): an exception is logged, and gives false. */
+bool guarded(void (*body)(void *), void *argument)
+{
+    if (in_scope(body, argument))
+        return true;
+    METHOD(core.events, report, take_exception());
+    return false;
 }
 
 struct loop {
     Object programs, answer_in_python, program_ended, callbacks;
-    int epoll;
     struct epoll_event event;
 };
+
+struct waking {
+    Object listener;
+    bool done;
+};
+
+static void wake(void *argument)
+{
+    struct waking *waking = argument;
+    waking->done = wake_waiter(waking->listener);
+}
 
 static void run_callback(void *argument)
 {
     struct loop *loop = argument;
-    Object callback = lookup(loop->callbacks, unsigned_integer(loop->event.data.u32));
-    if (callback)
-        METHOD(core.events, guard, callback, integer(loop->event.events));
+    uint64_t entries = python_entries;
+    Object handle = unsigned_integer(loop->event.data.u32), callback = lookup(loop->callbacks, handle);
+    if (callback) {
+        struct waking waking = {lookup(FINAL(GET(core.accepting, by_handle)), handle), false};
+        if (!waking.listener || !guarded(wake, &waking) || !waking.done)
+            METHOD(core.events, guard, callback, integer(loop->event.events));
+    } else if (loop->event.data.fd == core.handshakes_epoll) {
+        handshakes_serve();
+    }
+    if (python_entries != entries)
+        count(PYTHON_EVENTS);
 }
 
 static void serve_program(void *argument)
@@ -137,7 +165,7 @@ static void turn(void *argument)
 {
     struct loop *loop = argument;
     struct epoll_event ready[EVENTS_AT_ONCE];
-    int count = epoll_wait(loop->epoll, ready, EVENTS_AT_ONCE, serve_timers());
+    int count = epoll_wait(core.epoll, ready, EVENTS_AT_ONCE, serve_timers());
     if (count < 0 && errno == EINTR)
         return;
     if (checked(count) && IS(core.events, _at_rest))
@@ -154,7 +182,6 @@ void serve(Object programs, Object answer_in_python, Object program_ended)
         .answer_in_python = answer_in_python,
         .program_ended = program_ended,
         .callbacks = GET(core.events, _callbacks),
-        .epoll = (int)as_int(METHOD(GET(core.events, _epoll), fileno)),
     };
     while (in_scope(turn, &loop))
         continue;

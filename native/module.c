@@ -31,6 +31,9 @@ static Object attach(Object arguments)
     core.pending = GET(worker, pending);
     core.pending_slots = words_of(GET(core.pending, _slots));
     core.hosts = GET(worker, hosts);
+    core.handshakes = GET(worker, handshakes);
+    core.handshakes_epoll = (int)GET_INT(core.handshakes, fd);
+    core.epoll = (int)as_int(C_METHOD(GET(core.events, _epoll), fileno));
     uint64_t *counters = words_of(GET(GET(worker, counters), _values));
     for (int which = 0; which < COUNTER_COUNT; which++)
         core.counters[which] = counters + as_int(item(SUPPORT(COUNTERS), which));

@@ -10,9 +10,11 @@
 /* clang-format off */
 #define LAYOUT(CLASS, CREATED, X, AT) \
     CLASS(Worker) X(accepted) X(alone) X(background) X(backlog_waiters) X(balancer) X(buffers) X(connecting) \
-        X(counters) X(decide) X(decisions) X(ends) X(events) X(failed) X(flows) X(hosts) X(last_reference) X(listeners) \
+        X(counters) X(decide) X(decisions) X(ends) X(events) X(failed) X(flows) X(handshakes) X(hosts) \
+        X(last_reference) X(listeners) \
         X(option_oracle) X(peers) X(pending) X(receiver) X(remote_connects) X(source_ports) X(table) X(table_waiters) \
     CLASS(Events) X(_at_rest) X(_begin) X(_callbacks) X(_epoll) X(_nothing) X(_serve_timers) X(_timers) X(guard) \
+        X(report) \
     CLASS(Program) X(_fdinfo) X(_groups) X(_namespace) X(_pidfds) X(accepted) X(acceptors) X(acting_uid) X(copy) \
         X(description) X(epolls) X(generator) X(group) X(identity) X(number) X(options) X(refused) X(touch) X(touched) \
     CLASS(SeccompGenerator) X(fd) \
@@ -23,7 +25,8 @@
         AT(Call, ip, 5) AT(Call, a0, 6) AT(Call, a1, 7) AT(Call, a2, 8) AT(Call, a3, 9) AT(Call, a4, 10) \
         AT(Call, a5, 11) \
     CLASS(Decisions) X(_known) \
-    CLASS(ProgramBalancer) X(count) X(order) \
+    CLASS(ProgramBalancer) X(_first_turn) X(_rotations) X(_turns) X(count) X(order) \
+    CLASS(Rotation) AT(Rotation, service, 1) AT(Rotation, orders, 2) AT(Rotation, has_ipv6_host, 3) \
     CLASS(Reach) X(client) X(destination) X(instances) X(source) \
     CLASS(Table) X(_env) \
     CLASS(Environment) X(begin) \
@@ -33,9 +36,9 @@
     CREATED(End) X(closed) X(cookie) X(family) X(in_progress) X(kind) X(local) X(options) X(peer) X(program) X(server) \
         X(slot) X(to) \
     CLASS(Listeners) X(_by_cookie) X(_sweeping) X(accepting) X(sweep_soon) \
-    CLASS(Listener) X(accepted_by) X(accepts) X(admitted) X(armed) X(cookie) X(family) X(held) X(inherited) X(number) \
-        X(options) X(real) X(row) X(waiting) X(windows) \
-    CLASS(Accepting) X(_lives) X(forget_waiter) X(still_waited_for) \
+    CLASS(Listener) X(accepted_by) X(accepts) X(admitted) X(armed) X(cookie) X(family) X(handle) X(held) \
+        X(inherited) X(number) X(options) X(real) X(row) X(waiting) X(windows) \
+    CLASS(Accepting) X(_lives) X(by_handle) X(forget_waiter) X(still_waited_for) \
     CLASS(AcceptedSockets) X(add) \
     CLASS(Pending) X(_free) X(_room) X(_slots) X(by_thread) \
     CREATED(WaitingCall) X(_clean_ups) X(_pending) X(_slot) X(_timer) X(call) X(cancelled) X(done) X(program) \
@@ -43,13 +46,17 @@
         AT(Note, server_port, 4) \
     CLASS(Buffers) X(enough) X(option) X(pass_rights) \
     CLASS(Peers) X(_pids) \
-    CLASS(Receiver) X(is_connection) X(receive) \
+    CLASS(Receiver) X(_postpone) X(is_connection) X(receive) \
     CLASS(Hosts) X(_peers) X(_sender) X(_silent) X(ring) \
-    CLASS(Peer) X(_plain_until) \
+    CLASS(Peer) X(_look_at) X(_lost) X(_plain_until) X(unanswered) \
+    CLASS(Handshakes) X(by_cookie) X(check_soon) X(checking) X(escalate) X(fd) \
+    CREATED(Handshake) X(began) X(call) X(end) X(fd) X(inode) X(owner) X(process) X(program) X(reach) X(rows) \
+        X(started) X(waiter) \
     CLASS(RemoteConnects) X(_by_cookie) \
     CLASS(Sender) X(_counters) X(_id) \
     CLASS(KeyRing) X(first) \
-    CLASS(Key) X(mac) \
+    CLASS(Key) X(inner) X(outer) \
+    CLASS(HASH) X(copy) X(digest) X(update) \
     CLASS(Windows) X(add) \
     CLASS(Arrivals) X(admit) X(bring) X(take) \
     CLASS(Admitted) X(header) X(row) AT(Admitted, version, 2) \
@@ -71,7 +78,8 @@
         X(SEND_BUFFER) X(SHORTEST) X(TCP_ONLY) X(Call) X(End) X(Note) X(Reach) X(WaitingCall) X(acceptor_for) \
         X(arrival) X(at_accept) X(exchange_dups) X(follow_remote) X(go_on_remote) X(host_family) X(inherit) X(kills) \
         X(meant) X(memory) X(never_lent) X(pattern) X(put_back) X(real_address) X(remote_options) X(swap_dups) \
-        X(to_waiting_call) X(unix_is_wanted) X(unix_options) X(wait_in_accept) X(SeccompGenerator)
+        X(to_waiting_call) X(unix_is_wanted) X(unix_options) X(wait_in_accept) X(SeccompGenerator) \
+        X(ARRIVAL_MS) X(Handshake)
 
 #define SKIP(...)
 /* The strings that the core interns: attributes, and the transports of flows. A name may occur several times. */

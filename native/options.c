@@ -52,12 +52,13 @@ static bool error_is_native(const struct call *call)
     Object held = FINAL(GET(GET(core.worker, table_waiters), held)),
            remote = FINAL(GET(GET(core.worker, remote_connects), _by_cookie)),
            background = FINAL(GET(core.worker, background));
-    if (!length(held) && !length(remote) && !length(background))
+    if (!length(held) && !length(remote) && !length(background) && !length(FINAL(GET(core.handshakes, by_cookie))))
         return true;
     int sock = caller_copy(call, INT_ARGUMENT(call, 0));
     Object cookie = cookie_of(sock);
+    bool native = !contains(held, cookie) && !contains(background, cookie) && handshake_settle(cookie, sock);
     close_now(sock);
-    return !contains(held, cookie) && !contains(remote, cookie) && !contains(background, cookie);
+    return native;
 }
 
 bool handle_getsockopt(struct call *call)

@@ -1,5 +1,5 @@
-/* A connection to another host, with the header in its SYN. Python waits for the answer where a call must, and passes
- * on to the next instance (trap/transports/remote.py).
+/* A connection to another host, with the header in its SYN. handshakes.c waits for the answer; Python passes on
+ * to the next instance (trap/transports/remote.py).
  */
 #include "core.h"
 
@@ -52,10 +52,12 @@ bool connect_remote(struct attempt *attempt)
     Object real = GET(attempt->row, real), family = integer(attempt->family);
     if (!is_well_known(item(real, 0)))
         return false;
-    if (length(attempt->rows) > 1)
+    if (attempt->rotation)
+        family = is_true(item(attempt->rotation, Rotation_has_ipv6_host)) ? integer(AF_INET6) : family;
+    else if (length(attempt->rows) > 1)
         family = PYTHON(host_family, family, attempt->rows);
     union address to;
-    socklen_t to_size = (socklen_t)copy_bytes(&to, sizeof to, PYTHON(real_address, family, real));
+    socklen_t to_size = (socklen_t)copy_bytes(&to, sizeof to, CACHED(real_address, family, real));
     attempt_describe(attempt);
     if (!to_size || epoll_find(attempt) != MOVABLE)
         return false;
@@ -78,18 +80,10 @@ bool connect_remote(struct attempt *attempt)
         return true;
     }
     Object end = exchange(attempt, ours);
-    if (state == TCP_SYN_SENT) {
-        Object object = call_object(call);
-        PYTHON(follow_remote, core.worker, call->program, object, attempt->rows, end, integer(disown(ours)),
+    if (state != TCP_SYN_SENT)
+        answer_connected(attempt, end, ours);
+    else if (!handshake_begin(attempt, end, ours))
+        PYTHON(follow_remote, core.worker, call->program, call_object(call), attempt->rows, end, integer(disown(ours)),
                boolean(attempt->nonblocking), attempt->reach, unsigned_integer(attempt->began));
-        return true;
-    }
-    /* A second connect() tells the kernel that the first has been waited for. Nobody can listen at its address. */
-    union address nobody = {.v6.sin6_family = to.any.sa_family};
-    int error = attempt->nonblocking ? EINPROGRESS : connect(ours, &nobody.any, to_size) ? errno : 0;
-    close_now(ours);
-    flow_record(attempt, error);
-    if (!call_answer(call, error) && !error)
-        SET(end, in_progress, Py_True); /* cancelled: when it is made again it gets its 0 */
     return true;
 }

@@ -10,6 +10,7 @@ static Object objects[MOST_OBJECTS];
 static int descriptors[MOST_DESCRIPTORS];
 static int object_count, descriptor_count;
 static jmp_buf *exit_point;
+uint64_t python_entries;
 
 bool in_scope(void (*body)(void *), void *argument)
 {

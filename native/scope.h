@@ -66,8 +66,17 @@ void set_attribute(Object object, Object name, Object value, struct slot *);
     })
 #define GET_INT(object, name) as_int(GET(object, name))
 #define IS(object, name) is_true(GET(object, name))
-#define CALL(function, ...) keep(PyObject_CallFunctionObjArgs(function, __VA_ARGS__ __VA_OPT__(, ) NULL))
-#define METHOD(object, name, ...) keep(PyObject_CallMethodObjArgs(object, NAME_##name, __VA_ARGS__ __VA_OPT__(, ) NULL))
+/* For callables that are written in C. */
+#define C_CALL(function, ...) keep(PyObject_CallFunctionObjArgs(function, __VA_ARGS__ __VA_OPT__(, ) NULL))
+#define C_METHOD(object, name, ...) \
+    keep(PyObject_CallMethodObjArgs(object, NAME_##name, __VA_ARGS__ __VA_OPT__(, ) NULL))
+/* For Python code. The worker's counters tell which calls and events have needed any. */
+extern uint64_t python_entries;
+static inline void note_python_entry(void) { python_entries++; }
+#define CALL(...) (note_python_entry(), C_CALL(__VA_ARGS__))
+#define METHOD(...) (note_python_entry(), C_METHOD(__VA_ARGS__))
+/* For Python code that runs at a fixed rate however many calls there are, and is not counted. */
+#define UPKEEP C_METHOD
 #define TUPLE(...) \
     ({ \
         Object items[] = {__VA_ARGS__}; \

@@ -20,7 +20,7 @@ _DETAILS = {
     *("traps", "accepted", "core_calls", "core_arrivals", "dns_answered", "dns_forwarded", "dns_cached"),
     *("gossip_sent", "gossip_received", "gossip_compared", "gossip_whole", "serf_sent", "serf_received"),
     *("serf_messages", "datagrams", "udp_sent", "udp_arrived", "udp_asked", "offloaded", "datagrams_offloaded"),
-    *("gateway_bytes", "datagrams_refused"),
+    *("gateway_bytes", "datagrams_refused", "core_assisted", "python_events"),
 }
 
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import hashlib
 import hmac
 from collections.abc import Sequence
 
 KEY_SIZE, ID_SIZE, MAC_SIZE = 32, 4, 16
+_BLOCK_SIZE = 64
 
 
 def _expand(key: bytes, info: bytes) -> bytes:
@@ -16,11 +18,16 @@ def _expand(key: bytes, info: bytes) -> bytes:
 class Key:
     """HMAC-SHA256 (RFC 2104), truncated to 16 bytes (its section 5). `id` names the key in a header."""
 
-    __slots__ = ("_hmac", "id")
+    __slots__ = ("_hmac", "id", "inner", "outer")
 
     def __init__(self, key: bytes) -> None:
         self.id = _expand(key, b"id")[:ID_SIZE]
-        self._hmac = hmac.new(_expand(key, b"mac"), digestmod="sha256")
+        secret = _expand(key, b"mac")
+        self._hmac = hmac.new(secret, digestmod="sha256")
+        #: The two hashes of the same HMAC after their first block. The compiled core uses them without Python code.
+        self.inner, self.outer = (
+            hashlib.sha256(bytes(byte ^ pad for byte in secret.ljust(_BLOCK_SIZE, b"\0"))) for pad in (0x36, 0x5C)
+        )
 
     def mac(self, data: bytes) -> bytes:
         state = self._hmac.copy()  # faster than taking the key in again

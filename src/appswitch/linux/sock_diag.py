@@ -68,6 +68,11 @@ def tcp_peers(netlink: socket.socket) -> dict[int, tuple[bytes, int]]:
     return {_cookie(body, 44): _peer(body) for body in _tcp_sockets(netlink, _ALL & ~LISTEN)}
 
 
+def tcp_connecting(netlink: socket.socket) -> set[int]:
+    """The cookies of the sockets in SYN_SENT."""
+    return tcp_cookies(netlink, _SYN_SENT)
+
+
 def tcp_connecting_to(netlink: socket.socket, address: bytes) -> dict[int, int]:
     """The inodes of the sockets in SYN_SENT to this address (as IPv6), by cookie."""
     bodies = (body for body in _tcp_sockets(netlink, _SYN_SENT) if _peer(body)[0] == address)

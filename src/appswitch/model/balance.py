@@ -81,6 +81,17 @@ def order(
     return ordered
 
 
+def period(instances: Sequence[Service]) -> int:
+    """After how many turns `order` repeats itself, with nothing silent and `prefer_local`. 0 if it need not."""
+    rows, chosen = usable(instances), method(instances)
+    if chosen not in (ROUND_ROBIN, SPREAD) or any(row.state == SLOW for row in rows):
+        return 0
+    ranks: dict[tuple[bool, bool], list[int]] = {}
+    for row in rows:
+        ranks.setdefault((row.state == STALLED, row.remote and chosen in _NEAR_FIRST), []).append(row.weight or 1)
+    return math.lcm(*(_shares(tuple(weights))[0][-1] for weights in ranks.values()))
+
+
 def _pick(rows: Sequence[Service], turn: int) -> int:
     """Whose turn it is. In as many turns as the weights add up to, each is picked as often as its weight says."""
     bounds, step = _shares(tuple([row.weight or 1 for row in rows]))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 from random import Random
+from typing import Final
 
 from appswitch.model import balance
 from appswitch.model.service import Service
@@ -17,7 +18,7 @@ class Balancer:
 
     def __init__(self, hosts: Hosts, connections: OpenConnections, *, prefer_local: bool = True) -> None:
         self._hosts, self._connections, self._prefer_local = hosts, connections, prefer_local
-        self._turns: dict[tuple[bytes, int], int] = {}
+        self._turns: Final[dict[tuple[bytes, int], int]] = {}
         self._first_turn = 0
         self._random = Random()
 

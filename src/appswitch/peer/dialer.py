@@ -120,6 +120,10 @@ class Dialer(ABC):
             self._recorded = code
             self.recorder(self.row, code)
 
+    def mark_recorded(self, code: int) -> None:
+        """Somebody else has reported this outcome of the current attempt."""
+        self._recorded = code
+
     def _begin(self, row: Service) -> None:
         self.state, self.row, self.began = State.CONNECTING, row, self._clock()
         self._recorded, self._extended_to = None, 0.0

@@ -33,7 +33,7 @@ SEND_BUFFER = 4 << 20
 _NOTE = struct.Struct("!B16sH16sHQ")
 _ANCILLARY = socket.CMSG_SPACE(4)
 _CREDENTIALS = struct.Struct("iII")
-_ARRIVAL_MS = 20  # what another worker needs between two system calls, unless it is held up
+ARRIVAL_MS = 20  # what another worker needs between two system calls, unless it is held up
 # plain numbers: operations on the enumerations of `socket` cost microseconds
 _AT_ONCE = int(socket.MSG_DONTWAIT | socket.MSG_CMSG_CLOEXEC)
 _PEEK, _CUT_SHORT = int(socket.MSG_PEEK), int(socket.MSG_CTRUNC)
@@ -211,7 +211,7 @@ def _read_note(carrier: _socket.socket) -> tuple[Note, int] | None:
         data, ancillary, _, _ = carrier.recvmsg(_NOTE.size, _ANCILLARY, _AT_ONCE)
     except BlockingIOError:
         # another worker is between its connect and its send: quick as a rule, or dead (EOF)
-        wait_readable(carrier.fileno(), _ARRIVAL_MS)
+        wait_readable(carrier.fileno(), ARRIVAL_MS)
         data, ancillary, _, _ = carrier.recvmsg(_NOTE.size, _ANCILLARY, _AT_ONCE)
     if len(data) != _NOTE.size:
         return None

@@ -82,7 +82,7 @@ MEANING = {
     "offloaded": "UDP conversations offloaded to the kernel",
     "datagrams_offloaded": "datagrams of finished offloaded conversations",
     "udp_incomplete": "long incoming datagrams lost: a fragment was missing",
-    "core_calls": "trapped calls that the compiled core handled",
+    "core_calls": "trapped calls that the compiled core handled without Python",
     "core_arrivals": "headers of other hosts that the compiled core checked",
     "gateway_in": "incoming connections and conversations of this gateway",
     "gateway_out": "outgoing connections and conversations of this gateway",
@@ -90,6 +90,8 @@ MEANING = {
     "gateway_refused": "gateway clients that no backend or destination accepted",
     "gateway_full": "connections that this gateway reset at its limit",
     "spliced": "background connects whose data the switch carries: the program did not ask for the result",
+    "core_assisted": "trapped calls that the compiled core handled with Python's help",
+    "python_events": "events other than calls and timers for which the compiled core entered Python",
 }
 PLACE = {name: index for index, name in enumerate(MEANING)}
 _SIZE = 4096

@@ -33,12 +33,16 @@ class Accepting:
         self._resume = arrived
         #: Processes that have waited in accept(), as pidfds.
         self._lives: Final[dict[int, int]] = {}
+        #: For the compiled core, which serves the events of these watches itself.
+        self.by_handle: Final[dict[int, Listener]] = {}
 
     def watch(self, listener: Listener) -> None:
         """Make ready for calls on a new one."""
         listener.handle, listener.number = self._events.new_watch(lambda _: self._arrived(listener))
+        self.by_handle[listener.handle] = listener
 
     def unwatch(self, listener: Listener) -> None:
+        self.by_handle.pop(listener.handle, None)
         self._events.end_watch(listener.handle, listener.number)
 
     def _arrived(self, listener: Listener) -> None:

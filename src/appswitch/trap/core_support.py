@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import _socket
 import fcntl
+import hashlib
+import time
 from collections.abc import Iterable, Sequence
 from contextlib import closing
-from functools import lru_cache, partial
+from functools import lru_cache
 from socket import AF_INET6, SO_RCVBUF, SOL_SOCKET
 
 import lmdb
@@ -33,7 +35,7 @@ from appswitch.table.ends import Options
 from appswitch.table.flows import Entry, Recorder
 from appswitch.table.history import Writer
 from appswitch.table.store import Table
-from appswitch.trap import epolls, options, remote_connect, sigpipe, sockets, waiting_calls
+from appswitch.trap import epolls, handshakes, options, remote_connect, sigpipe, sockets, waiting_calls
 from appswitch.trap import memory as worker_memory
 from appswitch.trap.accepted_sockets import AcceptedSockets
 from appswitch.trap.accepting import Accepting
@@ -47,7 +49,7 @@ from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.listeners import Listeners
 from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.program import Program, as_int, read_options
-from appswitch.trap.program_balancer import ProgramBalancer
+from appswitch.trap.program_balancer import ProgramBalancer, Rotation
 from appswitch.trap.source_ports import SourcePorts
 from appswitch.trap.table_waiters import TableWaiters
 from appswitch.trap.transports import dups, remote, tcp, unix
@@ -56,6 +58,7 @@ from appswitch.trap.worker import Worker
 
 Call = seccomp.Call
 End = ends.End
+Handshake = handshakes.Handshake
 Note = handoff.Note
 Reach = resolve.Reach
 WaitingCall = waiting_calls.WaitingCall
@@ -66,7 +69,7 @@ CLASSES = (
     ProgramBalancer, Reach, Table, lmdb.Environment, lmdb.Transaction, Service, ends.Ends, End, Listeners,
     sockets.Listener, Accepting, AcceptedSockets, waiting_calls.Pending, WaitingCall, Note, handoff.Buffers,
     handoff.Peers, handoff.Receiver, Hosts, Peer, remote_connect.RemoteConnects, connection.Sender, KeyRing, Key,
-    Windows, Arrivals,
+    Windows, Arrivals, Handshake, handshakes.Handshakes, Rotation, type(hashlib.sha256()),
     sockets.Admitted, connection.Header, Party, BacklogWaiters, TableWaiters, counters.Counters, worker_memory.Memory,
     OptionOracle, SourcePorts, Recorder, Entry, Writer, epoll.LastReference, _socket.socket, frozenset,
 )  # fmt: skip
@@ -74,8 +77,12 @@ CLASSES = (
 #: In the order of `enum counter`.
 COUNTERS = [
     counters.PLACE[name]
-    for name in ("traps", "core_calls", "unix", "tcp", "remote", "accepted", "arrived", "core_arrivals")
-]
+    for name in (
+        "traps", "core_calls", "core_assisted", "python_events", "unix", "tcp", "remote", "accepted", "arrived",
+        "core_arrivals",
+    )
+]  # fmt: skip
+ARRIVAL_MS = handoff.ARRIVAL_MS
 AUTO_TCP = sigpipe.AUTO_TCP
 DELAYING = tcp.DELAYING
 EPOLL_LARGE = epolls.EPOLL_LARGE
@@ -158,11 +165,6 @@ def follow_remote(
 ) -> None:
     """The program has the socket, and the first instance has not answered yet. Closes the descriptor."""
     with closing(_socket.socket(fileno=new)) as sock:
-        party = worker.table.policy.access().party(program.identity)
-        trial = remote_connect.RemoteConnect(
-            worker.hosts, worker.counters, end.family, rows, end.local, end.peer, party.tags, party
-        )
-        trial.recorder = partial(worker.flows.ended, program.number, reach, "remote", began)
-        trial.take_over(b"")
-        trial.given = True
+        worker.hosts.silent()  # forgets what has expired, which would keep the core from waiting itself
+        trial = remote.resumed(worker, program, reach, rows, end, began, time.monotonic())
         remote.follow(worker, program, call, trial, sock, end, nonblocking=nonblocking)

@@ -44,7 +44,7 @@ class Events(Timers):
     # descriptors ------------------------------------------------------------------------------------
 
     def add_listener(self, fd: int) -> None:
-        """A seccomp listener: its events come from `wait` under its own number."""
+        """A seccomp listener, or a descriptor that the compiled core serves: its events come under its own number."""
         self._epoll.register(fd, select.EPOLLIN)
 
     def remove_listener(self, fd: int) -> None:
@@ -133,6 +133,9 @@ class Events(Timers):
         """Call; an error is logged and counted, and the loop goes on."""
         try:
             function(*args)
-        except Exception:
-            self._counters.add("faults")
-            log.exception("error in the trap worker; continuing")
+        except Exception as error:
+            self.report(error)
+
+    def report(self, error: Exception) -> None:
+        self._counters.add("faults")
+        log.error("error in the trap worker; continuing", exc_info=error)

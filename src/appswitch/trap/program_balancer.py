@@ -3,21 +3,64 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final, NamedTuple
 
+from appswitch.model import balance
 from appswitch.model.address import is_loopback
 from appswitch.model.health import COMMAND
 from appswitch.model.resolve import Reach
 from appswitch.model.service import Service
 from appswitch.peer.balancer import Balancer
+from appswitch.peer.hosts import Hosts
+from appswitch.peer.open_connections import OpenConnections
 from appswitch.trap.program import Program
+
+#: Rotations that are remembered, and rows in all orders of one.
+_MAX_ROTATIONS, _MAX_ROWS = 512, 1024
+
+
+class Rotation(NamedTuple):
+    """For the compiled core: the order at each turn of a round while no host is silent; None until it is known.
+
+    `orders` is empty if they depend on more than the turn. `reach` is held so that no other object gets its id.
+    """
+
+    reach: Reach
+    service: tuple[bytes, int]
+    orders: list[Sequence[Service] | None]
+    has_ipv6_host: bool
 
 
 class ProgramBalancer(Balancer):
+    def __init__(self, hosts: Hosts, connections: OpenConnections) -> None:
+        super().__init__(hosts, connections)
+        #: By the program's number and the id of its decision.
+        self._rotations: Final[dict[tuple[int, int], Rotation]] = {}
+
     def order(self, reach: Reach, program: Program) -> Sequence[Service]:
         """For a program's connect()."""
         rows, check = reach.instances, program.options.health
         if check is not None and check.kind == COMMAND and is_loopback(reach.destination):
             # `curl localhost` is to check this instance, and no other
             rows = [row for row in rows if not row.remote and row.program == program.number] or rows
+        silent = bool(self._hosts.silent())
         # All can be drained only where a program reaches its own address (model.resolve).
-        return self.order_for(rows, program.identity.vip, program.number) or rows
+        ordered = self.order_for(rows, program.identity.vip, program.number) or rows
+        if len(reach.instances) > 1 and not silent:
+            _, service, orders, _ = self._rotation(reach, program, rows, ordered)
+            if orders:
+                orders[self._turns.get(service, self._first_turn) % len(orders)] = ordered
+        return ordered
+
+    def _rotation(
+        self, reach: Reach, program: Program, rows: Sequence[Service], ordered: Sequence[Service]
+    ) -> Rotation:
+        key = program.number, id(reach)
+        if key not in self._rotations:
+            if len(self._rotations) >= _MAX_ROTATIONS:
+                self._rotations.clear()
+            turns, service = balance.period(rows), (rows[0].vip, rows[0].port)
+            if turns * len(rows) > _MAX_ROWS or any((row.vip, row.port) != service for row in rows):
+                turns = 0
+            self._rotations[key] = Rotation(reach, service, [None] * turns, any(":" in row.real[0] for row in ordered))
+        return self._rotations[key]

@@ -1,4 +1,4 @@
-"""Who attends to what happens to a worker's listeners (worker.Reactions)."""
+"""Who attends to what happens to a worker's listeners and connects (worker.Reactions)."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from appswitch.trap.arrivals import Arrivals
 from appswitch.trap.calls import accept
 from appswitch.trap.published_arrivals import PublishedPorts
 from appswitch.trap.sockets import Listener
+from appswitch.trap.transports import remote
 from appswitch.trap.worker import Worker
 
 
@@ -20,3 +21,4 @@ class ListenerReactions:
         self.real_port_ready: Callable[[Worker, Listener], None] = self.arrivals.take
         self.row_changed = self.published.changed
         self.note_late = accept.announced_late
+        self.handshake_escalated = remote.take_over

@@ -24,6 +24,7 @@ from appswitch.peer.dialer import CONNECT_TIMEOUT, Dialer, State
 from appswitch.peer.hosts import Hosts
 from appswitch.table.counters import Counters
 from appswitch.trap.events import Events
+from appswitch.trap.handshakes import Handshakes
 from appswitch.trap.waiting_calls import WaitingCall
 
 #: So often a connect() that nobody waits for is looked at before it is forgotten.
@@ -86,6 +87,12 @@ class RemoteConnect(Dialer):
         self._begin(self._rows.pop(0))
         self._early, self.unsent = True, unsent
 
+    def resume(self, row: Service, began: float) -> None:
+        """The compiled core has sent the whole header to this instance, and given the program the socket."""
+        self._rows = [other for other in self._rows if other is not row]
+        self._begin(row)
+        self.began, self._early, self.given = began, True, True
+
     def look(self, sock: _socket.socket) -> int | None:
         """Poll. Returns 0 when connected, the errno when all instances have failed, and None in between."""
         self._sock = sock
@@ -146,21 +153,22 @@ class RemoteConnects:
     as it is until the program asks.
     """
 
-    def __init__(self, events: Events) -> None:
-        self._events = events
+    def __init__(self, events: Events, handshakes: Handshakes) -> None:
+        self._events, self._handshakes = events, handshakes
         self._by_cookie: Final[dict[int, tuple[RemoteConnect, Callable[[], int]]]] = {}
 
     def __bool__(self) -> bool:
-        return bool(self._by_cookie)
+        return bool(self._by_cookie or self._handshakes.by_cookie)
 
     def get(self, cookie: int) -> RemoteConnect | None:
+        self._handshakes.escalate(cookie)
         found = self._by_cookie.get(cookie)
         return None if found is None else found[0]
 
     def add(self, cookie: int, trial: RemoteConnect, copy: Callable[[], int]) -> None:
         """`copy` gives a descriptor of the program's socket, -1 when the program has it no more."""
         self._by_cookie[cookie] = trial, copy
-        self._look_later(cookie, trial, _LOOKS)
+        self._events.call_at(trial.began + CONNECT_TIMEOUT, lambda: self._look(cookie, trial, _LOOKS))
 
     def forget(self, cookie: int) -> None:
         self._by_cookie.pop(cookie, None)

@@ -38,6 +38,7 @@ from appswitch.trap.accepted_sockets import AcceptedSockets
 from appswitch.trap.backlog_waiters import BacklogWaiters
 from appswitch.trap.decisions import Decisions
 from appswitch.trap.events import Events
+from appswitch.trap.handshakes import Handshake, Handshakes
 from appswitch.trap.listeners import Listeners
 from appswitch.trap.memory import GivingBack
 from appswitch.trap.namespaces import NestedNamespace, is_nested
@@ -84,7 +85,7 @@ class Background(Protocol):
 
 
 class Reactions(Protocol):
-    """What the layers above do when something happens to a listener."""
+    """What the layers above do when something happens to a listener or a connect."""
 
     def queue_ready(self, worker: Worker, listener: Listener, /) -> None:
         """Calls that wait on it can go on."""
@@ -97,6 +98,9 @@ class Reactions(Protocol):
 
     def note_late(self, worker: Worker, carrier: int, /) -> None:
         """A connection was taken from its queue before the worker that made it had said what it is."""
+
+    def handshake_escalated(self, worker: Worker, handshake: Handshake, /) -> None:
+        """A connect that the compiled core has begun needs Python."""
 
 
 class Worker:
@@ -143,7 +147,10 @@ class Worker:
         self.table_waiters: Final = TableWaiters(self.events, self.table)
         #: Connections that wait for room in a listener's queue, by the cookie of the client's end.
         self.connecting: Final[dict[int, Connecting]] = {}
-        self.remote_connects: Final = RemoteConnects(self.events)
+        self.handshakes: Final = Handshakes(
+            self.events, partial(sock_diag.tcp_connecting, self.diag), partial(reactions.handshake_escalated, self)
+        )
+        self.remote_connects: Final = RemoteConnects(self.events, self.handshakes)
         #: By the cookie of the placeholder.
         self.background: Final[dict[int, Background]] = {}
         #: The queue of `messages.Splice` to the gateway process, once the supervisor has sent it.

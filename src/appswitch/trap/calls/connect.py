@@ -15,7 +15,7 @@ import random
 import socket
 from collections.abc import Sequence
 from functools import partial
-from socket import AF_INET, AF_INET6, IPPROTO_TCP, SOL_SOCKET
+from socket import AF_INET, AF_INET6, AF_UNIX, IPPROTO_TCP, SO_DOMAIN, SOL_SOCKET
 
 from appswitch.linux import sock_diag, sockaddr
 from appswitch.linux.seccomp import Call
@@ -102,7 +102,7 @@ def _not_tcp(attempt: Attempt, raw: bytes | None) -> None:
     if attempt.worker.listeners.of(attempt.cookie, attempt.sock) is not None:
         _names_family(raw)
         raise Failure(errno.EISCONN)
-    if raw and raw[2:].rstrip(b"\0") in _SIDE_DOORS:
+    if raw and raw[2:].rstrip(b"\0") in _SIDE_DOORS and attempt.sock.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_UNIX:
         raise Failure(errno.ENOENT)
     attempt.program.proceed(attempt.call)
 

@@ -16,8 +16,10 @@ from functools import partial
 from itertools import chain, islice
 from socket import IPPROTO_TCP, SOCK_STREAM
 
+from appswitch.linux import namespace, procfs
 from appswitch.linux.seccomp import Call
 from appswitch.linux.timers import Timer
+from appswitch.linux.view import view
 from appswitch.model.party import Party
 from appswitch.model.resolve import Reach
 from appswitch.model.service import Service
@@ -25,8 +27,9 @@ from appswitch.peer.dialer import CONNECT_TIMEOUT, State
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import has_failed, is_under_way
 from appswitch.table.ends import REMOTE, End
+from appswitch.trap.handshakes import Handshake
 from appswitch.trap.holder import Holder
-from appswitch.trap.program import Borrowed, Failure, Program, cookie_of
+from appswitch.trap.program import Borrowed, Failure, Program, as_int, cookie_of
 from appswitch.trap.remote_connect import Address, RemoteConnect
 from appswitch.trap.sockets import carry
 from appswitch.trap.transports.attempt import Attempt
@@ -140,6 +143,44 @@ def follow(
         _wait_or_answer(worker, program, call, trial, sock, end)
 
 
+def resumed(
+    worker: Worker, program: Program, reach: Reach, rows: Sequence[Service], end: End, began: int, started: float
+) -> RemoteConnect:
+    """For a connect to the first of `rows` that the compiled core has begun."""
+    party = worker.table.policy.access().party(program.identity)
+    trial = RemoteConnect(worker.hosts, worker.counters, end.family, rows, end.local, end.peer, party.tags, party)
+    trial.recorder = partial(worker.flows.ended, program.number, reach, "remote", began)
+    trial.resume(rows[0], started)
+    return trial
+
+
+def take_over(worker: Worker, handshake: Handshake) -> None:
+    """Continue as if `follow` had been called when it began."""
+    program, waiter = handshake.program, handshake.waiter
+    if worker.programs.get(program.number) is not program:
+        return
+    if waiter is None or not waiter.is_made():
+        _track(worker, handshake)
+        return
+
+    def wait_again(worker: Worker, program: Program, call: Call) -> None:
+        _wait_for_answer(worker, program, call, _track(worker, handshake), view(handshake.fd), handshake.end)
+
+    waiter.resume(partial(worker.handle, wait_again, program, handshake.call))
+
+
+def _track(worker: Worker, handshake: Handshake) -> RemoteConnect:
+    program, call, end = handshake.program, handshake.call, handshake.end
+    trial = resumed(worker, program, handshake.reach, handshake.rows, end, handshake.began, handshake.started)
+    if handshake.waiter is None:
+        trial.mark_recorded(0)
+    if trial.more:
+        own = procfs.network_namespace(handshake.process) or namespace.of_socket(program.diag.fileno())
+        holder = Holder(own, handshake.inode, *((pid, as_int(call.a0)) for pid in (handshake.process, call.tid)))
+        worker.remote_connects.add(end.cookie, trial, holder.copy)
+    return trial
+
+
 def _give(attempt: Attempt, trial: RemoteConnect, new: _socket.socket, note: Note, nonblocking: bool) -> End:
     """Put the socket into the caller; from now on the program may send."""
     # Known before the program has it: should this worker die in between, the call is made again and finds it.
@@ -160,18 +201,23 @@ def _wait_or_answer(
     worker: Worker, program: Program, call: Call, trial: RemoteConnect, sock: _socket.socket, end: End
 ) -> None:
     if is_under_way(sock):
-
-        def done(code: int, ours: _socket.socket) -> None:
-            if code:
-                program.fail(call, code)
-            else:
-                _answer(program, call, trial, ours, end)
-
-        waiting = _wait(worker, program, call, trial, sock, done)
-        waiting.until(deadline_of(sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)  # the connection goes on without it
+        _wait_for_answer(worker, program, call, trial, sock, end)
     else:
         worker.remote_connects.forget(end.cookie)
         _answer(program, call, trial, sock, end)
+
+
+def _wait_for_answer(
+    worker: Worker, program: Program, call: Call, trial: RemoteConnect, sock: _socket.socket, end: End
+) -> None:
+    def done(code: int, ours: _socket.socket) -> None:
+        if code:
+            program.fail(call, code)
+        else:
+            _answer(program, call, trial, ours, end)
+
+    waiting = _wait(worker, program, call, trial, sock, done)
+    waiting.until(deadline_of(sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)  # the connection goes on without it
 
 
 def _answer(program: Program, call: Call, trial: RemoteConnect, sock: _socket.socket, end: End) -> None:

@@ -1,0 +1,156 @@
+/* Connects to other hosts whose answer is still on its way: those of trap/handshakes.py, which takes all that do not
+ * simply succeed.
+ */
+#include "core.h"
+
+#include <sys/stat.h>
+
+enum { EVENTS_AT_ONCE = 64 };
+
+static Object table(void) { return FINAL(GET(core.handshakes, by_cookie)); }
+
+static Object peer_of(Object row) { return lookup(FINAL(GET(core.hosts, _peers)), item(GET(row, real), 0)); }
+
+/* Would Python learn nothing about the hosts from a success? */
+static bool all_is_well(Object peer)
+{
+    return peer && !length(FINAL(GET(core.hosts, _silent))) && !IS(peer, _lost) && !IS(peer, unanswered);
+}
+
+static bool is_connected(int sock)
+{
+    int state = tcp_state(sock);
+    return state > 0 && state != TCP_SYN_SENT && state != TCP_CLOSE;
+}
+
+/* A second connect() tells the kernel that the first has been waited for. Nobody can listen at its address. */
+static int confirm_connect(int sock, int family)
+{
+    union address nobody = {.v6.sin6_family = (sa_family_t)family};
+    return connect(sock, &nobody.any, sizeof nobody.v6) ? errno : 0;
+}
+
+/* Answer a connect() whose socket has just been connected, and close our copy first. */
+void answer_connected(const struct attempt *attempt, Object end, int ours)
+{
+    int error = attempt->nonblocking ? EINPROGRESS : confirm_connect(ours, attempt->family);
+    close_now(ours);
+    flow_record(attempt, error);
+    if (!call_answer(attempt->call, error) && !error)
+        SET(end, in_progress, Py_True); /* cancelled: when it is made again it gets its 0 */
+}
+
+/* Without a call that waits, only a failure is reported. NULL when the kernel has no room for the watch. */
+static Object add(const struct attempt *attempt, Object end, int ours)
+{
+    const struct call *call = attempt->call;
+    Object cookie = GET(end, cookie), process = caller_process(call);
+    struct epoll_event event = {EPOLLONESHOT | (attempt->nonblocking ? 0 : EPOLLOUT), {.u64 = as_unsigned(cookie)}};
+    struct stat status;
+    if (fstat(ours, &status) || epoll_ctl(core.handshakes_epoll, EPOLL_CTL_ADD, ours, &event))
+        return NULL;
+    Object handshake = instance_of(SUPPORT(Handshake));
+    SET(handshake, owner, core.handshakes);
+    SET(handshake, program, call->program);
+    SET(handshake, call, call_object(call));
+    SET(handshake, process, process);
+    SET(handshake, reach, attempt->reach);
+    SET(handshake, rows, attempt->rows);
+    SET(handshake, end, end);
+    SET(handshake, inode, unsigned_integer(status.st_ino));
+    SET(handshake, began, unsigned_integer(attempt->began));
+    SET(handshake, started, keep(PyFloat_FromDouble(now())));
+    SET(handshake, waiter, Py_None);
+    SET(handshake, fd, integer(-1));
+    store(table(), cookie, handshake);
+    if (!IS(core.handshakes, checking))
+        UPKEEP(core.handshakes, check_soon);
+    return handshake;
+}
+
+/* The program has the socket, whose SYN is on its way. Answers or parks the call; false leaves that to Python. */
+bool handshake_begin(const struct attempt *attempt, Object end, int ours)
+{
+    Object peer = peer_of(attempt->row);
+    if (!all_is_well(peer))
+        return false;
+    if (attempt->nonblocking) {
+        /* With one instance there is no failover, and Python only takes a sample now and then. */
+        if (length(attempt->rows) > 1 ? !add(attempt, end, ours) : now() >= as_float(GET(peer, _look_at)))
+            return false;
+        answer_connected(attempt, end, ours);
+        return true;
+    }
+    struct timeval timeout = attempt->carried.send_timeout;
+    Object handshake = timeout.tv_sec || timeout.tv_usec || !can_park(attempt->call) ? NULL : add(attempt, end, ours);
+    if (!handshake)
+        return false;
+    SET(handshake, waiter, call_park(attempt->call, TUPLE(handshake)));
+    SET(handshake, fd, integer(disown(ours)));
+    return true;
+}
+
+static bool has_succeeded(Object handshake, int sock)
+{
+    return is_connected(sock) && all_is_well(peer_of(item(GET(handshake, rows), 0)));
+}
+
+/* The program asks how its connect() has fared. True when the kernel's answer is right: no failover is due. */
+bool handshake_settle(Object cookie, int sock)
+{
+    Object handshake = lookup(table(), cookie);
+    if (!handshake)
+        return !contains(FINAL(GET(GET(core.worker, remote_connects), _by_cookie)), cookie);
+    if (GET(handshake, waiter) != Py_None || !has_succeeded(handshake, sock))
+        return false;
+    delete(table(), cookie);
+    return true;
+}
+
+/* Another connect() on such a socket, by which some programs ask for the result. */
+bool handshake_connect_again(const struct attempt *attempt, Object end)
+{
+    if (IS(end, closed) || IS(end, in_progress) || contains(FINAL(GET(core.worker, background)), attempt->cookie) ||
+        !is_connected(attempt->sock) || !handshake_settle(attempt->cookie, attempt->sock))
+        return false;
+    int error = confirm_connect(attempt->sock, (int)GET_INT(end, family));
+    close_now(attempt->sock);
+    call_answer(attempt->call, error);
+    return true;
+}
+
+static void finish(void *argument)
+{
+    Object cookie = unsigned_integer(*(uint64_t *)argument), handshake = lookup(table(), cookie);
+    if (!handshake)
+        return;
+    Object waiter = GET(handshake, waiter), end = GET(handshake, end);
+    struct call call = call_from(GET(handshake, program), GET(handshake, call));
+    int ours = (int)GET_INT(handshake, fd);
+    if (waiter == Py_None || !has_succeeded(handshake, ours) || !call_is_made(&call)) {
+        METHOD(core.handshakes, escalate, cookie);
+        return;
+    }
+    delete(table(), cookie);
+    epoll_ctl(core.handshakes_epoll, EPOLL_CTL_DEL, own(ours), NULL);
+    struct attempt attempt = {
+        .call = &call,
+        .family = (int)GET_INT(end, family),
+        .reach = GET(handshake, reach),
+        .row = item(GET(handshake, rows), 0),
+        .began = as_unsigned(GET(handshake, began)),
+        .note.kind = REMOTE,
+    };
+    call_unpark(waiter);
+    answer_connected(&attempt, end, ours);
+    waiter_answered(waiter);
+}
+
+/* Their epoll has something to report. */
+void handshakes_serve(void)
+{
+    struct epoll_event ready[EVENTS_AT_ONCE];
+    int count = epoll_wait(core.handshakes_epoll, ready, EVENTS_AT_ONCE, 0);
+    for (int at = 0; at < count; at++)
+        guarded(finish, &(uint64_t){ready[at].data.u64});
+}

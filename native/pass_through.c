@@ -1,0 +1,48 @@
+/* Calls on UDP and netlink sockets of the program's own namespace, which trap/calls/ only lets continue. Resolvers make
+ * several for each name.
+ *
+ * No verdict here depends on the caller's memory. A program that exchanges the descriptor meanwhile gains nothing
+ * that it does not have with Python, which continues the same calls (docs/security.md).
+ */
+#include "core.h"
+
+enum { UDP = 1, NETLINK = 2 };
+
+/* The kinds of socket on which Python has nothing to do for a call. The relay must hear of a UDP socket's bind(). */
+static int passing_kinds(int number)
+{
+    switch (number) {
+    case SYS_bind:
+        return NETLINK;
+    case SYS_connect:
+        return UDP;
+    case SYS_getsockname:
+    case SYS_getpeername:
+    case SYS_getsockopt:
+    case SYS_setsockopt:
+        return UDP | NETLINK;
+    default:
+        return 0;
+    }
+}
+
+static int kind_of(int sock)
+{
+    int family = int_option(sock, SOL_SOCKET, SO_DOMAIN);
+    if (family == AF_INET || family == AF_INET6)
+        return int_option(sock, SOL_SOCKET, SO_PROTOCOL) == IPPROTO_UDP ? UDP : 0;
+    return family == AF_NETLINK ? NETLINK : 0;
+}
+
+bool pass_through(struct call *call)
+{
+    int kinds = passing_kinds(call->raw.data.nr);
+    if (!kinds)
+        return false;
+    int sock = caller_copy(call, INT_ARGUMENT(call, 0));
+    if (!(kind_of(sock) & kinds) || !is_own_socket(call->program, sock))
+        return false;
+    close_now(sock);
+    call_continue(call);
+    return true;
+}
