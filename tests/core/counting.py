@@ -5,8 +5,8 @@ from collections import Counter
 TIMES = 6
 
 
-def counted(switch, do, warm_up=2):
-    """How the switch's counters grow when this is done TIMES, after a warm-up for what Python does at first.
+def counted(switch, do):
+    """How the switch's counters grow when this is done TIMES, after twice for what Python does at first.
 
     Each time: `by_python` are the calls that the core has declined; `in_python` also those that Python has helped
     with, and other events that have entered it.
@@ -15,8 +15,8 @@ def counted(switch, do, warm_up=2):
     def read():
         return Counter(switch.ask("status")["counters"])
 
-    for _ in range(warm_up):
-        do()
+    do()
+    do()
     before = read()
     for _ in range(TIMES):
         do()

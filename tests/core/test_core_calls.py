@@ -13,11 +13,15 @@ from support.switch import Switch
 
 
 @pytest.fixture(scope="module")
-def switch(appswitch_command, public):
+def sanitized(public):
+    return sanitizers.install(public / "sanitized")
+
+
+def _switch(appswitch_command, env, workers):
     made = Switch(modes.possible()[0], appswitch_command)
     try:
-        owner, env = made.mode.switch_owner, sanitizers.install(public / "sanitized")
-        up = made.start([str(appswitch_command(owner)), "up", "--workers", "1"], "up", owner, env)
+        owner = made.mode.switch_owner
+        up = made.start([str(appswitch_command(owner)), "up", "--workers", workers], "up", owner, env)
         assert up.wait() == 0, up
         assert any(
             "sanitized/appswitch/trap/_core" in Path(f"/proc/{pid}/maps").read_text() for pid in made.processes()
@@ -27,6 +31,16 @@ def switch(appswitch_command, public):
         assert (status["restarts"], status["counters"]["faults"]) == (0, 0), made.describe()
     finally:
         made.close()
+
+
+@pytest.fixture(scope="module")
+def switch(appswitch_command, sanitized):
+    yield from _switch(appswitch_command, sanitized, "1")
+
+
+@pytest.fixture
+def two_workers(appswitch_command, sanitized):
+    yield from _switch(appswitch_command, sanitized, "2")
 
 
 CONNECTS = {
@@ -131,5 +145,41 @@ def test_sockets_of_a_program_s_own_namespace_are_left_to_python(switch, actor_o
     program("l = listen(80); call('10.1.6.1', 80)")
     assert program("ctypes.CDLL(None).unshare(0x40000000 | (0x10000000 if os.geteuid() else 0))") == 0
     assert program("outcome('10.1.6.1', 80)") == "ENETUNREACH"
-    program("s = socket()")
+    program("s = socket(); udp = socket(AF_INET, SOCK_DGRAM)")
+    assert counted(switch, lambda: program("udp.getsockname()"))["by_python"] == 1
     assert counted(switch, lambda: program("s.setsockopt(IPPROTO_TCP, TCP_NODELAY, 1)"))["by_python"] == 1
+
+
+def test_an_accept_is_woken_for_another_workers_client(two_workers, actor_on):
+    server = actor_on(two_workers, ip="10.1.7.1")
+    server("l = listen(80)")
+    client = actor_on(two_workers, ip="10.1.7.2")
+
+    def connection():
+        wait_until(lambda: not two_workers.parked(), lambda: "the end of the last accept()")
+        server.begin("l.accept()[1][0]")
+        wait_until(two_workers.parked, lambda: "an accept() that waits")
+        client("s = None; s = socket(); s.connect(('10.1.7.1', 80))")
+        assert server.end() == "10.1.7.2"
+
+    grown = counted(two_workers, connection)
+    assert (grown["in_python"], grown["accepted"]) == (0, TIMES)
+
+
+def test_calls_on_udp_and_netlink_sockets_pass(switch, actor_on):
+    program = actor_on(switch)
+    passing = """
+with socket(AF_INET, SOCK_DGRAM) as s:
+    s.setsockopt(IPPROTO_IP, IP_TOS, 16); s.connect(('127.0.0.1', 53))
+    assert (s.getsockname()[0], s.getpeername()[1], s.getsockopt(IPPROTO_IP, IP_TOS)) == ('127.0.0.1', 53, 16)
+assert getifaddrs()
+"""
+    grown = counted(switch, lambda: program(passing))
+    assert (grown["in_python"], grown["core_calls"] >= 6 * TIMES) == (0, True)
+    assert counted(switch, lambda: program("with socket(AF_INET, SOCK_DGRAM) as s: s.bind(('', 0))"))["by_python"] == 1
+
+
+def test_calls_that_python_helps_with_are_counted_apart(switch, actor_on):
+    program = actor_on(switch)
+    grown = counted(switch, lambda: program("with socket() as s: s.setsockopt(IPPROTO_TCP, TCP_NODELAY, 1)"))
+    assert (grown["by_python"], grown["in_python"]) == (0, 1)

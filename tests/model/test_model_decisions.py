@@ -12,6 +12,7 @@ from appswitch.model.egress import Nobody, Outside, Virtual, leave
 from appswitch.model.identity import Identity
 from appswitch.model.resolve import Deny, Egress, Reach, Refuse, arrives, resolve
 from appswitch.model.service import Service
+from appswitch.model.states import SLOW, STALLED, UP
 
 WEB, CLIENT = pack("100.64.1.2"), pack("100.64.1.3")
 GROUPS = st.lists(st.sampled_from("123"), unique=True).map(lambda g: tuple(("group", v) for v in sorted(g)))
@@ -137,6 +138,17 @@ def test_round_robin_takes_turns_and_the_first_instance_s_word_rules():
     assert balance.method(rows) == balance.ROUND_ROBIN
     firsts = [balance.order(rows, turn, Random(1))[0].instance for turn in range(4)]
     assert firsts == [2, 1, 2, 1]
+
+
+INSTANCE = st.tuples(st.integers(1, 4), st.sampled_from(["", "far"]), st.sampled_from([UP, UP, STALLED, SLOW]))
+
+
+@given(st.lists(INSTANCE, min_size=2, max_size=5), st.sampled_from(balance.METHODS), st.integers(0, 99))
+def test_an_order_with_a_period_depends_on_the_turn_alone(instances, method, turn):
+    rows = [row(n, balance=method, weight=w, host=host, state=state) for n, (w, host, state) in enumerate(instances)]
+    if period := balance.period(rows):
+        first = balance.order(rows, turn % period, Random(1), (), WEB, lambda each: each.instance)
+        assert balance.order(rows, turn, Random(2), (), CLIENT, lambda each: -each.instance) == first
 
 
 def test_hosts_that_did_not_answer_lately_are_tried_last():
