@@ -74,10 +74,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """By default a program's worker depends on the machine; these tests get three. APPSWITCH_WORKERS overrides."""
+    """By default a program's worker depends on the machine; these tests get three. APPSWITCH_WORKERS overrides.
+
+    Hostile programs must share the worker of their victims.
+    """
     with pytest.MonkeyPatch.context() as patch:
         if item.path.parent.name in ("trap", "service"):
             patch.setenv("APPSWITCH_WORKERS", os.environ.get("APPSWITCH_WORKERS", "3"))
+        elif item.path.parent.name == "hostile":
+            patch.setenv("APPSWITCH_WORKERS", "1")
         return (yield)
 
 

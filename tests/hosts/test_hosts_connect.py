@@ -275,8 +275,9 @@ def test_a_connection_outlives_the_workers(a: Host, b: Host, actor_on: Start) ->
     before = rows_of(b, "lasting")[0]
     for host, program in ((a, client), (b, server)):
         story = program("story(s)")
-        [pid] = [row["pid"] for row in host.cli("status", "-o", "json")["processes"] if row["role"] == "worker-0"]
-        with_pidfd_killed(pid)
+        for row in host.ask("status")["processes"]:
+            if row["role"].startswith("worker"):
+                with_pidfd_killed(row["pid"])
         assert program("story(s)") == story
     client("s.sendall(b'still')")
     assert server("s.recv(100).decode()") == "still"

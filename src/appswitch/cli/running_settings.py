@@ -79,9 +79,17 @@ def _inferred(running: Running, given: Given) -> dict[str, SavedOption]:
     """Older versions did not record their options: take every value that is not the default."""
     unset = Given({name: one._replace(values=(), source="default") for name, one in given.found.items()})
     names = {name for name, default in _effective(unset, running).items() if running.values[name] != default}
+    if running.values["workers"] == [str(_former_default_workers())]:
+        names.discard("workers")
     if names & {"socket-mode", "socket-group"}:
         names |= {"socket-mode", "socket-group"}  # each changes the other's default
     return {name: SavedOption(tuple(running.values[name]), given.origin(name)) for name in sorted(names)}
+
+
+def _former_default_workers() -> int:
+    """Of 0.1.0 and 0.2.0."""
+    cpus = len(os.sched_getaffinity(0))
+    return 1 if cpus <= 2 else min(4, cpus // 2)
 
 
 def _from_status(run_dir: RunDir, status: dict[str, Any]) -> Running:
