@@ -7,8 +7,8 @@ static Object balancer(void) { return FINAL(GET(core.worker, balancer)); }
 
 static long turn_of(Object rotation)
 {
-    Object turn = lookup(FINAL(GET(balancer(), _turns)), item(rotation, Rotation_service));
-    return as_int(turn ? turn : GET(balancer(), _first_turn));
+    Object turn = lookup(FINAL(GET(balancer(), turns)), item(rotation, Rotation_service));
+    return turn ? as_int(turn) : 0;
 }
 
 /* Sets the attempt's rows, and its rotation if they came from one. */
@@ -35,7 +35,7 @@ void attempt_count_turn(const struct attempt *attempt)
     if (length(attempt->rows) < 2)
         return;
     if (rotation)
-        store(FINAL(GET(balancer(), _turns)), item(rotation, Rotation_service), integer(turn_of(rotation) + 1));
+        store(FINAL(GET(balancer(), turns)), item(rotation, Rotation_service), integer(turn_of(rotation) + 1));
     else
         METHOD(balancer(), count, attempt->rows);
 }

@@ -25,7 +25,7 @@
         AT(Call, ip, 5) AT(Call, a0, 6) AT(Call, a1, 7) AT(Call, a2, 8) AT(Call, a3, 9) AT(Call, a4, 10) \
         AT(Call, a5, 11) \
     CLASS(Decisions) X(_known) \
-    CLASS(ProgramBalancer) X(_first_turn) X(_rotations) X(_turns) X(count) X(order) \
+    CLASS(ProgramBalancer) X(_rotations) X(count) X(order) X(turns) \
     CLASS(Rotation) AT(Rotation, service, 1) AT(Rotation, orders, 2) AT(Rotation, has_ipv6_host, 3) \
     CLASS(Reach) X(client) X(destination) X(instances) X(source) \
     CLASS(Table) X(_env) \

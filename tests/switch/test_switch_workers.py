@@ -17,6 +17,7 @@ __all__ = ["actor_file", "actor_on"]
 
 pytestmark = pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
 
+TWO_INSTANCES = "for word in 'ab': greet(create_server(('', 81), reuse_port=True), word)"
 #: The same on any machine, however slow: the number of processors, and the load that counts. Workers exit soon.
 CHANGES = """
 from appswitch.linux import cpus
@@ -60,9 +61,11 @@ def test_workers_come_and_go_with_programs(start, actor_on):
     switch = start()
     server = actor_on(switch, "web")
     server("l = listen(80)")
+    server(TWO_INSTANCES)
     [first] = workers(switch).values()
-    for _ in range(2):
+    for word in "ab":
         client = actor_on(switch)
+        assert client("hear('web', 81)") == word, "the next worker goes on with the round"
         client("call('web', 80).send(b'x')")
         assert len(workers(switch)) == 2
         client.close()

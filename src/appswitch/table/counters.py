@@ -110,9 +110,6 @@ class Counters:
     def add(self, name: str, n: int = 1) -> None:
         self._values[PLACE[name]] += n
 
-    def get(self, name: str) -> int:
-        return self._values[PLACE[name]]
-
 
 def read(path: str) -> dict[str, int]:
     with open(path, "rb") as file:

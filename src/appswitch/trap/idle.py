@@ -1,6 +1,13 @@
-"""A worker that was started on demand reports when it could exit."""
+"""A worker that was started on demand reports when it could exit.
+
+It leaves its round-robin positions to the next one, or occasional clients would always get a service's first instance.
+"""
 
 from __future__ import annotations
+
+import json
+from contextlib import suppress
+from pathlib import Path
 
 from appswitch.channel import messages
 from appswitch.linux.timers import Timer
@@ -17,6 +24,10 @@ class IdleReport:
     def __init__(self, worker: Worker, supervisor: SupervisorLink) -> None:
         self._worker, self._supervisor = worker, supervisor
         self._timer = Timer(worker.events, self._check)
+        self._turns = Path(worker.settings.turns)
+        with suppress(OSError, ValueError):  # it is the first, or the disk was full
+            for vip, port, turn in json.loads(self._turns.read_bytes()):
+                worker.balancer.turns[bytes.fromhex(vip), port] = turn
 
     def programs_changed(self) -> None:
         if self._worker.programs:
@@ -30,4 +41,7 @@ class IdleReport:
         if worker.backlog_waiters or worker.late_carriers or worker.accepted.tracks_exited():
             self._timer.start(IDLE_AFTER)
         else:
+            turns = [(vip.hex(), port, turn) for (vip, port), turn in worker.balancer.turns.items()]
+            with suppress(OSError):
+                self._turns.write_text(json.dumps(turns))
             self._supervisor.tell(messages.Idle())

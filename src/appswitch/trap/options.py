@@ -112,5 +112,9 @@ class WorkerSettings:
         return [f"{self.run_dir}/state/ends-{index}" for index in range(self.workers) if index != self.index]
 
     @property
+    def turns(self) -> str:
+        return f"{self.run_dir}/state/turns-{self.index}"
+
+    @property
     def pending(self) -> str:
         return f"{self.run_dir}/state/pending-{self.index}"

@@ -49,7 +49,7 @@ class ProgramBalancer(Balancer):
         if len(reach.instances) > 1 and not silent:
             _, service, orders, _ = self._rotation(reach, program, rows, ordered)
             if orders:
-                orders[self._turns.get(service, self._first_turn) % len(orders)] = ordered
+                orders[self.turns.get(service, 0) % len(orders)] = ordered
         return ordered
 
     def _rotation(

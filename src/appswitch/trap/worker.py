@@ -160,8 +160,6 @@ class Worker:
         self.decide = self.decisions.decide
         connections = OpenConnections(self.diag, self.accepted.all_cookies, lambda: [settings.ends, *self._others])
         self.balancer: Final = ProgramBalancer(self.hosts, connections)
-        if settings.on_demand and self.counters.get("traps"):
-            self.balancer.start_at_random()
         self.source_ports = SourcePorts(settings.index, settings.workers)
         #: Ephemeral ports that were bound to lately, by virtual IP, in order.
         self.ephemeral: dict[tuple[bytes, int], None] = {}
