@@ -53,8 +53,12 @@ def await_workers(switch, count):
 
 def worker_of(switch, actor):
     actor("1")
+    return worker_of_process(switch, actor.pid)
+
+
+def worker_of_process(switch, pid):
     with closing(Table(str(switch.run_dir / "table"), readonly=True)) as table:
-        return next(row["worker"] for row in table.programs().values() if row["pid"] == actor.pid)
+        return next(row["worker"] for row in table.programs().values() if row["pid"] == pid)
 
 
 def test_workers_come_and_go_with_programs(start, actor_on):
@@ -106,6 +110,16 @@ def test_a_client_avoids_its_server_beside_a_sleeper(start, actor_on):
     server("l = listen(80)")
     assert worker_of(switch, server) == 0
     assert [worker_of(switch, actor_on(switch)) for _ in range(2)] == [1, 1]
+
+
+def test_a_client_avoids_the_server_in_its_command_line(start, actor_on):
+    switch = start()
+    for name in ("web", "db"):
+        actor_on(switch, name)("l = listen(80)")
+    for url, worker in (("http://Web.appswitch:80/", 1), (f"{switch.services('db')[0]['vip']}:80", 0)):
+        client = switch.run(["sh", "-c", "echo up; exec sleep 600", url])
+        client.wait_output("up")
+        assert worker_of_process(switch, client.pid) == worker
 
 
 def test_a_server_avoids_a_client_that_waits_for_it(start, actor_on):

@@ -6,8 +6,11 @@ The choice is made before the program has run, and is final: it is a guess from 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
+
+from appswitch.model.identity import DOMAIN
 
 #: By default there is a worker for each processor, up to this number.
 MAX_DEFAULT_WORKERS = 8
@@ -39,6 +42,12 @@ class Candidate(NamedTuple):
 
     residents: Sequence[Resident] = ()
     rate: float = 0.0
+
+
+def words_of(argv: Sequence[str]) -> set[str]:
+    """What may be a name or an IPv4 address in a command line, such as `web` in `curl http://web:80/`."""
+    words = re.findall(r"[a-z0-9_.-]+", " ".join(argv[1:]).lower())
+    return {word.rstrip(".").removesuffix(f".{DOMAIN}") for word in words}
 
 
 def choose(candidates: Mapping[int, Candidate]) -> int:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterable
 
 from appswitch.model import placement
+from appswitch.model.address import unpack
 from appswitch.model.placement import Candidate, Resident
 from appswitch.model.service import program_of
 from appswitch.switch.registry import Entry
@@ -89,11 +90,12 @@ class WorkerPool:
     def _candidates(self, new: Entry, entries: Iterable[Entry]) -> dict[int, Candidate]:
         if len(self._loads) == 1:
             return {0: Candidate()}
-        now, listening, called = time.time(), self._listening(), _names_called(new)
+        now, listening, called = time.time(), self._listening(), _names_called(new) | placement.words_of(new.argv)
         residents: dict[int, list[Resident]] = {index: [] for index in range(len(self._loads))}
         for entry in entries:
             if entry.worker in residents:
-                peer = entry.identity.name in called or new.identity.name in _names_called(entry)
+                is_called = entry.identity.name in called or unpack(entry.identity.vip) in called
+                peer = is_called or new.identity.name in _names_called(entry)
                 resident = Resident(now - entry.since, entry.number in listening, entry.identity.named, peer)
                 residents[entry.worker].append(resident)
         return {index: Candidate(each, self._loads[index].sample() if each else 0) for index, each in residents.items()}
