@@ -8,17 +8,13 @@ from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
+from types import ModuleType
 from typing import NamedTuple
 
 from appswitch.container import bolt, images, wishes
 from appswitch.container.facts import Facts
 from appswitch.container.spec import Document
 from appswitch.model.identity import Refusal
-
-try:  # now, because the engine's root may not have our Python
-    import sqlite3
-except ImportError:
-    sqlite3 = None  # type: ignore[assignment]
 
 DEFAULT_NETWORK = "podman"
 _NETAVARK, _CNI = Path("/etc/containers/networks"), Path("/etc/cni/net.d")
@@ -29,6 +25,15 @@ class Network(NamedTuple):
     bridge: str
     internal: bool = False
     dns: bool = False
+
+
+def load_sqlite() -> ModuleType | None:
+    """Imported on demand, because it would stay in every process of the switch. Call this before a chroot."""
+    try:
+        import sqlite3
+    except ImportError:
+        return None
+    return sqlite3
 
 
 def facts(container: str, store: Path, annotations: Document) -> Facts:
@@ -85,7 +90,7 @@ def _config(root: Path, container: str) -> Document | None:
         path = root / "libpod/bolt_state.db"
         config: Document = json.loads(bolt.read(path, "ctr", container)[b"config"])
         return config | {"newNetworks": [name.decode() for name in bolt.read(path, "ctr", container, "networks")]}
-    if sqlite3 is not None:
+    if (sqlite3 := load_sqlite()) is not None:
         uri = f"{(root / 'db.sql').as_uri()}?mode=ro"
         with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True, timeout=30)) as database:
             for (text,) in database.execute("SELECT JSON FROM ContainerConfig WHERE ID = ?", [container]):

@@ -27,6 +27,7 @@ from appswitch.container import (
     native,
     network,
     placement,
+    podman,
     selinux,
     spec,
     state,
@@ -114,6 +115,7 @@ class _Call:
         self._line = command_line.parse(os.fsdecode((caller / "cmdline").read_bytes()).split("\0")[1:-1])
         # Paths are the engine's, which may have a mount namespace of its own.
         os.chdir(caller / "cwd")
+        podman.load_sqlite()  # now, because the engine's root may not have our Python
         os.chroot(caller / "root")
         self._init = (caller / "exe").readlink().with_name(init.NAME)
 
