@@ -274,7 +274,7 @@ class Switch:
         """Texts by path; none when it is not up, or goes down just now."""
         found = {}
         with contextlib.suppress(FileNotFoundError):
-            for path in self.run_dir.glob("*.log"):
+            for path in (*self.run_dir.glob("*.log.old"), *self.run_dir.glob("*.log")):
                 found[str(path)] = path.read_text(errors="replace")
         return found
 

@@ -43,6 +43,7 @@ class Columns(NamedTuple):
     and the `optional` ones if they are empty. `order` sorts the rows of the table, but not those of JSON.
 
     A cell is the row's value under the column's name, unless `computed` has a function for it.
+    `usual`: columns that the table omits while all their cells have this value.
     """
 
     header: str
@@ -50,6 +51,7 @@ class Columns(NamedTuple):
     computed: dict[str, Callable[[Row], object]]
     optional: str = ""
     order: Callable[[Row], Any] | None = None
+    usual: tuple[tuple[str, str], ...] = ()
 
     def cell(self, row: Row, name: str) -> object:
         return self.computed[name](row) if name in self.computed else row[name.lower()]
@@ -59,8 +61,11 @@ class Columns(NamedTuple):
         return [[self.cell(row, name) for name in names] for row in rows]
 
     def table(self, rows: Sequence[Row], width: int | None) -> str:
-        cells = self.cells(sorted(rows, key=self.order) if self.order else rows)
-        fitted = output.narrowed(self.header.split(), cells, self.spare.split(), width, self.optional.split())
+        omitted = [name for name, value in self.usual if all(self.cell(row, name) == value for row in rows)]
+        names = [name for name in self.header.split() if name not in omitted]
+        ordered = sorted(rows, key=self.order) if self.order else rows
+        cells = [[self.cell(row, name) for name in names] for row in ordered]
+        fitted = output.narrowed(names, cells, self.spare.split(), width, self.optional.split())
         return output.table(*fitted, width)
 
 

@@ -14,9 +14,15 @@ from appswitch.switch import listings
 from appswitch.switch.paths import SwitchError
 
 _PROGRAMS = Columns(
-    "ID PID USER NAME VIP TAGS PORTS AGE COMMAND",
+    "ID PID USER NAME VIP TAGS PORTS GENERATOR AGE COMMAND",
     "USER VIP AGE PID",
-    PART_CELLS | {"PORTS": lambda row: row["services"], "AGE": lambda row: age_since(row["since"])},
+    PART_CELLS
+    | {
+        "PORTS": lambda row: row["services"],
+        "GENERATOR": lambda row: row.get("generator") or "seccomp",
+        "AGE": lambda row: age_since(row["since"]),
+    },
+    usual=(("GENERATOR", "seccomp"),),
 )
 _PROBLEMS = Columns("ID PID PROBLEM", "", {"PROBLEM": lambda row: row.get("problem")})
 _AT_PORT = Columns("PORT PROTOCOL PID USER NAME VIP BOUND PUBLISHED COMMAND", "BOUND VIP USER PUBLISHED", PART_CELLS)
@@ -83,7 +89,8 @@ COMMAND = Command(
     main,
     """
 JSON: [{id, pid, uid, user, name, part, vip, tags: [text], engine_tags: [text], command, since (ISO 8601),
-services: [port], fenced}]. `part` is api for the part shop/api of an application, else null.
+services: [port], generator: seccomp | ptrace | kernel, fenced}]. `part` is api for the part shop/api of an
+application, else null. The table shows GENERATOR when a program uses another than seccomp.
 `fenced` is why a program has its own worker, or null. A program that needs attention also has a `problem`. One that
 has outlived its switch must be restarted: it has a `problem`, and its id is null.
 With --connections: [{program (id), name, part, local, peer, peer_part (as shop/api, or null), side: client | server,

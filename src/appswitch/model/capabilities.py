@@ -4,7 +4,7 @@ Add a name for each feature that an older switch would ignore or misread.
 """
 
 ADDED_IN_0_2 = ("api", "balancing", "containers", "drain", "flows", "gateways", "health", "hostname", "policy")
-CURRENT = (*ADDED_IN_0_2, "settings", "apps")
+CURRENT = (*ADDED_IN_0_2, "settings", "apps", "generators")
 
 
 def of_host(announcement: object) -> frozenset[str]:

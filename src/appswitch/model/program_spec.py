@@ -151,6 +151,11 @@ class ProgramSpec:
         "connections to addresses outside AppSwitch: allow, gateway or deny (default: as `up --egress`)",
         ("allow", "gateway", "deny"),
     )
+    generator = Choice(
+        "KIND",
+        "how its calls are trapped: auto, seccomp, ptrace or kernel (auto: seccomp, or ptrace where that is taken)",
+        ("auto", "seccomp", "ptrace", "kernel"),
+    )
 
     def __init__(self, given: Mapping[Field[Any], object]) -> None:
         """`given`: the values as written, not yet validated. None means not given."""

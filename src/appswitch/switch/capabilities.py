@@ -32,6 +32,7 @@ def needed_to_run(request: Mapping[str, Any]) -> dict[str, str]:
         (options["at"], "--at", "gateways"),
         (options.get("open"), "--open", "apps"),
         (options.get("link"), "--link", "apps"),
+        (options.get("generator") in ("ptrace", "kernel"), f"--generator {options.get('generator')}", "generators"),
         (options.get("egress") == "gateway", "--egress gateway", "gateways"),
     ):
         if used:

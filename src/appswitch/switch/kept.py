@@ -30,9 +30,10 @@ from typing import Any, NamedTuple
 #: 3: programs have health checks and publish at gateways; the table has records, marks and a policy.
 #: 4: workers have an epoll kept for each server (trap.accepted_sockets).
 #: 5: programs have opened ports and links.
-FORMAT = 5
+#: 6: programs have other generators than seccomp.
+FORMAT = 6
 #: Others that this version can take over.
-EARLIER = (1, 2, 3, 4)
+EARLIER = (1, 2, 3, 4, 5)
 
 
 @dataclass(slots=True)

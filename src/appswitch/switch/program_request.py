@@ -17,7 +17,7 @@ from appswitch.model.identity import (
 from appswitch.model.number import whole
 from appswitch.model.program_spec import ProgramSpec
 from appswitch.switch import publishing
-from appswitch.trap.options import ProgramOptions, WaitFor
+from appswitch.trap.options import SECCOMP, ProgramOptions, WaitFor
 
 #: What is kept of a command line, for `appswitch ps`.
 COMMAND_KEPT = 4096
@@ -100,6 +100,7 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
         at=at,
         open=opening.check(map(opening.parse, spec.open)),
         link=links.parse(spec.link),
+        generator=SECCOMP if spec.generator == ProgramSpec.generator.default else spec.generator,
     )
 
 

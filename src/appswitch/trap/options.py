@@ -14,6 +14,7 @@ from appswitch.model.publication import Port
 
 AUTO, TCP, UNIX = ProgramSpec.transport.choices
 ALLOW, GATEWAY, DENY = EGRESS = ProgramSpec.egress.choices
+SECCOMP, PTRACE, KERNEL = ProgramSpec.generator.choices[1:]
 
 
 def unix_is_wanted(by_client: str, by_service: str, roomy: bool) -> bool:
@@ -36,6 +37,7 @@ class ProgramOptions:
 
     `wait_for`: services to which its connects wait, each at most `wait_timeout` seconds. `expose`: where its services
     are to be reached from outside; `publish`: the same `at` gateways. `link`: the name that each alias stands for.
+    `generator`: the one in use, never `auto`.
     """
 
     transport: str = ProgramSpec.transport.default
@@ -50,13 +52,14 @@ class ProgramOptions:
     at: tuple[str, ...] = ()
     open: tuple[Opening, ...] = ()
     link: dict[str, str] = field(default_factory=dict)
+    generator: str = SECCOMP
 
     def linked(self, name: str) -> str:
         """What a name stands for in this program."""
         return self.link.get(name, name)
 
     def message(self) -> dict[str, Any]:
-        """As the supervisor tells it to a worker. `open` and `link` are left out if empty, as in released versions."""
+        """As the supervisor tells it to a worker. What released versions lack is left out if it is the default."""
         message = {each.name: getattr(self, each.name) for each in fields(self)} | {
             "health": self.health and list(self.health),
             "wait_for": [[name, port, vip.hex()] for name, port, vip in self.wait_for],
@@ -65,6 +68,8 @@ class ProgramOptions:
             "at": list(self.at),
             "open": [list(item) for item in self.open],
         }
+        if self.generator == SECCOMP:
+            del message["generator"]
         return {key: value for key, value in message.items() if value or key not in ("open", "link")}
 
     @classmethod

@@ -75,6 +75,7 @@ class Program(TypedDict):
     since: Time
     services: Annotated[list[int], "Its ports."]
     fenced: str | None
+    generator: Annotated[str | None, "How its calls are trapped: seccomp, ptrace or kernel."]
     problem: NotRequired[str]
     options: NotRequired[Annotated[dict[str, Any], "As given to `run`; only in an inspection."]]
 

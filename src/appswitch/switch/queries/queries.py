@@ -219,6 +219,7 @@ def ps(view: View, table: Table, message: dict[str, Any]) -> list[Row]:
             "since": iso(row["since"]),
             "services": [],
             "fenced": None,
+            "generator": None,
             "problem": unserved_programs.REMEDY,
         }
         for row in unserved_programs.living(view.run_dir)
@@ -242,6 +243,7 @@ def programs(view: View, rows: list[Service]) -> list[Row]:
             "since": iso(entry.since),
             "services": sorted(ports.get(entry.number, ())),
             "fenced": entry.fenced or None,
+            "generator": entry.options.generator,
         }
         for entry in view.entries
     ]

@@ -15,12 +15,14 @@ from appswitch.model import command_line, diagnostics, run_arguments
 from appswitch.model.address import unpack
 from appswitch.model.command_line import RUN_DIR, UsageError
 from appswitch.model.identity import Refusal
+from appswitch.model.program_spec import ProgramSpec
 from appswitch.switch import wire
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.program_request import check_request
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
 from appswitch.switch.supervisor.programs import Programs
+from appswitch.trap.options import KERNEL, PTRACE
 
 #: Any other option is left to Python.
 _OPTIONS = (*run_arguments.OPTIONS, RUN_DIR)
@@ -96,6 +98,8 @@ class LaunchRequests:
             raise SwitchError("the arguments may mean another switch")
         if spec.hostname is not None or run_arguments.health_command(spec) is not None:
             raise SwitchError("the launcher supports neither --hostname nor health commands")
+        if spec.given.get(ProgramSpec.generator) in (PTRACE, KERNEL):
+            raise SwitchError("the launcher supports only seccomp")
         return run_arguments.request(spec, values.words), len(arguments) - len(values.words)
 
     def _reply(self, client: Client, *parts: bytes) -> None:
