@@ -1,6 +1,9 @@
 """`appswitch up --upgrade`: a version installed meanwhile replaces the one that is up, and no program notices."""
 
 import shutil
+import socket
+import subprocess
+import sys
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -8,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import appswitch
+from appswitch.channel import codec, messages
 from service.loads import Loads, cluster_of_one, roles, status
 from support import modes
 from support.program import DEADLINE, Program, wait_until
@@ -82,6 +86,32 @@ def test_a_version_that_does_not_work_leaves_the_switch_as_it_is(switch: Switch,
             assert {role for role in before if before[role] != after[role]} <= {"keeper"}
             assert status(switch)["version"] == appswitch.__version__
         loads.finish()
+
+
+@pytest.mark.parametrize("mode", _HERE[:1], ids=str)
+def test_a_keeper_that_dies_after_taking_over_is_replaced(switch: Switch, python: str, public: Path) -> None:
+    server = switch.run([python, "-m", "http.server", "80"], name="web")
+    switch.wait_service("web")
+    # Late enough for the old supervisor's children to have exited.
+    failed = up(switch, install(public / "dying", "98", keeper="Keeper._loop = lambda _: time.sleep(1)"))
+    assert failed.returncode == 1
+    assert "version 98 died while taking over" in failed.errors()
+    switch.check(["curl", "-fsS", "http://web/"], status=0)
+    assert server.returncode is None
+
+
+def test_a_new_keeper_answers_what_is_pending_before_it_takes_over() -> None:
+    """Released supervisors kill a keeper whose answer is overdue as soon as it has taken over."""
+    ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    script = (
+        "import os, socket; from appswitch.switch import keeper, kept; "
+        "keeper.Keeper(print, {}).take_over(kept.Line(socket.socket(fileno=0), 0, os.pidfd_open(os.getppid())))"
+    )
+    with ours, theirs:
+        codec.send(ours, messages.Drop("port", answer=True))
+        codec.send(ours, messages.Down())
+        subprocess.run([sys.executable, "-c", script], stdin=theirs, check=True, timeout=DEADLINE)
+        assert [type(codec.receive(ours)) for _ in range(2)] == [messages.Dropped, messages.Upgraded]
 
 
 @pytest.mark.parametrize("mode", _HERE[:1], ids=str)

@@ -156,4 +156,6 @@ def _upgrade(run_dir: RunDir) -> str:
         except TimeoutError:
             raise SwitchError(f"the old version does not stop: see {run_dir.log}") from None
     found = client.request(run_dir, {"op": "status"})["result"]["version"]
+    if found != __version__:
+        raise SwitchError(f"version {__version__} died while taking over, and {found} runs again: see {run_dir.log}")
     return f"The switch in {run_dir} now runs version {found}."

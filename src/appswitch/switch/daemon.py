@@ -103,8 +103,7 @@ def succeed(memory: int) -> None:
         return
     os.chdir(settings.run_dir.path)
     log.info("version %s takes over", __version__)
-    tell(line, messages.Upgraded())
-    Keeper(partial(_supervise, settings), kept).go_on(line)
+    Keeper(partial(_supervise, settings), kept).take_over(line)
 
 
 def _supervise(settings: Settings, kept: Kept, line: Line) -> None:

@@ -56,7 +56,23 @@ class Keeper:
         self._line = line
         self._serve()
 
+    def take_over(self, line: Line) -> None:
+        """Serve in place of another version's keeper, until the switch is down.
+
+        Its supervisor excuses late answers only until `Upgraded`. If it killed this keeper after that, no process
+        would be left. So everything that it has asked meanwhile is answered first.
+        """
+        self._line = line
+        self._prepare()
+        self._hear(line)
+        tell(line, messages.Upgraded())
+        self._loop()
+
     def _serve(self) -> None:
+        self._prepare()
+        self._loop()
+
+    def _prepare(self) -> None:
         set_process_name(NAME)
         gc.collect()
         gc.freeze()  # what is there now stays: a supervisor is to be forked without delay
@@ -66,6 +82,8 @@ class Keeper:
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: None)
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
+
+    def _loop(self) -> None:
         while not self._over:
             if self._line is None:
                 self._start()

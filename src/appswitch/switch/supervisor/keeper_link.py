@@ -90,6 +90,10 @@ class KeeperLink:
             then()
         self.tell(messages.Drop(key, answer=then is not None))
 
+    def sync(self, then: Callable[[], None]) -> None:
+        """Call `then` when the keeper has read all messages so far, or has died and is about to be replaced."""
+        self.drop("sync", then)
+
     def replace(self, python: str, path: str) -> None:
         """Have the keeper become that of the version of AppSwitch installed at `path`."""
         self._replacing = True

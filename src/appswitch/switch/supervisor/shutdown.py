@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 from contextlib import closing, suppress
+from functools import partial
 
 import lmdb
 
@@ -36,12 +37,19 @@ class Shutdown:
         self.begun = False
         #: Another version takes over.
         self.making_way = False
+        self._keeper_synced = True
         self._kill_timer = Timer(context.loop, self._kill_remaining)
         #: Their connections end with the switch.
         self._farewell: list[Client] = []
         #: Who waits for another version's taking over.
         self._upgrading: Client | None = None
         self._lost = False
+
+    @property
+    def may_exit(self) -> bool:
+        """During an upgrade a keeper must be known to live: otherwise this process has the only copies."""
+        has_successor = self._keeper_synced and self._keeper.pid != 0
+        return self.begun and not self._children.alive() and (has_successor or not self.making_way)
 
     def on_removal(self, fd: int, _: int) -> None:
         """Something of the run directory may have been removed."""
@@ -103,6 +111,8 @@ class Shutdown:
         self._farewell.append(client)
         self.begun = self.making_way = True
         self._keeper.put("way", {})
+        self._keeper_synced = False
+        self._keeper.sync(partial(setattr, self, "_keeper_synced", True))
         self._children.orphan_all()
         self._kill_timer.start(FAREWELL)  # a worker that is killed loses the connections that it holds
 

@@ -257,7 +257,7 @@ class Supervisor:
     def run(self) -> None:
         """Serve until told to end; everything of the run directory is gone then."""
         self._keeper.tell(messages.Up())
-        while not (self._shutdown.begun and not self._children.alive()):
+        while not self._shutdown.may_exit:
             self._loop.turn()
         if self._shutdown.making_way:
             return
