@@ -1,7 +1,7 @@
 # Every target works from a bare clone: it does its own set-up first.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help venv dev core lock another demo demo-cluster test test-slow test-all test-no-core oldest compat differential soak cli-reference pictures suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway bench-policy bench-app bench-health bench-flows test-new-docker test-compose test-nomad image kubernetes-lab test-kubernetes bench-kubernetes sim packages test-packages kernels pythons clean
+.PHONY: help venv dev core bpf lock another demo demo-cluster test test-slow test-all test-no-core oldest compat differential soak cli-reference pictures suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway bench-policy bench-app bench-health bench-flows test-new-docker test-compose test-nomad image kubernetes-lab test-kubernetes bench-kubernetes sim packages test-packages kernels pythons clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -37,6 +37,7 @@ venv: $(INSTALLED) ## Make .venv with .venv/bin/appswitch, and the compiled part
 	@$(VENV_PYTHON) tools/build_core.py
 	@$(VENV_PYTHON) tools/build_runtime.py
 	@$(VENV_PYTHON) tools/build_launcher.py
+	@$(VENV_PYTHON) tools/build_bpf.py
 	@$(VENV_PYTHON) -m compileall -q src >/dev/null || true
 
 # PYTHON, a path or a command, chooses another interpreter than the one that .venv was made with.
@@ -63,6 +64,11 @@ core: dev
 	@$(VENV_PYTHON) tools/build_core.py
 	@$(VENV_PYTHON) tools/build_runtime.py
 	@$(VENV_PYTHON) tools/build_launcher.py
+
+# The kernel trap generator's programs.
+bpf: core
+	@tools/debian-packages.sh clang >/dev/null
+	@$(VENV_PYTHON) tools/build_bpf.py
 
 lock: venv ## Renew requirements-dev.txt: the newest versions that pyproject.toml allows
 	@$(VENV_PYTHON) tools/lock.py
@@ -91,7 +97,7 @@ pytest = left_out="$$(tools/debian-packages.sh $(1))" && APPSWITCH_LEFT_OUT="$$l
 test: core ## The quick tests; installs up to eight small Debian packages when it may
 	@$(call pytest,--for-quick-tests,-m 'not slow')
 
-test-slow: core ## All other tests; installs Docker, Chromium and servers (2.5 GB), but starts no service
+test-slow: bpf ## All other tests; installs Docker, Chromium and servers (2.5 GB), but starts no service
 	@$(call pytest,--for-tests,-m slow)
 
 test-no-core: core ## The tests of trapped calls, with Python alone and one worker
@@ -137,7 +143,7 @@ test-nomad: core ## The jobs of docs/nomad.md under conda-forge's Nomad, or the 
 	@folder="$(NOMAD_DIR)" && folder="$${folder:-$$(tools/nomad.sh build/nomad)}" && \
 	  NOMAD_DIR="$$folder" $(VENV_PYTHON) -m pytest tests/nomad/check_jobs.py $(PYTEST_ARGS)
 
-packages: core ## Build a deb, an rpm, a wheel and an sdist into dist/
+packages: bpf ## Build a deb, an rpm, a wheel and an sdist into dist/
 	@tools/debian-packages.sh rpm >/dev/null
 	@PYTHONPATH=tools $(VENV_PYTHON) -m packages "$(RELEASE)"
 
@@ -145,7 +151,7 @@ test-packages: packages ## Try the packages on bare Debian 12 and 13, and under 
 	@tools/debian-packages.sh debootstrap >/dev/null
 	@$(VENV_PYTHON) -m pytest tests/installed/check_*.py -o timeout=3600 -o faulthandler_timeout=0 $(PYTEST_ARGS)
 
-kernels: core ## The demo and tests of trapped calls on Debian's kernels and on Arm, emulated (as root; KERNELS_ARGS=-h)
+kernels: bpf ## The demo and tests of trapped calls on Debian's kernels and on Arm, emulated (as root; KERNELS_ARGS=-h)
 	@PYTHONPATH=tools $(VENV_PYTHON) -m kernels $(KERNELS_ARGS)
 
 pythons: core ## The demo with each interpreter in PYTHONS

@@ -8,6 +8,7 @@ from setuptools import Extension, setup
 from setuptools.command.build_py import build_py
 
 sys.path[:0] = [os.path.abspath("src"), os.path.abspath("tools")]
+import build_bpf  # noqa: E402
 import build_core  # noqa: E402
 import build_runtime  # noqa: E402
 
@@ -17,6 +18,7 @@ class BuildWithRuntime(build_py):
         super().run()
         if not self.editable_mode:
             build_runtime.build(Path(self.build_lib))
+            build_bpf.build(Path(self.build_lib))
 
 
 core = Extension(

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.switch import control_groups
+from appswitch.linux import control_groups
 from support import modes
 from support.modes import MYSELF
 from support.program import DEADLINE, wait_until

@@ -9,7 +9,7 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from appswitch.switch import control_groups
+from appswitch.linux import control_groups
 from support.program import wait_until
 from support.switch import PATH
 

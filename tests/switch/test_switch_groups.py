@@ -3,7 +3,7 @@
 import pytest
 
 from appswitch.cli.starting import is_removed_at_logout
-from appswitch.switch.control_groups import Group
+from appswitch.linux.control_groups import Group
 
 
 @pytest.mark.parametrize(

@@ -135,6 +135,8 @@ class AttachProgram(Message, op="attach_program"):
     runner: Fd | None
     container: Container | None
     engine: Fd | None
+    hooks: Sequence[Fd] = ()  # with the kernel generator, as `fallback`
+    fallback: Fd | None = None
 
 
 class OpenPorts(Message, op="open_ports"):
@@ -198,6 +200,26 @@ class SpliceQueue(Message, op="splice_queue"):
 
 class StartGateway(Message, op="start_gateway"):
     """All of its predecessor's sockets have been sent."""
+
+
+# Supervisor to compiler, and back
+
+
+class StartCompiler(Message, op="start_compiler"):
+    """The first message."""
+
+    hooks: list[Fd]
+    node: Node
+
+
+class Compile(Message, op="compile"):
+    """Answered by `Compiled` when the maps follow the table as it is now."""
+
+    request: int
+
+
+class Compiled(Message, op="compiled"):
+    request: int
 
 
 # Supervisor to router

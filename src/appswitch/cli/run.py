@@ -6,6 +6,8 @@ import errno
 import os
 import sys
 from collections.abc import Mapping
+from contextlib import ExitStack
+from functools import partial
 from typing import TYPE_CHECKING
 
 from appswitch.cli.main import complain, leave_out_features, warn
@@ -26,6 +28,7 @@ _OURS, _NOT_EXECUTABLE, _NOT_FOUND = 125, 126, 127
 #: Seconds that a switch may take to start.
 _START = 120.0
 _TRIES = 3
+_KERNEL = "kernel"
 
 
 def main(values: Values) -> int:
@@ -41,17 +44,23 @@ def main(values: Values) -> int:
         confine.check_nested()
         spec = run_arguments.spec_of(values)
         request = run_arguments.request(spec, argv) | ({"user": user.uid} if user else {})
+        if values.flag("--trace") and values.one("--generator") == _KERNEL:
+            raise UsageError("--trace cannot show calls that the kernel generator answers: use `appswitch flows`")
         runner = _runner(spec)
         switch, ours = _register(values.one("--run-dir"), request, user)
         for sentence in ours.get("warnings", ()):
             warn(sentence)
-        with switch:
+        with switch, ExitStack() as stack:
             environment = confine.inherited_environment()
+            enter = partial(_enter, switch, ours, spec, values.one("--trace"), [runner.fd] if runner else [], stack)
+            if spec.generator == _KERNEL:
+                enter()  # it takes root
             if user is not None:
                 environment = _become(user, environment)
                 path = confine.find_program(argv[0], os.environ)  # by this user's rights
             _check_readable(path, switch)
-            _enter(switch, ours, spec.hostname, values.one("--trace"), [runner.fd] if runner else [])
+            if spec.generator != _KERNEL:
+                enter()
             if runner is not None:
                 runner.start(environment)
             confine.become(path, argv, environment)
@@ -127,9 +136,9 @@ def _check_master(switch: Connection, user: User | None) -> None:
 
 
 def _enter(
-    switch: Connection, ours: wire.Message, hostname: str | None, trace_to: str | None, runner: list[int]
+    switch: Connection, ours: wire.Message, spec: ProgramSpec, trace_to: str | None, runner: list[int], stack: ExitStack
 ) -> None:
-    """Become trapped, and wait until a worker has taken this program over."""
+    """Become trapped, and wait until a worker has taken this program over. `stack` cleans up after a failed start."""
     plan = Plan(
         user=os.geteuid() != 0,
         addresses=ours["addresses"],
@@ -137,10 +146,15 @@ def _enter(
         resolv_conf=ours["resolv_conf"],
         aside=os.path.join(os.path.dirname(ours["resolv_conf"]), "stats"),  # the counters of the switch's processes
         source4=source4(ours["addresses"][0]),
-        hostname=hostname or "",
+        hostname=spec.hostname or "",
     )
     trace = _trace(trace_to, switch.uid)
-    handover = confine.confine(plan)
+    if spec.generator == _KERNEL:
+        from appswitch.launch import kernel_generator  # here, for few programs use it
+
+        handover = stack.enter_context(kernel_generator.confined(plan))
+    else:
+        handover = confine.confine(plan)
     counts = handover.counts | {"trace": len(trace), "runner": len(runner)}
     switch.request({"op": "attach", "device": handover.device, "fds": counts}, handover.fds + trace + runner)
 

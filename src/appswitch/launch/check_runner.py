@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from appswitch.launch.confine import LaunchError
-from appswitch.linux import libc, procfs
+from appswitch.linux import libc, procfs, program_cgroup
 
 #: A run's number, and the seconds that it may take.
 REQUEST = struct.Struct("=Qd")
@@ -110,10 +110,14 @@ def _ready(fds: list[int], timeout: float | None) -> list[int]:
 
 def _another_process() -> int:
     """A pidfd for a process of the program that is not of our session; -1 when none is left."""
-    # This file is one for each network namespace. Unlike ns/net it can be seen of a process that is not dumpable.
-    ours = os.stat("/proc/self/net/dev").st_ino
+    ours = _program_of(os.getpid())
     for pid in procfs.processes():
         with suppress(OSError):
-            if os.stat(f"/proc/{pid}/net/dev").st_ino == ours and os.getsid(pid) != os.getsid(0):
+            if _program_of(pid) == ours and os.getsid(pid) != os.getsid(0):
                 return os.pidfd_open(pid)
     return -1
+
+
+def _program_of(pid: int) -> tuple[int, int]:
+    # This file is one for each network namespace. Unlike ns/net it can be seen of a process that is not dumpable.
+    return os.stat(f"/proc/{pid}/net/dev").st_ino, program_cgroup.of_group(pid)

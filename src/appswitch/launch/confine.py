@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, NoReturn
 
 from appswitch.launch import filter, namespace_setup
 from appswitch.launch.namespace_setup import Plan
-from appswitch.linux import arch, landlock, seccomp, sock_diag
+from appswitch.linux import arch, landlock, program_cgroup, seccomp, sock_diag
 
 _SHELL = "/bin/sh"
 # What CPython ignores from its start on (Python/pylifecycle.c), however it was before.
@@ -41,6 +41,8 @@ class Handover(NamedTuple):
 
 def is_nested() -> bool:
     """Is this process under AppSwitch already?"""
+    if program_cgroup.of_group(os.getpid()):
+        return True
     try:
         with open("/proc/self/net/dev", "rb") as devices, open("/proc/self/status", "rb") as status:
             return f"{namespace_setup.DEVICE}:".encode() in devices.read() and b"\nSeccomp:\t2" in status.read()

@@ -123,7 +123,7 @@ SET_SOCKET = (
 IOCTL_FIRST, IOCTL_LAST = 0x890B, 0x8BFF
 MSG_FASTOPEN = 0x20000000
 CLONE_NEWNET = 0x40000000
-_X32_BIT = 0x40000000
+X32_BIT = 0x40000000
 _AF_ALG, _AF_PACKET = 38, 17
 #: AF_MAX, SOCK_MAX and IPPROTO_MAX; bits of a type that mean nothing.
 _FAMILIES, _TYPES, _PROTOCOLS = 46, 11, 263
@@ -139,7 +139,7 @@ def build() -> bytes:
     asm.label("native")
     asm.load_nr()
     if MACHINE == "x86_64":
-        asm.jump_at_least(_X32_BIT, yes="refuse", no=0)
+        asm.jump_at_least(X32_BIT, yes="refuse", no=0)
     for name in TRAPPED:
         if name in NUMBERS:
             asm.jump_equal(NUMBERS[name], yes="trap")
@@ -152,9 +152,15 @@ def build() -> bytes:
     asm.fail(errno.ENOSYS)
     asm.label("trap")
     asm.ret(NOTIFY)
-    _socket(asm)
+    add_socket(asm)
     _options(asm, "setsockopt", SET_SOCKET)
     _options(asm, "getsockopt", GET_SOCKET)
+    add_guards(asm, NOTIFY)
+    return asm.assemble()
+
+
+def add_guards(asm: Assembler, trap: int) -> None:
+    """The labels `ioctl`, `sendto`, `sendmsg`, `sendmmsg` and `setns`."""
     asm.label("ioctl")
     asm.load_arg(1)
     asm.jump_at_least(IOCTL_LAST + 1, yes="ioctl-native")
@@ -162,7 +168,7 @@ def build() -> bytes:
     asm.label("ioctl-native")
     asm.ret(ALLOW)
     asm.label("ioctl-trap")
-    asm.ret(NOTIFY)
+    asm.ret(trap)
     for name, argument in (("sendto", 3), ("sendmsg", 2), ("sendmmsg", 3)):
         asm.label(name)
         asm.load_arg(argument)
@@ -176,11 +182,13 @@ def build() -> bytes:
     asm.ret(ALLOW)
     asm.label("setns-no")
     asm.fail(errno.EPERM)
-    return asm.assemble()
 
 
-def _socket(asm: Assembler) -> None:
-    """TCP and UDP only, Unix, netlink and crypto sockets; no raw, packet or host-wide families (AF_VSOCK …)."""
+def add_socket(asm: Assembler, others: int = ALLOW) -> None:
+    """TCP and UDP only, Unix, netlink and crypto sockets; no raw, packet or host-wide families (AF_VSOCK …).
+
+    `others`: the action for the sockets that are allowed, except TCP.
+    """
     asm.label("socket")
     # What no kernel makes gives the kernel's own errors, in its order.
     asm.load_arg(1)
@@ -194,7 +202,7 @@ def _socket(asm: Assembler) -> None:
     asm.jump_equal(socket.AF_INET, yes="inet")
     asm.jump_equal(socket.AF_INET6, yes="inet")
     for family in (socket.AF_UNIX, socket.AF_NETLINK, _AF_ALG):
-        asm.jump_equal(family, yes="socket-native")
+        asm.jump_equal(family, yes="socket-other")
     asm.jump_equal(_AF_PACKET, yes="socket-no")
     asm.label("socket-unknown")
     asm.fail(errno.EAFNOSUPPORT)
@@ -203,7 +211,7 @@ def _socket(asm: Assembler) -> None:
     asm.jump_at_least(_PROTOCOLS, yes="socket-odd")
     asm.load_arg(1)
     asm.mask(0xF)
-    asm.jump_equal(socket.SOCK_DGRAM, yes="socket-native")
+    asm.jump_equal(socket.SOCK_DGRAM, yes="socket-other")
     asm.jump_equal(socket.SOCK_RAW, yes="socket-no")
     asm.jump_equal(socket.SOCK_STREAM, yes="stream")
     asm.fail(errno.ESOCKTNOSUPPORT)
@@ -216,6 +224,8 @@ def _socket(asm: Assembler) -> None:
     asm.fail(errno.EINVAL)
     asm.label("socket-no")
     asm.fail(errno.EPERM)
+    asm.label("socket-other")
+    asm.ret(others)
     asm.label("socket-native")
     asm.ret(ALLOW)
 

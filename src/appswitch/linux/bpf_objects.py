@@ -25,7 +25,7 @@ _NAME_AT, _NAME = 64, 16  # in struct bpf_prog_info
 _SCHED_CLS = 3
 _NO_DEVICE = 0x7FFFFFFF
 _MOST_ATTACHED = 64  # BPF_MPROG_MAX
-_LICENSE = b"Apache-2.0\0"
+LICENSE = b"Apache-2.0\0"
 
 
 class Map:
@@ -33,7 +33,7 @@ class Map:
 
     def __init__(self, name: str, key: int, value: int, most: int) -> None:
         self._value = value
-        self.fd = _bpf(_MAP_CREATE, struct.pack("=IIIII8x16s", _HASH, key, value, most, _NO_PREALLOC, name.encode()))
+        self.fd = bpf(_MAP_CREATE, struct.pack("=IIIII8x16s", _HASH, key, value, most, _NO_PREALLOC, name.encode()))
 
     def put(self, key: bytes, value: bytes) -> None:
         """Enter, or replace. OSError (E2BIG, ENOMEM): there is no room."""
@@ -54,13 +54,13 @@ class Map:
 
     def _do(self, command: int, key: bytes, value: ctypes.Array[ctypes.c_char]) -> None:
         held = ctypes.create_string_buffer(key, len(key))
-        _bpf(command, struct.pack("=I4xQQQ", self.fd, ctypes.addressof(held), ctypes.addressof(value), 0))
+        bpf(command, struct.pack("=I4xQQQ", self.fd, ctypes.addressof(held), ctypes.addressof(value), 0))
 
 
 def load(name: str, code: bytes) -> int:
     """A program for packets (BPF_PROG_TYPE_SCHED_CLS) as a descriptor. OSError when the kernel will not have it."""
-    held, license_ = ctypes.create_string_buffer(code, len(code)), ctypes.create_string_buffer(_LICENSE)
-    return _bpf(
+    held, license_ = ctypes.create_string_buffer(code, len(code)), ctypes.create_string_buffer(LICENSE)
+    return bpf(
         _PROG_LOAD,
         struct.pack(
             "=IIQQ24x16s",
@@ -82,11 +82,11 @@ def attach(program: int, ifindex: int, where: int) -> None:
     for other in _attached(ifindex, where):
         try:
             if _name(other) == _name(program):
-                _bpf(_PROG_ATTACH, struct.pack("=IIIII12x", ifindex, program, where, _REPLACE, other))
+                bpf(_PROG_ATTACH, struct.pack("=IIIII12x", ifindex, program, where, _REPLACE, other))
                 return
         finally:
             os.close(other)
-    _bpf(_PROG_ATTACH, struct.pack("=IIII16x", ifindex, program, where, 0))
+    bpf(_PROG_ATTACH, struct.pack("=IIII16x", ifindex, program, where, 0))
 
 
 def attach_while_held(program: int, ifindex: int, where: int, name: str) -> int:
@@ -95,10 +95,10 @@ def attach_while_held(program: int, ifindex: int, where: int, name: str) -> int:
     A link would do as much, but each takes its process 10 ms to die. So a program of this `name` stays on the device,
     and goes on to the other as long as that stands in a table, which the kernel empties when nobody holds it.
     """
-    table = _bpf(_MAP_CREATE, struct.pack("=IIIII8x16s", _PROG_ARRAY, 4, 4, 1, 0, name.encode()))
+    table = bpf(_MAP_CREATE, struct.pack("=IIIII8x16s", _PROG_ARRAY, 4, 4, 1, 0, name.encode()))
     try:
         key, value = ctypes.create_string_buffer(4), ctypes.create_string_buffer(struct.pack("=I", program), 4)
-        _bpf(_MAP_UPDATE, struct.pack("=I4xQQQ", table, ctypes.addressof(key), ctypes.addressof(value), 0))
+        bpf(_MAP_UPDATE, struct.pack("=I4xQQQ", table, ctypes.addressof(key), ctypes.addressof(value), 0))
         asm = Assembler()
         asm.map(R2, table)
         asm.mov(R3, 0)
@@ -138,15 +138,15 @@ def _attached(ifindex: int, where: int) -> list[int]:
     held = ctypes.create_string_buffer(query, len(query))
     libc.syscall(NR.bpf, _PROG_QUERY, ctypes.addressof(held), len(query))
     (count,) = struct.unpack_from("=I", held, 24)
-    return [_bpf(_PROG_GET_FD_BY_ID, struct.pack("=I8x", each)) for each in struct.unpack_from(f"={count}I", ids)]
+    return [bpf(_PROG_GET_FD_BY_ID, struct.pack("=I8x", each)) for each in struct.unpack_from(f"={count}I", ids)]
 
 
 def _name(program: int) -> bytes:
     info = ctypes.create_string_buffer(_NAME_AT + _NAME)
-    _bpf(_OBJ_GET_INFO_BY_FD, struct.pack("=IIQ", program, len(info), ctypes.addressof(info)))
+    bpf(_OBJ_GET_INFO_BY_FD, struct.pack("=IIQ", program, len(info), ctypes.addressof(info)))
     return info.raw[_NAME_AT:].rstrip(b"\0")
 
 
-def _bpf(command: int, attributes: bytes) -> int:
+def bpf(command: int, attributes: bytes) -> int:
     held = ctypes.create_string_buffer(attributes, len(attributes))
     return libc.syscall(NR.bpf, command, ctypes.addressof(held), len(attributes))

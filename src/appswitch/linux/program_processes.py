@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.linux import procfs
+from appswitch.linux.program_cgroup import namespace_of
 
 _PF_FORKNOEXEC = 0x40
 
@@ -32,9 +33,9 @@ class Process(NamedTuple):
 
 
 def scan() -> list[Process]:
-    """All live processes that we may inspect, except those in our own network namespace."""
+    """All live processes that we may inspect, except the host's own."""
     own = procfs.network_namespace(os.getpid())
-    found = (find(pid) for pid in procfs.processes() if procfs.network_namespace(pid) != own)
+    found = (find(pid) for pid in procfs.processes() if namespace_of(pid, own) != own)
     return [process for process in found if process and process.namespace != own]
 
 
@@ -88,7 +89,7 @@ def status_numbers(pid: int, field: bytes) -> list[int]:
 def find(pid: int) -> Process | None:
     """None if it has exited, or we may not inspect it."""
     for thread in procfs.threads(pid):
-        if namespace := procfs.network_namespace(thread):
+        if namespace := namespace_of(thread):
             with suppress(OSError), open(f"/proc/{pid}/stat", "rb") as file:
                 fields = file.read().rpartition(b")")[2].split()
                 parent, flags, started, ignored = (int(fields[number - 3]) for number in (4, 9, 22, 33))

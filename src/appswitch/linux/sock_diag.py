@@ -6,6 +6,7 @@ import errno
 import os
 import socket
 import struct
+from typing import NamedTuple
 
 from appswitch.linux import netlink_frames as frames
 
@@ -20,6 +21,10 @@ _UNFINISHED = 1 << 1 | 1 << 3 | 1 << 8  # ESTABLISHED, SYN_RECV, CLOSE_WAIT
 _RECEIVE_SHUT = 1
 _DIAG_SHUTDOWN = 6  # UNIX_DIAG_SHUTDOWN
 _SHOW_QUEUE = 0x10  # UDIAG_SHOW_RQLEN
+_NESTED, _REQUEST_STORAGES, _REQUEST_MAP = 0x8000, 2, 1
+#: INET_DIAG_SK_BPF_STORAGES, SK_DIAG_BPF_STORAGE, SK_DIAG_BPF_STORAGE_MAP_VALUE
+_PATH_TO_VALUE = (20, 1, 3)
+_INET_ANSWER_SIZE = 72
 
 _UNIX_REQUEST = struct.Struct("=BBHIII8s")
 _UNIX_ANSWER = struct.Struct("=BBBBI8s")
@@ -108,12 +113,37 @@ def tcp_owner(local: tuple[bytes, int], peer: tuple[bytes, int]) -> int | None:
     return int(struct.unpack_from("=I", body, 64)[0])
 
 
-def _tcp_sockets(netlink: socket.socket, states: int, *, unowned: bool = False) -> list[bytes]:
+class Stored(NamedTuple):
+    """A TCP socket, and its `value` in a BPF map of socket storage. `inode` is 0 if no process has it open."""
+
+    cookie: int
+    family: int
+    inode: int
+    is_unfinished: bool
+    value: bytes
+
+
+def tcp_storage(netlink: socket.socket, storage: int) -> list[Stored]:
+    """The sockets that have a value in the map with this descriptor. It takes root."""
+    wanted = frames.attribute(_REQUEST_STORAGES | _NESTED, frames.attribute(_REQUEST_MAP, struct.pack("=I", storage)))
+    found = []
+    for body in _tcp_sockets(netlink, _ALL, unowned=True, attributes=wanted):
+        value = body[_INET_ANSWER_SIZE:]
+        for kind in _PATH_TO_VALUE:
+            inside = frames.attributes(value, 0)
+            value = inside.get(kind) or inside.get(kind | _NESTED, b"")
+        if value:
+            inode, unfinished = int.from_bytes(body[68:72], "little"), bool(1 << body[1] & _UNFINISHED)
+            found.append(Stored(_cookie(body, 44), body[0], inode, unfinished, value))
+    return found
+
+
+def _tcp_sockets(netlink: socket.socket, states: int, *, unowned: bool = False, attributes: bytes = b"") -> list[bytes]:
     found = []
     for family in (socket.AF_INET, socket.AF_INET6):
         request = _INET_REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, states & ~_TIME_WAIT, bytes(40) + b"\xff" * 8)
         # struct inet_diag_msg: 4 bytes, then the socket id, whose cookie is at 4 + 40; last the inode
-        found += [body for body in _dump(netlink, request) if unowned or any(body[68:72])]
+        found += [body for body in _dump(netlink, request + attributes) if unowned or any(body[68:72])]
     return found
 
 

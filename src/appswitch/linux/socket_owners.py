@@ -7,7 +7,7 @@ import socket
 import struct
 from collections.abc import Iterable
 
-from appswitch.linux import procfs
+from appswitch.linux import procfs, program_cgroup
 from appswitch.linux.sock_diag import LISTEN, _dump
 
 _UNIX, _INET = socket.AF_UNIX, (socket.AF_INET, socket.AF_INET6)
@@ -40,12 +40,12 @@ def _inodes(bodies: Iterable[bytes], cookie_at: int, inode_at: int) -> dict[int,
 
 
 def owners(inodes: Iterable[int]) -> dict[int, list[int]]:
-    """The processes outside of our network namespace that have these sockets open, by inode, in the order of ids."""
+    """The programs' processes that have these sockets open, by inode, in the order of ids."""
     links = {f"socket:[{inode}]": inode for inode in inodes}
     found: dict[int, list[int]] = {inode: [] for inode in links.values()}
     ours = procfs.network_namespace(os.getpid())
     for pid in sorted(procfs.processes()) if links else ():
-        if procfs.network_namespace(pid) not in (0, ours):
+        if program_cgroup.namespace_of(pid, ours) not in (0, ours):
             for inode in {links[link] for link in _links(pid) if link in links}:
                 found[inode].append(pid)
     return found

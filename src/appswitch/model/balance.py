@@ -71,7 +71,7 @@ def order(
         if len(equals) == 1:
             ordered += equals
         elif chosen == HASH:
-            ordered += sorted(equals, key=lambda row: _distance(client, row))
+            ordered += nearest(equals, client)
         else:
             start = _pick(equals, random.getrandbits(48) if chosen == RANDOM else turn)
             rotated = equals[start:] + equals[:start]
@@ -89,17 +89,30 @@ def period(instances: Sequence[Service]) -> int:
     ranks: dict[tuple[bool, bool], list[int]] = {}
     for row in rows:
         ranks.setdefault((row.state == STALLED, row.remote and chosen in _NEAR_FIRST), []).append(row.weight or 1)
-    return math.lcm(*(_shares(tuple(weights))[0][-1] for weights in ranks.values()))
+    return math.lcm(*(shares(tuple(weights))[0][-1] for weights in ranks.values()))
+
+
+def preferred(instances: Sequence[Service]) -> list[Service]:
+    """Those among which `order` picks its first, with nothing silent."""
+    rows, near_first = usable(instances), method(instances) in _NEAR_FIRST
+    ranks = [(row.state == STALLED, row.remote and near_first) for row in rows]
+    best = min(ranks, default=None)
+    return [row for row, rank in zip(rows, ranks, strict=True) if rank == best]
+
+
+def nearest(rows: Sequence[Service], client: bytes) -> list[Service]:
+    """In the order of the hash for this client's address."""
+    return sorted(rows, key=lambda row: _distance(client, row))
 
 
 def _pick(rows: Sequence[Service], turn: int) -> int:
     """Whose turn it is. In as many turns as the weights add up to, each is picked as often as its weight says."""
-    bounds, step = _shares(tuple([row.weight or 1 for row in rows]))
+    bounds, step = shares(tuple([row.weight or 1 for row in rows]))
     return bisect(bounds, turn * step % bounds[-1])
 
 
 @lru_cache(maxsize=256)
-def _shares(weights: tuple[int, ...]) -> tuple[list[int], int]:
+def shares(weights: tuple[int, ...]) -> tuple[list[int], int]:
     """Where each one's share of a round ends, and a step that visits all places of the round, well mixed."""
     unit = math.gcd(*weights)
     bounds = list(accumulate(weight // unit for weight in weights))

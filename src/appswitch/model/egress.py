@@ -36,13 +36,18 @@ class Virtual:
 
         `is_routed`: whether the host has an IPv4 address (4 bytes) there, or a network with it, all the same.
         """
-        self._range, self._link_local = _bounds(network), _bounds(_LINK_LOCAL)
+        self._range, self._link_local = virtual_spans(network)
         self._is_routed = is_routed
 
     def __contains__(self, address: bytes) -> bool:
         if behind(address) != address or _within(address, self._link_local):
             return True
         return _within(address, self._range) and not self._is_routed(address[len(MAPPED) :])
+
+
+def virtual_spans(network: str) -> list[tuple[bytes, bytes]]:
+    """The first and last address of the range, and of the link-local ones."""
+    return [_bounds(network), _bounds(_LINK_LOCAL)]
 
 
 def leave(

@@ -12,7 +12,7 @@ from appswitch.model import app_tags
 from appswitch.model.address import unpack
 from appswitch.model.policy import Verdict
 from appswitch.model.resolve import Reach
-from appswitch.model.service import UDP, Service
+from appswitch.model.service import KERNEL_LISTENER, UDP, Service
 from appswitch.model.states import OPEN
 
 ALLOWED, AUDIT, DENIED, REFUSED, FAILED = VERDICTS = "allowed", "audit", "denied", "refused", "failed"
@@ -20,6 +20,8 @@ PASSED = ALLOWED, AUDIT
 #: Flows or events in one answer: by default, and at most.
 LIMIT, LIMIT_MOST = 100, 10_000
 NO_LISTENER, NO_OWNER = "no instance is ready at this port", "no program has this address"
+#: Transports: between two programs that use the kernel generator; and through the switch, to or from one.
+KERNEL, FALLBACK = "kernel", "fallback"
 ALL_DRAINING = "all instances are draining"
 
 
@@ -80,6 +82,8 @@ def to_instance(client: str, row: Service, transport: str | None = None) -> Flow
 
 def reached(program: int, reach: Reach, row: Service, transport: str) -> Flow:
     """`row`: the one of its instances that was picked."""
+    if row.transport == KERNEL_LISTENER and transport != KERNEL:
+        transport = FALLBACK
     pairs = zip(reach.instances, reach.verdicts, strict=True)
     verdict = next((one for each, one in pairs if each.instance == row.instance and each.host == row.host), None)
     return (

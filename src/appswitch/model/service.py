@@ -12,6 +12,8 @@ from appswitch.model.states import UP
 
 TCP, UDP = 6, 17
 PROTOCOLS = {TCP: "tcp", UDP: "udp"}
+#: The `transport` of a listener whose program uses the kernel generator.
+KERNEL_LISTENER = "kernel"
 _SERIAL_BITS = 24
 
 

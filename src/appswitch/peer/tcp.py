@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import _socket
 import errno
+import os
 import socket
 import struct
 from socket import AF_INET6, IPPROTO_TCP, SOL_SOCKET
@@ -104,3 +105,16 @@ def reset(arrival: _socket.socket) -> None:
     """Close with a reset."""
     reset_when_lost(arrival)
     arrival.close()
+
+
+def loopback_pair() -> tuple[socket.socket, socket.socket]:
+    """Over this host's loopback, where the handshake is over when connect() returns. OSError."""
+    with socket.create_server(("127.0.0.1", 0)) as acceptor, socket.socket() as ours:
+        acceptor.setblocking(False)
+        ours.setblocking(False)
+        ours.connect_ex(acceptor.getsockname())
+        theirs, peer = acceptor.accept()
+        with theirs:
+            if peer != ours.getsockname():
+                raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
+            return ours.dup(), theirs.dup()

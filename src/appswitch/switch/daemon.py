@@ -13,8 +13,8 @@ from functools import partial
 
 from appswitch import __version__
 from appswitch.channel import messages
-from appswitch.linux import priority
-from appswitch.switch import control_groups, logfile, paths, unserved_programs
+from appswitch.linux import control_groups, priority
+from appswitch.switch import logfile, paths, unserved_programs
 from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.keeper import Keeper, inherited, tell
 from appswitch.switch.kept import Item, Kept, Line

@@ -19,7 +19,7 @@ from functools import partial
 
 from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
-from appswitch.switch import control_groups
+from appswitch.linux import control_groups
 from appswitch.switch.kept import Item, Kept, Line, descriptors
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.processes import fork, kill, reap, set_process_name

@@ -17,7 +17,7 @@ from appswitch.model.identity import (
 from appswitch.model.number import whole
 from appswitch.model.program_spec import ProgramSpec
 from appswitch.switch import publishing
-from appswitch.trap.options import SECCOMP, ProgramOptions, WaitFor
+from appswitch.trap.options import DENY, KERNEL, SECCOMP, UNIX, ProgramOptions, WaitFor
 
 #: What is kept of a command line, for `appswitch ps`.
 COMMAND_KEPT = 4096
@@ -58,6 +58,8 @@ def check_request(message: dict[str, Any]) -> Request:
     if len(spec.tags) > TAG_COUNT_MOST:
         raise Refusal(f"{len(spec.tags)} tags are too many: give at most {TAG_COUNT_MOST}")
     tags, options = check_tags(spec.tags), _options(spec)
+    if options.generator == KERNEL:
+        _check_kernel(options)
     anonymous = spec.name is None and spec.ip is None
     if spec.expose and anonymous:
         raise Refusal("--expose publishes a service, and a program without a name offers none: give it one with --name")
@@ -102,6 +104,18 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
         link=links.parse(spec.link),
         generator=SECCOMP if spec.generator == ProgramSpec.generator.default else spec.generator,
     )
+
+
+def _check_kernel(options: ProgramOptions) -> None:
+    """Raises Refusal for an option that the kernel generator cannot guarantee."""
+    for used, option, reason in (
+        (options.egress == DENY, "--egress deny", "the program keeps the host's network (a policy can restrict it)"),
+        (options.wait_for, "--wait-for", "the kernel cannot hold a connect() back"),
+        (options.transport == UNIX, "--transport unix", "its connections are always TCP"),
+        (options.balance == "least-connections", "--balance least-connections", "the kernel does not count them"),
+    ):
+        if used:
+            raise Refusal(f"--generator kernel cannot be used with {option}, because {reason}: leave one of them out")
 
 
 def _wait_for(text: str) -> WaitFor:

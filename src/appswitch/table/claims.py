@@ -55,6 +55,9 @@ class Claims:
             return None if value is None else []
         return [(host, name, uid) for host, name, uid in unpack(value)[0]]
 
+    def all_vips(self, txn: Any) -> list[bytes]:
+        return list(txn.cursor(self._owners).iternext(values=False))
+
     def vip_of(self, name: str, txn: Any) -> bytes | None:
         value = txn.get(_name_key(name), db=self._names) if 0 < len(name) < 400 else None
         return None if value is None else bytes(unpack(value)[0][2])

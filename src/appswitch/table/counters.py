@@ -93,6 +93,8 @@ MEANING = {
     "dns_reused": "DNS queries answered with an earlier reply from the table",
     "core_assisted": "trapped calls that the compiled core handled with Python's help",
     "python_events": "events other than calls and timers for which the compiled core entered Python",
+    "kernel": "connections that the kernel generator made directly",
+    "fallback": "connections to or from the kernel generator that the switch passed on",
 }
 PLACE = {name: index for index, name in enumerate(MEANING)}
 _SIZE = 4096

@@ -65,6 +65,14 @@ class Recorder:
     def add(self, flow: Flow, began: int = 0) -> None:
         self._write(self._entry(flow), began)
 
+    def add_many(self, flow: Flow, count: int) -> None:
+        """Equal flows without a set-up time."""
+        ring, reference, total, _ = self._entry(flow)
+        moment = now()
+        for index in range(min(count, OF_ALLOWED.records)):
+            ring.add(moment + index, reference)
+        self.totals[total + 1] += count
+
     def reached(self, program: int, reach: Reach, row: Service, transport: str, began: int) -> None:
         """As `add`, but quicker for a decision that is remembered."""
         key = id(reach), id(row), transport

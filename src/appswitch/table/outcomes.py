@@ -29,13 +29,20 @@ class Outcomes(Recorder):
         self._table, self._count = table, count
 
     def denied(
-        self, client: Party | Identity, service: str, to: _Address, rule: str, flow: Flow | None = None, began: int = 0
+        self,
+        client: Party | Identity,
+        service: str,
+        to: _Address,
+        rule: str,
+        flow: Flow | None = None,
+        began: int = 0,
+        program: int = 0,
     ) -> None:
         """Count and list a denial. Pass no `flow` if only the client's host is to list one."""
         self._count("denied")
         if flow is not None:
             self.add(flow.to_part(service).denied(rule), began)
-        _list(self._table, client, (flow.program or 0) if flow else 0, service, to, rule)
+        _list(self._table, client, (flow.program or 0) if flow else program, service, to, rule)
 
     def audit(self, verdict: Verdict, client: Party, program: int, service: str | None, to: _Address) -> None:
         """List a connection if an `audit` rule allowed it; equal ones at most once a second."""

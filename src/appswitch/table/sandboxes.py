@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from itertools import takewhile
 from typing import Any
 
 from appswitch.model import address as addresses
@@ -56,6 +57,11 @@ class Sandboxes:
     def at(self, address: bytes, viewer: Sandbox | None) -> Sandbox | None:
         """The one that an engine's address means to the viewer (None: a program of this host)."""
         return sandbox.holder(self._below(_ADDRESS + address), address, viewer)
+
+    def addresses(self, txn: Any) -> set[bytes]:
+        """All that engines have given out."""
+        keys = txn.cursor(self.database).iternext(values=False)
+        return {key[1:17] for key in takewhile(lambda key: key.startswith(_ADDRESS), keys)}
 
     def under(self, vip: bytes) -> list[Sandbox]:
         return self._below(_VIP + vip)

@@ -146,6 +146,12 @@ class Table:
         with self._env.begin() as txn:
             return self._generations.of(vip, txn)
 
+    def address_generations(self) -> dict[bytes, int]:
+        """The generation of each address that a program has claimed, or that an engine has given a container."""
+        with self._env.begin() as txn:
+            addresses = (*self._claims.all_vips(txn), *self.sandboxes.addresses(txn))
+            return {address: self._generations.of(address, txn) for address in addresses}
+
     # services -------------------------------------------------------------------------------------
 
     def lookup(

@@ -28,7 +28,7 @@ def deliver(
         if full and row.state == STALLED != full[0].state:
             break  # better to wait for one that accepts
         try:
-            _bring(worker, row, sock, note_for(row))
+            bring(worker, row, sock, note_for(row))
         except BlockingIOError:
             full.append(row)
         except OSError:
@@ -42,7 +42,7 @@ def deliver(
     return full
 
 
-def _bring(worker: Worker, row: Service, sock: _socket.socket, note: Note) -> None:
+def bring(worker: Worker, row: Service, sock: _socket.socket, note: Note) -> None:
     """To the program, or the queue of its listener. BlockingIOError: that is full. Another OSError: it is closed."""
     if row.uid != os.geteuid():
         os.fchown(sock.fileno(), row.uid, -1)  # for rules that go by a socket's user

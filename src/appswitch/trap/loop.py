@@ -34,8 +34,10 @@ from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.health.monitor import Monitor
 from appswitch.trap.idle import IdleReport
+from appswitch.trap.kernel import inbound
+from appswitch.trap.kernel.programs import KernelGenerator, KernelPrograms
 from appswitch.trap.opened_ports import OpenedPorts
-from appswitch.trap.options import ProgramOptions, WorkerSettings
+from appswitch.trap.options import KERNEL, ProgramOptions, WorkerSettings
 from appswitch.trap.program import Program
 from appswitch.trap.queue_export import QueueExport
 from appswitch.trap.reactions import ListenerReactions
@@ -52,6 +54,7 @@ _RESTARTING, _LET_GO_EVERY = 0.05, 0.2
 #: Programs that have ended and go at a time, a millisecond or two, before calls have their turn.
 _ENDED_AT_ONCE = 8
 _BY_NUMBER = {NUMBERS[name]: handler for name, handler in HANDLERS.items() if name in NUMBERS}
+_TRAPPED = {*_BY_NUMBER, NUMBERS["socket"]}
 
 
 def _unknown(_: Worker, program: Program, call: Call) -> None:
@@ -73,6 +76,7 @@ class Loop:
         self._events = self._worker.events
         self._opened = OpenedPorts(self._worker)
         self._monitor = Monitor(self._worker)
+        self._kernel = KernelPrograms(self._worker, supervisor)
         self._queue_export = QueueExport(self._worker)
         self._idle = IdleReport(self._worker, supervisor)
         self._by_fd: dict[int, Program] = {}
@@ -138,7 +142,8 @@ class Loop:
         worker.pending.end()
 
     def _answer(self, program: Program, call: Call) -> None:
-        self._worker.handle(_BY_NUMBER.get(call.nr, _unknown), program, call)
+        handlers = self._kernel.handlers if program.options.generator == KERNEL else _BY_NUMBER
+        self._worker.handle(handlers.get(call.nr, _unknown), program, call)
 
     # programs come and go ---------------------------------------------------------------------------
 
@@ -186,7 +191,8 @@ class Loop:
             self._worker.listeners.reopen()
 
     def _attach(self, message: messages.AttachProgram) -> None:
-        options, generator = ProgramOptions.of(message.options), SeccompGenerator(message.listener)
+        options = ProgramOptions.of(message.options)
+        generator = (KernelGenerator if options.generator == KERNEL else SeccompGenerator)(message.listener)
         program = Program(message.number, message.identity, options, generator, message.diag, message.acceptors)
         if message.trace is not None:
             self._trace(program, message.trace)
@@ -195,6 +201,8 @@ class Loop:
             program.engine, program.acting_uid = EngineNetwork(message.container, message.engine), NOBODY
         self._worker.programs[program.number] = program
         self._idle.programs_changed()
+        if message.fallback is not None:
+            self._kernel.attach(program, message.hooks, message.fallback)
         if message.again:
             self._recover(program)
         self._offer(program, message)
@@ -214,7 +222,10 @@ class Loop:
         kept = self._kept.pop(program.number, {})
         self._recover_ends(program, kept)
         undelivered = handover.take(self._supervisor, kept)
+        stand_ins = inbound.take_kept(kept)
         self._worker.listeners.recover(program, kept)
+        if program.options.generator == KERNEL:
+            self._kernel.recover(program, stand_ins)
         retag(self._worker, program, program.identity.tags)  # it may have died before it heard of new ones
         self._events.guard(reconnect.recover, self._worker, program, self._placeholders)
         for fd, data in undelivered:
@@ -244,7 +255,7 @@ class Loop:
 
     def _make_again(self, tids: list[int]) -> None:
         """Have threads make their trapped calls again; one may have been answered, and be at something else."""
-        left = [tid for tid in tids if procfs.system_call(tid) in _BY_NUMBER and ptrace.interrupt(tid)]
+        left = [tid for tid in tids if procfs.system_call(tid) in _TRAPPED and ptrace.interrupt(tid)]
         until = time.monotonic() + _RESTARTING
         while (left := [tid for tid in left if not ptrace.let_go(tid)]) and time.monotonic() < until:
             time.sleep(0.001)
@@ -296,6 +307,7 @@ class Loop:
         if program.number in self._watches:
             self._events.forget(self._watches.pop(program.number))
         self._monitor.detach(program)
+        self._kernel.detach(program)
         self._worker.forget_program(program)
         self._ingress.forget(self._worker, program)
         self._opened.forget(program.number)

@@ -11,6 +11,7 @@ from appswitch.model.identity import DEFAULT_RANGE
 from appswitch.model.opening import Opening
 from appswitch.model.program_spec import ProgramSpec
 from appswitch.model.publication import Port
+from appswitch.model.service import KERNEL_LISTENER
 
 AUTO, TCP, UNIX = ProgramSpec.transport.choices
 ALLOW, GATEWAY, DENY = EGRESS = ProgramSpec.egress.choices
@@ -20,7 +21,7 @@ SECCOMP, PTRACE, KERNEL = ProgramSpec.generator.choices[1:]
 def unix_is_wanted(by_client: str, by_service: str, roomy: bool) -> bool:
     """Is a connection on this host to be a Unix pair, if it can? `roomy`: such a pair takes as much as TCP does."""
     asked = (by_client, by_service)
-    return TCP not in asked and (UNIX in asked or roomy)
+    return TCP not in asked and by_service != KERNEL_LISTENER and (UNIX in asked or roomy)
 
 
 class WaitFor(NamedTuple):

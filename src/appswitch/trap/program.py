@@ -10,7 +10,7 @@ from collections import OrderedDict
 from collections.abc import Iterable
 from socket import SOL_SOCKET, socket
 
-from appswitch.linux import pidfd, procfs, procmem, sock_diag
+from appswitch.linux import pidfd, procfs, procmem, program_cgroup, sock_diag
 from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_COOKIE, SO_NETNS_COOKIE
@@ -267,7 +267,7 @@ class Program:
         return [
             tid
             for pid in procfs.processes()
-            if procfs.network_namespace(pid) == namespace
+            if program_cgroup.namespace_of(pid) == namespace
             for tid in procfs.threads(pid)
         ]
 

@@ -36,6 +36,7 @@ from appswitch.table.store import Table
 from appswitch.trap import engine_network
 from appswitch.trap.accepted_sockets import AcceptedSockets
 from appswitch.trap.backlog_waiters import BacklogWaiters
+from appswitch.trap.compiled_maps import CompiledMaps
 from appswitch.trap.decisions import Decisions
 from appswitch.trap.end_sweep import EndSweep
 from appswitch.trap.events import Events
@@ -117,6 +118,7 @@ class Worker:
         self.pending: Final = Pending(settings.pending, self.events)
         self.binding = Binding(settings.pending + ".bind")
         self.park = self.pending.park
+        self.compiled_maps = CompiledMaps(self.table, self.pending)
         self.diag = sock_diag.open_socket()
         self.programs: dict[int, Program] = {}
         self.hosts: Final = Hosts()

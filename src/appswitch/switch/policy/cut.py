@@ -14,6 +14,7 @@ from dataclasses import replace
 from functools import cache, partial
 from typing import NamedTuple
 
+from appswitch.kernel import sockets as kernel_sockets
 from appswitch.linux import sock_diag
 from appswitch.model.address import pack, show
 from appswitch.model.identity import Identity, check_tags
@@ -96,6 +97,7 @@ class _Sweep:
     def _read_ends(self) -> dict[int, End]:
         paths = glob.glob(f"{glob.escape(self._view.run_dir.state)}/ends-*")
         stored = [end for path in paths for end in read_ends(path)]
+        stored += [each.end for each in kernel_sockets.connections(self._table.directory)]
         # The view may be seconds old: programs may have started or been retagged since.
         for number, record in self._table.programs().items():
             who = Identity(record["name"], pack(record["vip"]), check_tags(record["tags"]), record["uid"])

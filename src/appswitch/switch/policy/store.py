@@ -19,7 +19,7 @@ from appswitch.switch.policy import cut, exchange, health, history, users
 from appswitch.switch.policy.exchange import CutReport, Failure, Head
 from appswitch.switch.policy.history import History
 from appswitch.switch.queries.view import View
-from appswitch.table import changes, events
+from appswitch.table import changes, compiled, events
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.policy")
@@ -172,6 +172,7 @@ class Store:
     def _enforce(self, version: Version, document: Document) -> None:
         if not self.table.policy.put(version.title, document.compiled, document.default, document.default_line):
             return
+        compiled.wait(self.table.directory, self.table.version())
         detail = f"in force, applied by {version.user} on {version.host}"
         events.add(self.table.directory, [event.Event(event.POLICY, event.CHANGED, version.title, detail)])
         log.info("%s is in force, applied by %.80r on %.80r", version.title, version.user, version.host)

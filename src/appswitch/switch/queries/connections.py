@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 
+from appswitch.kernel import sockets as kernel_sockets
 from appswitch.linux import other_namespace, sock_diag
 from appswitch.model import app_tags
 from appswitch.model.address import show
@@ -18,29 +19,36 @@ def connections(view: View) -> list[Row]:
     for name in sorted(os.listdir(view.run_dir.state)):
         if name.startswith("ends-"):
             ends += list(read_ends(f"{view.run_dir.state}/{name}"))
-    if not ends:
+    stored = kernel_sockets.connections(view.run_dir.table)
+    if not (ends or stored):
         return []
     names = {entry.number: entry.identity.label for entry in view.entries}
-    return live_connections(ends, names, lambda kind: _live(view, kind))
+    rows = live_connections(ends, names, lambda kind: _live(view, kind))
+    rows += [_row(end, names[end.program], transport) for end, transport in stored if end.program in names]
+    return sorted(rows, key=lambda row: row["program"])
 
 
 def live_connections(ends: list[End], names: dict[int, str], live: Callable[[int], set[int]]) -> list[Row]:
     """Rows of the ends whose sockets still exist; `live` gives the cookies of those of a kind."""
-    split = {program: app_tags.split(label) for program, label in names.items()}
     cookies = {kind: live(kind) for kind in {end.kind for end in ends}}
     return [
-        {
-            "program": end.program,
-            "name": split[end.program][0],
-            "part": split[end.program][1],
-            "local": show(*end.local),
-            "peer": show(*end.peer),
-            "side": "server" if end.server else "client",
-            "transport": KINDS[end.kind],
-        }
+        _row(end, names[end.program], KINDS[end.kind])
         for end in sorted(ends, key=lambda end: (end.program, end.local, end.peer))
         if not end.closed and end.program in names and end.cookie in cookies[end.kind]
     ]
+
+
+def _row(end: End, label: str, transport: str) -> Row:
+    name, part = app_tags.split(label)
+    return {
+        "program": end.program,
+        "name": name,
+        "part": part,
+        "local": show(*end.local),
+        "peer": show(*end.peer),
+        "side": "server" if end.server else "client",
+        "transport": transport,
+    }
 
 
 def _live(view: View, kind: int) -> set[int]:

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from appswitch.kernel import sockets as kernel_sockets
 from appswitch.linux import sock_diag, socket_owners
 from appswitch.model.address import unpack
 from appswitch.model.exposure import Place
@@ -24,6 +25,10 @@ def at_port(view: View, services: list[Service], port: int) -> list[dict[str, An
         inodes |= socket_owners.unix_inodes(netlink)
     udp = {entry.number: entry for row, entry, _ in found if row.proto == UDP}
     ask_programs(view, udp.values(), lambda netlink: inodes.update(socket_owners.udp_inodes(netlink)))
+    stored = kernel_sockets.listener_inodes(view.run_dir.table)
+    for row, _, _ in found:
+        if row.proto != UDP and (listeners := stored.get((row.program, row.bound, row.port))):
+            inodes[row.cookie] = listeners.pop()
     owners = socket_owners.owners(inodes[row.cookie] for row, _, _ in found if row.cookie in inodes)
     return [
         {

@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Any
 
 from appswitch import __version__
-from appswitch.linux import features, namespace, priority, procfs, sock_diag
+from appswitch.linux import features, namespace, priority, procfs, program_cgroup, sock_diag
 from appswitch.model import app_tags, engine_tags
 from appswitch.model.address import unpack
 from appswitch.model.identity import Tags
@@ -255,9 +255,9 @@ def _process(entry: Entry) -> int:
         place = namespace.of_socket(entry.diags.queries)
     except OSError:
         return entry.pid
-    if procfs.network_namespace(entry.pid) == place:
+    if program_cgroup.namespace_of(entry.pid) == place:
         return entry.pid
-    return next((pid for pid in procfs.processes() if procfs.network_namespace(pid) == place), entry.pid)
+    return next((pid for pid in procfs.processes() if program_cgroup.namespace_of(pid) == place), entry.pid)
 
 
 def denials(_: View, table: Table) -> list[Row]:

@@ -9,6 +9,7 @@ import logging
 import os
 import signal
 import socket
+import time
 from array import array
 from collections.abc import Callable
 from contextlib import suppress
@@ -19,10 +20,10 @@ from typing import NoReturn
 
 from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
-from appswitch.linux import device, procfs, signalfd
+from appswitch.linux import control_groups, device, procfs, program_cgroup, signalfd
 from appswitch.model.resolve import Refuse
 from appswitch.relay import packets
-from appswitch.switch import control_groups, logfile, wire
+from appswitch.switch import logfile, wire
 from appswitch.switch.kept import Item, Kept, below
 from appswitch.switch.paths import RunDir
 from appswitch.switch.registry import Entry
@@ -118,6 +119,9 @@ class Standby(Loop):
 
     def _detach(self, program: Program) -> None:
         super()._detach(program)
+        item = self._held[f"program/{program.number}"]
+        for group in Entry.of(program.number, item.document, item.fds).fds.get("cgroup", ()):
+            _remove_group(group)
         if not self._worker.programs:
             self._exit()
         self._events.unwatch(*self._devices.pop(program.number))
@@ -132,7 +136,7 @@ class Standby(Loop):
             with listener.accept()[0] as sock:
                 pid, uid = wire.credentials(sock)
                 # A program that held its own seccomp listener could answer its own calls.
-                if uid != os.geteuid() or procfs.network_namespace(pid) != procfs.network_namespace(os.getpid()):
+                if uid != os.geteuid() or program_cgroup.namespace_of(pid) != procfs.network_namespace(os.getpid()):
                     log.warning("process %d cannot adopt programs: it has another user or network namespace", pid)
                     return
                 Snapshot.capture(self._held, self._directory.run_dir, self._worker.table).send(sock)
@@ -146,6 +150,14 @@ class Standby(Loop):
         os.closerange(3, max(map(int, os.listdir("/proc/self/fd"))) + 1)  # nobody must wait for the control group
         control_groups.dissolve(self._switch.path)
         os._exit(0)
+
+
+def _remove_group(group: int) -> None:
+    """Its last process leaves it a moment after the filter is released."""
+    for _ in range(100):
+        if program_cgroup.remove(group):
+            return
+        time.sleep(0.002)
 
 
 def _drop(kept: Kept, key: str) -> None:

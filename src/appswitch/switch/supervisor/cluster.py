@@ -53,7 +53,7 @@ class Cluster:
         self._run_dir, self._file = context.run_dir, MembershipFile(memory, Timer(context.loop, self._retry_save))
         self._keeper, self._children, self._control = context.keeper, context.children, context.control
         self.router, self._workers, self._relay = context.roles.router, context.roles.workers, context.roles.relay
-        self._gateway = context.roles.gateway
+        self._gateway, self._compiler = context.roles.gateway, context.roles.compiler
         #: How many words about this host each worker, and the relay, has not answered yet.
         self._unanswered: Counter[Child] = Counter()
         self.membership: Membership | None = None
@@ -304,13 +304,17 @@ class Cluster:
             self._tell_workers()
 
     def _tell_workers(self) -> None:
-        for child in (*self._workers, self._relay, self._gateway):
+        for child in (*self._workers, self._relay, self._gateway, self._compiler):
             self._tell_worker(child)
 
     def _tell_worker(self, child: Child) -> None:
         if child.control is not None:
             self._unanswered[child] += 1
             self._children.tell(child, 0, messages.SetNode(self._node))
+
+    @property
+    def node(self) -> Node:
+        return self._node
 
     def greet_worker(self, child: Child) -> None:
         """A worker, or the relay, has been started: tell it what this host is."""

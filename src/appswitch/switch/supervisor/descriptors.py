@@ -21,6 +21,8 @@ _COUNTS: dict[str, tuple[int, ...]] = {
     "diags": (3,),
     "dns": tuple(range(9)),
     "route": (0, 1),
+    "cgroup": (0, 1),
+    "fallback": (0, 1),
     "trace": (0, 1),
     "engine": (0, 1),
     "runner": (0, 1),
@@ -31,6 +33,7 @@ _NETLINK_ROUTE, _NETLINK_SOCK_DIAG = 0, 4
 #: Kind → (families, type, protocol).
 _SOCKETS = {
     "acceptors": (_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP),
+    "fallback": ((socket.AF_INET,), socket.SOCK_STREAM, socket.IPPROTO_TCP),
     "diags": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_SOCK_DIAG),
     "engine": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_SOCK_DIAG),
     "runner": ((socket.AF_UNIX,), socket.SOCK_SEQPACKET, 0),

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 
-from appswitch.linux import namespace, procfs
+from appswitch.linux import namespace, program_cgroup
 from appswitch.model import draining, states
 from appswitch.model.draining import Request
 from appswitch.model.identity import Refusal
@@ -110,7 +110,7 @@ class Draining:
 
 def _has(entry: Entry, pid: int | None) -> bool:
     try:
-        return pid is None or procfs.network_namespace(pid) == namespace.of_socket(entry.diags.queries)
+        return pid is None or program_cgroup.namespace_of(pid) == namespace.of_socket(entry.diags.queries)
     except OSError:
         return False
 

@@ -20,6 +20,7 @@ from typing import NamedTuple
 from appswitch.launch import host_files
 from appswitch.linux import libc
 from appswitch.linux.capabilities import SIOCGSKNS
+from appswitch.linux.program_cgroup import namespace_of
 from appswitch.model.address import unpack
 from appswitch.switch.loop import Loop
 from appswitch.switch.paths import RunDir
@@ -127,10 +128,11 @@ def _by_network(entries: Iterable[Entry]) -> dict[int, Program]:
                 found[os.fstat(fd).st_ino] = program
                 os.close(fd)
             else:  # about to begin: it may have its covers already
-                found[_inode(entry.pid, "net")] = program
+                found[namespace_of(entry.pid)] = program
         except OSError:
             pass  # it has ended
-    found.pop(_inode("self", "net"), None)
+    for other in (0, _inode("self", "net")):
+        found.pop(other, None)
     return found
 
 
@@ -139,7 +141,7 @@ def _namespaces(programs: dict[int, Program]) -> Iterator[tuple[int, Program]]:
     seen = {_inode("self", "mnt")}
     for pid in filter(str.isdigit, os.listdir("/proc")):
         try:
-            program, mounts = programs.get(_inode(pid, "net")), _inode(pid, "mnt")
+            program, mounts = programs.get(namespace_of(int(pid))), _inode(pid, "mnt")
         except OSError:
             continue  # it has ended, or is another user's
         if program is not None and mounts not in seen:

@@ -46,6 +46,8 @@ def to_worker(entry: Entry, *, again: bool) -> AttachProgram:
         runner=_optional(entry, "runner") if entry.options.health else None,
         container=entry.container,
         engine=_optional(entry, "engine") if entry.container else None,
+        hooks=entry.fds.get("hooks", ()),
+        fallback=_optional(entry, "fallback"),
     )
 
 

@@ -21,7 +21,7 @@ from appswitch.switch.paths import SwitchError
 from appswitch.switch.policy import exchange, users
 from appswitch.switch.program_request import Request, check_request
 from appswitch.switch.registry import Entry
-from appswitch.switch.supervisor import containers, descriptors, introductions
+from appswitch.switch.supervisor import containers, descriptors, introductions, kernel_programs
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import Context
@@ -60,7 +60,10 @@ class Programs:
         #: How many the compiled launcher has started under this supervisor.
         self.launched = 0
         self.starting = StartingPrograms(self._loop, self._relay, self._begin)
-        self.tagging = Tagging(context, self._keep, lambda entries: self.sandboxes.retagged(entries))
+        self.kernel = kernel_programs.KernelPrograms(context)
+        self.tagging = Tagging(
+            context, self._keep, lambda entries: self.sandboxes.retagged(entries), self.kernel.when_compiled
+        )
         self.sandboxes: Sandboxes = Sandboxes(context, self.tagging, self._keep)
         self.open_requests = OpenRequests(context, self._keep, self._end)
         self._device_closer = DeviceCloser(context.loop, context.forks)
@@ -121,7 +124,7 @@ class Programs:
             pid, container = containers.registered(client, message)
             entry = self._claim(request, uid, pid)
             entry.container = container
-            warnings = self._complete(entry)
+            warnings = self._complete(entry, client.uid)
             self._take_ports(entry, client.uid)
         except Refusal as refusal:
             raise SwitchError(str(refusal)) from None
@@ -158,8 +161,9 @@ class Programs:
         finally:
             table.close()
 
-    def _complete(self, entry: Entry) -> list[str]:
+    def _complete(self, entry: Entry, client_uid: int) -> list[str]:
         try:
+            kernel_programs.check(entry, client_uid)
             return self.sandboxes.complete(entry)
         except Refusal:
             self._registry.release(entry.number)
@@ -184,7 +188,9 @@ class Programs:
             raise SwitchError("there is no identity to attach to: use `appswitch run` of the same version")
         try:
             entry.device = descriptors.device_kind(message)
-            entry.fds |= descriptors.sort(message, fds)
+            by_kind = descriptors.sort(message, fds)
+            self.kernel.attach(entry, by_kind)
+            entry.fds |= by_kind
         except SwitchError:
             descriptors.close_all(fds)
             raise
@@ -221,7 +227,10 @@ class Programs:
             self._end([entry])
             raise SwitchError(f"the switch cannot register the program ({error}): see {self._run_dir.log}") from None
         shared = len(self._registry.sharing(entry.identity.vip)) > 1
-        self.starting.wait(entry.number, client, shared=shared)
+        has_hooks = "hooks" in entry.fds
+        self.starting.wait(entry.number, client, shared=shared, also=("compiler",) * has_hooks)
+        if has_hooks:
+            self.kernel.when_compiled(partial(self.starting.taken, entry.number, "compiler"))
         self._introduce_to_relay(entry)
         self._introduce_to_worker(entry, again=False)
         log.debug("program %d of user %d is %s", entry.number, entry.identity.uid, entry.identity.label)
@@ -281,6 +290,7 @@ class Programs:
         finally:
             for entry in ended:
                 self._keeper.drop(f"program/{entry.number}")
+                self.kernel.left(entry)
                 self._device_closer.add(entry.fds.pop("device", []))
                 self._loop.close_later(fd for fds in entry.fds.values() for fd in fds)
                 entry.fds = {}
@@ -370,6 +380,8 @@ class Programs:
         match message:
             case messages.Attached(number):
                 self.starting.taken(number, "relay" if child is self._relay else "worker")
+            case messages.Compiled(request):
+                self.kernel.compiled(request)
             case messages.Keep(key, fds, number) if entry := self._registry.entries.get(number):
                 self._worker_memory.keep(entry.worker, key, number, fds)
             case messages.Forget(key) if child.control is not None:

@@ -1,4 +1,4 @@
-"""What the supervisor's children become: workers, the relay, the router and the gateway."""
+"""What the supervisor's children become: workers, the relay, the router, the gateway and the compiler."""
 
 from __future__ import annotations
 
@@ -29,6 +29,7 @@ class Roles:
         # It says farewell to the cluster at a SIGTERM, but it is to stay a member.
         self.router = Child("router", "appswitch-rtr", self._be_router, orphaned=signal.SIGKILL)
         self.gateway = Child("gateway", "appswitch-gw", self._be_gateway, orphaned=signal.SIGUSR1, outlasts=True)
+        self.compiler = Child("compiler", "appswitch-bpf", self._be_compiler)
         self.workers: list[Child] = []
         for _ in range(settings.workers):
             self.add_worker()
@@ -71,6 +72,14 @@ class Roles:
 
         os.umask(0o077)
         router.run(ours, self._run_dir.path, Counters(f"{self._run_dir.stats}/router"))
+
+    def _be_compiler(self, ours: socket.socket) -> NoReturn:
+        os.umask(0o022)
+        from appswitch.kernel.compiler import Compiler  # here, for few programs use the kernel generator
+
+        os.umask(0o077)
+        counters = Counters(f"{self._run_dir.stats}/compiler")
+        Compiler(ours, Table(self._run_dir.table), counters, str(self._settings.network)).run()
 
     def _be_gateway(self, ours: socket.socket) -> NoReturn:
         os.umask(0o022)

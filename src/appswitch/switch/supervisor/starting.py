@@ -29,10 +29,10 @@ class StartingPrograms:
         self._awaited: dict[int, set[str]] = {}
         self._relay_timeouts: dict[int, int] = {}
 
-    def wait(self, number: int, client: Client, *, shared: bool) -> None:
-        """A program is about to be told of; `shared`: others have its virtual IP."""
+    def wait(self, number: int, client: Client, *, shared: bool, also: tuple[str, ...] = ()) -> None:
+        """A program is about to be told of; `shared`: others have its virtual IP. `also`: others that must take it."""
         self._clients[number] = client
-        self._awaited[number] = {"worker", "relay"} if shared else {"worker"}
+        self._awaited[number] = {"worker", "relay", *also} if shared else {"worker", *also}
         if shared:
             self._relay_timeouts[number] = self._timers.call_later(RELAY_PATIENCE, partial(self._on_timeout, number))
 

@@ -160,6 +160,7 @@ class Supervisor:
         adoption.adopt_programs(self._context, self._programs, self._settings)
         if self._registry.entries:
             self._policy.programs_adopted()
+        self._programs.kernel.start_if_wanted()
         self._start_gateway()
         self._draining.attend()
         log.info("the switch is up: %d workers, names in %s", self._pool.count(), self._settings.network)
@@ -183,6 +184,7 @@ class Supervisor:
         self._children.start(self._relay)
         self._node_agent.resume()  # first, or pods would leave their network for a moment
         self._programs.enter_all()
+        self._programs.kernel.start_if_wanted()
         self._start_gateway()
         self._draining.attend()
         self._control.open(socket.socket(fileno=kept["control"].fds[0]))
@@ -334,6 +336,8 @@ class Supervisor:
             self._programs.greet_relay()
         elif child is self._cluster.router:
             self._cluster.introduce()
+        elif child is self._roles.compiler:
+            self._programs.kernel.greet(self._cluster.node)
         elif child is self._roles.gateway:
             self._cluster.greet_worker(child)
             self._gateway.greet()
@@ -364,12 +368,14 @@ class Supervisor:
     def _ended(self, child: Child) -> bool:
         """Whether it is to be started again."""
         self._watchdog.forget(child)
-        if child in (*self._workers, self._relay, self._roles.gateway):
+        if child in (*self._workers, self._relay, self._roles.gateway, self._roles.compiler):
             self._cluster.worker_ended(child)
         if self._shutdown.begun:
             return False
         if child in self._workers:
             return self._pool.wanted(child)
+        if child is self._roles.compiler:
+            return self._programs.kernel.compiler_ended()
         return child is not self._cluster.router or self._cluster.ended()
 
     def _add_worker(self) -> None:

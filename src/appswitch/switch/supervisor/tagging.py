@@ -1,4 +1,4 @@
-"""`appswitch tag`: programs get new tags. The client is answered when their workers and the relay go by them."""
+"""`appswitch tag`: programs get new tags. The client is answered when workers, relay and hooks go by them."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 from itertools import count
 
 from appswitch.channel import messages
@@ -33,8 +34,13 @@ class Tagging:
     """`keep` saves a program for the next supervisor. `retagged` is called when a user has changed tags."""
 
     def __init__(
-        self, context: Context, keep: Callable[[Entry], None], retagged: Callable[[list[Entry]], None]
+        self,
+        context: Context,
+        keep: Callable[[Entry], None],
+        retagged: Callable[[list[Entry]], None],
+        when_compiled: Callable[[Callable[[], object]], None],
     ) -> None:
+        self._when_compiled = when_compiled
         self._context, self._keep, self._retagged = context, keep, retagged
         self._numbers = count()
         #: The numbers of the messages that children have yet to confirm, and the client's answer.
@@ -91,8 +97,13 @@ class Tagging:
         for client, (awaited, rows) in list(self._waiting.items()):
             awaited.discard(number)
             if not awaited:
-                self._context.control.reply(client, {"ok": True, "result": rows})
-                self._context.control.drop(client)
+                del self._waiting[client]
+                self._when_compiled(partial(self._answer, client, rows))
+
+    def _answer(self, client: Client, rows: list[wire.Message]) -> None:
+        if client in self._context.control:
+            self._context.control.reply(client, {"ok": True, "result": rows})
+            self._context.control.drop(client)
 
     def gone(self, client: Client) -> None:
         self._waiting.pop(client, None)

@@ -13,7 +13,8 @@ import json
 import os
 import random
 import socket
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
 from functools import partial
 from socket import AF_INET, AF_INET6, AF_UNIX, IPPROTO_TCP, SO_DOMAIN, SOL_SOCKET
 
@@ -29,7 +30,7 @@ from appswitch.model.gateway import ALL_DRAINED, NO_WAY_OUT
 from appswitch.model.party import outsider
 from appswitch.model.resolve import Audited, Decision, Deny, Reach, Refuse, where
 from appswitch.model.sandbox import Routed, way_out
-from appswitch.model.service import Service
+from appswitch.model.service import KERNEL_LISTENER, Service
 from appswitch.model.states import STALLED
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
@@ -427,7 +428,9 @@ def _go_remote(attempt: Attempt, rows: Sequence[Service], note: Note) -> int:
 
 
 def _join(attempt: Attempt, asked_by_service: str, deliver: unix.Deliver, note: Note, *, queued: bool = False) -> None:
-    if unix.fits(attempt, asked_by_service):
+    if asked_by_service == KERNEL_LISTENER and not attempt.is_native:
+        tcp.join_by_pair(attempt, deliver, note)
+    elif unix.fits(attempt, asked_by_service):
         unix.join(attempt, deliver, note, queued=queued)
     else:
         tcp.join(attempt, deliver, note)
@@ -446,18 +449,21 @@ def _ask_switch(attempt: Attempt, destination: bytes, port: int) -> None:
     identity = attempt.program.identity
     source = destination if is_loopback(destination) else identity.source_for(destination)
     note = Note(UNIX, *attempt.source_name(source), destination, port)
-    relay = _socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
-    try:
-        relay.connect("dns.sock")
-    except OSError:
-        relay.close()
-        raise Failure(errno.ECONNREFUSED) from None
-    text = json.dumps({"program": attempt.program.number, "server": unpack(destination)}).encode()
+    with dns_delivery(attempt.program, destination) as deliver:
+        _join(attempt, options.AUTO, deliver, note)
+
+
+@contextmanager
+def dns_delivery(program: Program, destination: bytes) -> Iterator[unix.Deliver]:
+    """What brings the server's end of such a connection to the relay. Raises Failure."""
+    text = json.dumps({"program": program.number, "server": unpack(destination)}).encode()
 
     def deliver(end: int, _: Note) -> None:
         relay.sendmsg([text], [(SOL_SOCKET, socket.SCM_RIGHTS, end.to_bytes(4, "little"))])
 
-    try:
-        _join(attempt, options.AUTO, deliver, note)
-    finally:
-        relay.close()
+    with closing(_socket.socket(AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)) as relay:
+        try:
+            relay.connect("dns.sock")
+        except OSError:
+            raise Failure(errno.ECONNREFUSED) from None
+        yield deliver

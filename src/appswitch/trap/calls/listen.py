@@ -59,9 +59,7 @@ SHORTEST = _shortest()
 
 
 def listen(worker: Worker, program: Program, call: Call) -> None:
-    backlog = as_int(call.a1)
-    if backlog < 0:
-        backlog = _UNLIMITED
+    backlog = backlog_of(call)
     sock = program.borrow(call, call.a0)
     try:
         cookie = cookie_of(sock)
@@ -75,7 +73,7 @@ def listen(worker: Worker, program: Program, call: Call) -> None:
                 _begin_again(worker, program, call, sock, known, backlog)
                 return
             # done here, never continued: the descriptor could be exchanged for a host's socket meanwhile
-            _listen(sock, backlog)
+            listen_natively(sock, backlog)
             program.reply(call)
         elif replacing is not None:
             try:
@@ -92,12 +90,17 @@ def listen(worker: Worker, program: Program, call: Call) -> None:
         elif is_of_host(sock):
             raise Failure(errno.EINVAL)  # never: it would open a port of the host
         elif worker.ends.get(cookie) is not None:
-            _listen(sock, backlog)  # connected: the kernel's own EINVAL
+            listen_natively(sock, backlog)  # connected: the kernel's own EINVAL
             program.reply(call)
         else:
             _begin(worker, program, call, sock, sock, family, backlog)
     finally:
         release(sock)
+
+
+def backlog_of(call: Call) -> int:
+    backlog = as_int(call.a1)
+    return _UNLIMITED if backlog < 0 else backlog
 
 
 def _begin_again(worker: Worker, program: Program, call: Call, held: Borrowed, known: Listener, backlog: int) -> None:
@@ -122,25 +125,23 @@ def _begin(
     """Begin to listen on the native socket `sock`, in whose place the program has `held`: the same as a rule."""
     worker.listeners.check_room(program)
     number = as_int(call.a0)
-    address, port = _name(sock)
+    address, port = name_of(sock)
     if port == 0:
         bind_ephemeral(worker, program, sock, sockaddr.encode(family, address, 0))
-        address, port = _name(sock)
+        address, port = name_of(sock)
     try:
-        _listen(sock, 1)  # natively first: EADDRINUSE and EINVAL are the kernel's to find
+        listen_natively(sock, 1)  # natively first: EADDRINUSE and EINVAL are the kernel's to find
     except Failure as failure:
         if failure.errno != errno.EADDRINUSE or not worker.listeners.drop_closed(program, port):
             raise
         worker.listeners.reserved_ports.when_free(program, port, call, lambda: worker.handle(listen, program, call))
         return
     flags = program.status_flags(call, number)
-    identity = program.identity
     instance = worker.new_instance(program)
-    path = f"l/{instance:x}"
     stand_in = _socket.socket(socket.AF_UNIX, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)
     native = -1
     try:
-        stand_in.bind(path)
+        stand_in.bind(_path(instance))
         stand_in.listen(backlog)
         if flags & os.O_NONBLOCK:
             fcntl.fcntl(stand_in.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
@@ -149,25 +150,8 @@ def _begin(
         inherited = [item for item in inherited if _takes(stand_in, *item) and item[1] != SO_PRIORITY]
         timeout: bytes = sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, 16)
         stand_in.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, timeout if any(timeout) else SHORTEST)
-        row = Service(
-            vip=identity.vip,
-            port=port,
-            instance=instance,
-            program=program.number,
-            name=identity.name,
-            tags=identity.tags,
-            bound=address,
-            dual=family == AF_INET6 and not sock.getsockopt(socket.IPPROTO_IPV6, _IPV6_V6ONLY),
-            listener=path,
-            real=("", 0),
-            balance=program.options.balance,
-            transport=options_of.TCP if _RESETS in inherited else sigpipe.at_listen(call, program.options.transport),
-            since=time.time(),
-            uid=identity.uid,
-            cookie=cookie_of(stand_in),
-            weight=program.options.weight,
-            alone=not identity.named,
-        )
+        transport = options_of.TCP if _RESETS in inherited else sigpipe.at_listen(call, program.options.transport)
+        row = new_row(program, instance, sock, stand_in, transport)
         native = os.dup(sock.fileno())
         listener = Listener(
             cookie=row.cookie,
@@ -182,11 +166,8 @@ def _begin(
             options=options,
             inherited=inherited,
         )
-        worker.listeners.check_balance(row)
         try:
-            worker.listeners.add(listener)
-            worker.listeners.reserved_ports.keep(program, listener)
-            worker.table.put_service(listener.row)
+            publish(worker, program, listener)
             program.exchange(call, number, held.fileno(), stand_in.fileno())
             worker.listeners.changed(listener.row)
         except BaseException:
@@ -194,10 +175,47 @@ def _begin(
             raise
     finally:
         stand_in.close()
-    program.reply(call)
+    worker.compiled_maps.reply_when_current(program, call)
 
 
-def _listen(sock: Borrowed, backlog: int) -> None:
+def _path(instance: int) -> str:
+    return f"l/{instance:x}"
+
+
+def new_row(program: Program, instance: int, native: Borrowed, stand_in: _socket.socket, transport: str) -> Service:
+    """For the listener `native` in the program's namespace."""
+    who, (address, port) = program.identity, name_of(native)
+    is_v6 = native.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_INET6
+    return Service(
+        vip=who.vip,
+        port=port,
+        instance=instance,
+        program=program.number,
+        name=who.name,
+        tags=who.tags,
+        bound=address,
+        dual=is_v6 and not native.getsockopt(socket.IPPROTO_IPV6, _IPV6_V6ONLY),
+        listener=_path(instance),
+        real=("", 0),
+        balance=program.options.balance,
+        transport=transport,
+        since=time.time(),
+        uid=who.uid,
+        cookie=cookie_of(stand_in),
+        weight=program.options.weight,
+        alone=not who.named,
+    )
+
+
+def publish(worker: Worker, program: Program, listener: Listener) -> None:
+    """Put a new listener into the table. After an error the caller must drop it."""
+    worker.listeners.add(listener)
+    worker.listeners.check_balance(listener.row)
+    worker.listeners.reserved_ports.keep(program, listener)
+    worker.table.put_service(listener.row)
+
+
+def listen_natively(sock: Borrowed, backlog: int) -> None:
     """Natively; its error is the program's."""
     try:
         sock.listen(backlog)
@@ -237,7 +255,7 @@ def adopt(program: Program, call: Call, native: Borrowed, listener: Listener) ->
     return sock
 
 
-def _name(sock: Borrowed) -> tuple[bytes, int]:
+def name_of(sock: Borrowed) -> tuple[bytes, int]:
     """Our own getsockname(), which is native: this process is not trapped."""
     host, port = sock.getsockname()[:2]
     return pack(host.split("%")[0]), port

@@ -5,8 +5,6 @@
 
 from __future__ import annotations
 
-import errno
-import os
 import socket
 import time
 from collections.abc import Callable
@@ -17,7 +15,7 @@ from appswitch.linux.view import view
 from appswitch.model.address import is_any, loopback_like
 from appswitch.model.health import HTTP, Check, http_failure, http_request
 from appswitch.model.service import TCP, Service
-from appswitch.peer import handoff
+from appswitch.peer import handoff, tcp
 from appswitch.table.ends import INGRESS, UNIX
 from appswitch.trap import options
 from appswitch.trap.program import Program
@@ -117,7 +115,7 @@ class ConnectionProbe:
         """Its kind, our end and the program's."""
         if row.transport not in (options.AUTO, options.UNIX):
             with suppress(OSError):  # this host has no loopback
-                return INGRESS, *_tcp_pair()
+                return INGRESS, *tcp.loopback_pair()
         ours, theirs = socket.socketpair()
         self._worker.buffers.apply(ours)
         return UNIX, ours, theirs
@@ -154,16 +152,3 @@ class ConnectionProbe:
     def end(self) -> None:
         self._unwatch()
         self._open.close()
-
-
-def _tcp_pair() -> tuple[socket.socket, socket.socket]:
-    """Over this host's loopback, where the handshake is over when connect() returns. OSError."""
-    with socket.create_server(("127.0.0.1", 0)) as acceptor, socket.socket() as ours:
-        acceptor.setblocking(False)
-        ours.setblocking(False)
-        ours.connect_ex(acceptor.getsockname())
-        theirs, peer = acceptor.accept()
-        with theirs:
-            if peer != ours.getsockname():
-                raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
-            return ours.dup(), theirs.dup()

@@ -33,6 +33,7 @@ from appswitch.trap.holder import Holder
 from appswitch.trap.program import Failure, Program, cookie_of
 from appswitch.trap.sockets import carry
 from appswitch.trap.transports.attempt import Attempt
+from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.transports.egress import CONNECTED, confirm
 from appswitch.trap.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.worker import Worker
@@ -52,18 +53,14 @@ class State(Enum):
     CLOSED = auto()
 
 
-class BackgroundConnect:
-    """Owns `peer`. Whoever does the connecting sets `abort`, and ends with one call of `succeed` or `fail`."""
+class BackgroundConnect(DetachedConnect):
+    """Owns `peer`."""
 
     def __init__(
         self, worker: Worker, program: Program, end: End, holder: Holder, port: int, peer: _socket.socket
     ) -> None:
-        self.worker, self.program, self.end = worker, program, end
+        super().__init__(worker, program, end)
         self.state = State.PENDING
-        #: Called if the program gives up first.
-        self.abort: Callable[[], object] = lambda: None
-        #: Called before the program gets the real socket. An errno makes the connect fail after all.
-        self.veto: Callable[[], int] = lambda: 0
         #: SO_ERROR has reported success already.
         self.promised = False
         self._holder, self._port, self._peer = holder, port, peer
@@ -113,20 +110,9 @@ class BackgroundConnect:
             on_failure.pop_all()
             return cls(worker, program, end, holder, sock.getsockname()[1], peer)
 
-    def new_socket(self, family: int) -> _socket.socket:
-        """A non-blocking socket of the host's, with the program's user and options. Raises OSError."""
-        with ExitStack() as on_failure:
-            sock = on_failure.enter_context(closing(_socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)))
-            if self.program.identity.uid != os.geteuid():
-                os.fchown(sock.fileno(), self.program.identity.uid, -1)  # for rules that go by a socket's user
-            carry(self.end.options, sock)
-            on_failure.pop_all()
-        return sock
-
     # The outcome
 
     def succeed(self, real: _socket.socket) -> None:
-        """Takes ownership of `real`, which is connected and carries nothing but the program's data from here on."""
         self._real, self.abort = real, lambda: None
         if code := self.veto():
             self.fail(code)

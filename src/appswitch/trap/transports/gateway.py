@@ -25,7 +25,7 @@ from appswitch.peer import tcp
 from appswitch.peer.dialer import State
 from appswitch.peer.gateway_dialer import Declined, GatewayDialer
 from appswitch.trap.remote_connect import host_family
-from appswitch.trap.transports.background import BackgroundConnect
+from appswitch.trap.transports.detached import DetachedConnect
 
 _EVENTS = select.EPOLLOUT | select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET
 
@@ -33,7 +33,7 @@ _EVENTS = select.EPOLLOUT | select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET
 class GatewayConnect(GatewayDialer):
     """The I/O of one connect(). `flow` and `began` are what `flows` is to show of it."""
 
-    def __init__(self, connect: BackgroundConnect, gateways: Sequence[Service], flow: Flow, began: int) -> None:
+    def __init__(self, connect: DetachedConnect, gateways: Sequence[Service], flow: Flow, began: int) -> None:
         destination, port = connect.end.peer
         super().__init__(connect.worker.hosts, [replace(row, vip=destination, port=port) for row in gateways])
         self._connect, self._worker, self._flow, self._flow_began = connect, connect.worker, flow, began

@@ -34,6 +34,7 @@ from appswitch.trap.remote_connect import Address, RemoteConnect
 from appswitch.trap.sockets import carry
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.background import BackgroundConnect
+from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.transports.egress import CONNECTED, confirm
 from appswitch.trap.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.worker import Worker
@@ -107,12 +108,14 @@ class _EndpointsConnect(RemoteConnect):
         return super()._open()
 
 
-def dial(connect: BackgroundConnect, reach: Reach, port: int, rows: Sequence[Service], began: int) -> None:
+def dial(
+    connect: DetachedConnect, reach: Reach, port: int, rows: Sequence[Service], began: int, transport: str = "remote"
+) -> None:
     """As `join`, for a connect() that runs in the background already."""
     worker, end, server = connect.worker, connect.end, (reach.destination, port)
     party = worker.table.policy.access().party(connect.program.identity)
     trial = RemoteConnect(worker.hosts, worker.counters, end.family, rows, end.local, server, party.tags, party)
-    trial.recorder = partial(worker.flows.ended, end.program, reach, "remote", began)
+    trial.recorder = partial(worker.flows.ended, end.program, reach, transport, began)
     try:
         sock = connect.new_socket(trial.family)
     except OSError:
@@ -277,7 +280,7 @@ def _look_when_silent(
 class _BackgroundDial:
     """For a header that must go out before the program can send. Owns `sock`, on which `trial` has begun."""
 
-    def __init__(self, connect: BackgroundConnect, trial: RemoteConnect, sock: _socket.socket) -> None:
+    def __init__(self, connect: DetachedConnect, trial: RemoteConnect, sock: _socket.socket) -> None:
         self._connect, self._trial, self._sock, self._events = connect, trial, sock, connect.worker.events
         self._handle = self._events.watch(sock.fileno(), lambda _: self._look(), CONNECTED)
         self._timer = Timer(self._events, self._look)

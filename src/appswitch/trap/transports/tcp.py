@@ -16,8 +16,9 @@ from appswitch.linux.sockopt import SO_BUF_LOCK
 from appswitch.model.address import is_v4
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
-from appswitch.table.ends import TCP
-from appswitch.trap.program import Borrowed, Failure
+from appswitch.peer.tcp import loopback_pair
+from appswitch.table.ends import REMOTE, TCP
+from appswitch.trap.program import Borrowed, Failure, cookie_of
 from appswitch.trap.transports.attempt import Attempt, inside
 
 _LOOPBACK_MS = 50
@@ -61,6 +62,19 @@ def join(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) -> 
         program.fail(call, code)
     elif not program.reply(call):
         end.in_progress = True  # the call was cancelled; when it is made again it gets its 0
+
+
+def join_by_pair(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) -> None:
+    """For a socket that an earlier connect() has replaced, if the server takes no Unix end: TCP over the host's."""
+    ours, theirs = loopback_pair()
+    with ours, theirs:
+        attempt.dress(ours)
+        note = note._replace(kind=REMOTE)
+        attempt.remember(cookie_of(ours), REMOTE, note, {}, in_progress=False)
+        attempt.exchange(ours)
+        deliver(theirs.fileno(), note)
+    attempt.record_connected("tcp")
+    attempt.program.reply(attempt.call)
 
 
 @contextlib.contextmanager

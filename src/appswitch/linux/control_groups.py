@@ -65,7 +65,7 @@ def enter_own(group: Group, run_dir: str) -> None:
         made = f"{around}/{name}"
         try:
             os.makedirs(made, exist_ok=True)
-            _move(made)
+            move_into(made)
             return
         except OSError:
             _remove(made)
@@ -95,7 +95,7 @@ def dissolve(run_dir: str) -> None:
         return
     made = group.mount + group.path
     try:
-        _move(os.path.dirname(made))
+        move_into(os.path.dirname(made))
     except OSError:
         return
     until = time.monotonic() + _PATIENCE
@@ -103,7 +103,7 @@ def dissolve(run_dir: str) -> None:
         time.sleep(_POLL)
 
 
-def _move(directory: str) -> None:
+def move_into(directory: str) -> None:
     with open(f"{directory}/cgroup.procs", "wb", buffering=0) as processes:
         processes.write(b"0")  # whoever writes
 

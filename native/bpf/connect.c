@@ -1,0 +1,203 @@
+/* connect(): look up the switch's decision, pick a backend, and replace the address with a real one. */
+#include "shared.h"
+
+enum { STREAM = 1, DNS_PORT = 53 };
+/* The key for the addresses of 127/8 that no listener is bound to (OTHER_LOOPBACK in kernel/routes.py). */
+#define OTHER_LOOPBACK 0x0000007f
+
+INLINE bool in_range(const struct route *range, __u64 high, __u64 low, __u32 port)
+{
+    return port >= range->first_port && port <= range->last_port &&
+           (high > range->first[0] || (high == range->first[0] && low >= range->first[1])) &&
+           (high < range->last[0] || (high == range->last[0] && low <= range->last[1]));
+}
+
+/* The service's route, else its address's, else the first range that matches. */
+INLINE struct route *find_route(void *routes, const struct endpoint *to)
+{
+    struct route_key key = {to->address, (__u16)to->port, false};
+    struct route *route = map_lookup_elem(routes, &key);
+
+    if (route)
+        return route;
+    if (is_v4(&to->address) && is_loopback(&to->address)) {
+        key.address.word[3] = OTHER_LOOPBACK;
+        if (to->address.word[3] != LOOPBACK4 && (route = map_lookup_elem(routes, &key)))
+            return route;
+    }
+    key.port = 0;
+    if ((route = map_lookup_elem(routes, &key)))
+        return route;
+
+    const __u32 *word = to->address.word;
+    __u64 high = __builtin_bswap64(word[0] | (__u64)word[1] << 32);
+    __u64 low = __builtin_bswap64(word[2] | (__u64)word[3] << 32);
+
+    key = (struct route_key){.is_range = true};
+    for (int index = 0; index < MAX_RANGES; index++) {
+        key.port = (__u16)index;
+        if (!(route = map_lookup_elem(routes, &key)) || in_range(route, high, low, to->port))
+            return route;
+    }
+    return NULL;
+}
+
+/* Turns are shared by all programs, or each short-lived client would start with the same backend. */
+INLINE __u32 next_turn(const struct endpoint *to)
+{
+    __u32 first = 1, *turn = map_lookup_elem(&turns, to);
+
+    if (turn)
+        return (*turn)++;
+    map_update_elem(&turns, to, &first, BPF_NOEXIST);
+    return 0;
+}
+
+/* As model/balance.py picks. */
+INLINE __u32 pick(const struct route *route, struct end *end)
+{
+    if (route->count < 2)
+        return 0;
+
+    __u64 turn = route->random ? get_prandom_u32() : next_turn(&end->peer);
+    __u32 place = (__u32)(turn * route->step % route->total);
+
+    /* Counting in a map's memory keeps the verifier from following each result separately. */
+    volatile __u32 *index = &end->scratch;
+
+    *index = 0;
+    for (int i = 0; i < MAX_BACKENDS && place >= route->bounds[i]; i++)
+        ++*index;
+    return *index;
+}
+
+/* Returns the real IPv4 address, or 0 if no backend is available. `*remote_down`: one elsewhere was skipped. */
+INLINE __u32 choose_backend(const struct route *route, struct end *end, bool *remote_down)
+{
+    __u32 first = pick(route, end), count = route->count;
+
+    for (__u32 i = 0; i < MAX_BACKENDS && i < count; i++) {
+        __u64 id = route->backends[(first + i) % count & (MAX_BACKENDS - 1)];
+        struct backend *backend = map_lookup_elem(&backends, &id);
+
+        if (!backend)
+            continue;
+        if (!backend->address) {
+            struct gate *gate = map_lookup_elem(&gates, &backend->port);
+
+            if (!gate || gate->id != id)
+                continue; /* closed a moment ago */
+        } else if (backend->down_until > ktime_get_ns()) {
+            *remote_down = true;
+            continue;
+        }
+        end->backend = id;
+        end->clock_offset = backend->clock_offset;
+        end->real_port = (__u16)backend->port;
+        end->path = backend->address ? REMOTE : LOCAL;
+        end->has_timeout = backend->address && (count > 1 || route->has_others);
+        return backend->address ?: LOOPBACK4;
+    }
+    return 0;
+}
+
+/* Returns an errno, or 0. `*real` gets the IPv4 address to connect to, and stays 0 if the program's own holds. */
+INLINE int decide(struct end *end, __u32 *real)
+{
+    struct identity *identity = get_local_storage(&identities, 0);
+    struct address *to = &end->peer.address;
+    bool v4 = is_v4(to), remote_down = false;
+
+    if (v4 && end->v6only)
+        return ENETUNREACH;
+    if (!to->word[3] && (v4 || !(to->word[0] | to->word[1] | to->word[2])))
+        *to = loopback(v4);
+    if (is_loopback(to))
+        end->local.address = loopback(v4);
+    else
+        end->local.address = v4 ? identity->source4 : identity->source6;
+    if (!valid_settings())
+        return ECONNREFUSED;
+
+    void *routes = map_lookup_elem(&programs, &identity->program);
+
+    if (!routes)
+        return ENOBUFS;
+    if (end->peer.port != DNS_PORT) {
+        struct route *route = find_route(routes, &end->peer);
+
+        if (!route)
+            return ENOBUFS;
+        if (route->action == REFUSE)
+            return route->error ?: EPERM;
+        if (route->action == TO_OUTSIDE) {
+            end->path = EGRESS;
+            return 0;
+        }
+        if (route->action == BALANCE) {
+            if ((*real = choose_backend(route, end, &remote_down)))
+                return 0;
+            if (!remote_down && !route->has_others)
+                return ECONNREFUSED;
+        }
+    }
+    end->path = FALLBACK;
+    end->real_port = (__u16)identity->fallback_port;
+    *real = LOOPBACK4;
+    return 0;
+}
+
+INLINE int redirect(struct bpf_sock_addr *call, struct address to, __u32 *real)
+{
+    if (is_nested(call))
+        return PASS;
+    if (call->type != STREAM)
+        return refuse(EPERM); /* other sockets belong in the program's private namespace */
+
+    struct identity *identity = get_local_storage(&identities, 0);
+    struct end *end = sk_storage_get(&ends, call->sk, NULL, BPF_SK_STORAGE_GET_F_CREATE);
+
+    if (!end)
+        return refuse(ENOBUFS);
+    if (end->role == LISTENER || end->role == PREPARING)
+        return refuse(EISCONN);
+    end->program = identity->program;
+    end->role = CLIENT;
+    end->path = NO_PATH;
+    end->backend = end->has_timeout = 0;
+    end->peer = (struct endpoint){to, swap16((__u16)call->user_port)};
+
+    int error = decide(end, real);
+
+    if (error) {
+        count_flow(end, error);
+        return refuse(error);
+    }
+    if (*real)
+        call->user_port = swap16(end->real_port);
+    return PASS;
+}
+
+SECTION("connect4") int connect4(struct bpf_sock_addr *call)
+{
+    __u32 real = 0;
+    int verdict = redirect(call, mapped(call->user_ip4), &real);
+
+    if (real)
+        call->user_ip4 = real;
+    return verdict;
+}
+
+SECTION("connect6") int connect6(struct bpf_sock_addr *call)
+{
+    struct address to = {{call->user_ip6[0], call->user_ip6[1], call->user_ip6[2], call->user_ip6[3]}};
+    __u32 real = 0;
+    int verdict = redirect(call, to, &real);
+
+    if (real) {
+        call->user_ip6[0] = call->user_ip6[1] = 0;
+        call->user_ip6[2] = MAPPED;
+        call->user_ip6[3] = real;
+    }
+    return verdict;
+}

@@ -1,0 +1,110 @@
+/* The gate of a listener. It runs when a packet looks for that listener, and answers strangers as a closed port. */
+#include "proof.h"
+
+enum { IPV4 = 0x0008, SOURCE_OFFSET = 12, TCP_HEADER = 20, SYN = 2 };
+
+struct tcp_start {
+    __u16 from, to;
+    __u32 sequence, acknowledged;
+    __u8 size, flags;
+};
+
+/* The option is the SYN's last. A path that moves it fails its probe, and is not used. */
+INLINE bool read_option(struct sk_reuseport_md *packet, const struct tcp_start *tcp, struct option *option)
+{
+    __u32 size = (__u32)(tcp->size >> 4) * 4;
+
+    return size >= TCP_HEADER + sizeof *option && !skb_load_bytes(packet, size - 20, option, sizeof *option) &&
+           option->kind == OPTION_KIND && option->size == sizeof *option && option->experiment == EXPERIMENT;
+}
+
+INLINE bool is_proven(struct settings *found, struct gate *gate, struct option *option, __u32 sequence, __u64 tick)
+{
+    __u64 mac = option->mac[0] | (__u64)option->mac[1] << 32;
+
+    for (__u64 index = 0; index < MAX_KEYS && index < found->key_count; index++)
+        if (prove(found->keys[index], gate->id, option, sequence, tick) == mac)
+            return true;
+    return false;
+}
+
+/* The tick that the client meant, if it is near ours. Otherwise one under which its proof fails. */
+INLINE __u64 claimed_tick(const struct option *option)
+{
+    __u64 earliest = (ktime_get_ns() >> TICK_SHIFT) - MAX_SKEW;
+    __u64 ahead = (__u16)((option->form_and_tick >> FORM_BITS << FORM_BITS) - (earliest << FORM_BITS)) >> FORM_BITS;
+
+    return ahead <= 2 * MAX_SKEW ? earliest + ahead : earliest;
+}
+
+INLINE struct arrival arrival_of(const struct option *option, const struct gate *gate)
+{
+    struct arrival arrival = {.mac = option->mac[0] | (__u64)option->mac[1] << 32, .path = REMOTE};
+    bool v4 = !(option->form_and_tick & OVER_IPV6);
+
+    arrival.client.port = option->port;
+    if (option->form_and_tick & OVER_LOOPBACK) {
+        arrival.client.address = arrival.server.address = loopback(v4);
+    } else if (v4) {
+        arrival.client.address = mapped(option->client);
+        arrival.server.address = gate->local4;
+    } else {
+        arrival.client.address = (struct address){{ULA, option->client}};
+        arrival.server.address = gate->local6;
+    }
+    return arrival;
+}
+
+/* The first SYN is the announced client's, for that holds the port. Only the same SYN may come again. */
+INLINE bool is_announced(struct arrival *arrival, __u32 sequence)
+{
+    if (!arrival || arrival->path == REMOTE)
+        return false;
+    if (!arrival->seen) {
+        arrival->sequence = sequence;
+        arrival->seen = true;
+    }
+    return arrival->sequence == sequence;
+}
+
+SECTION("gate") int admit(struct sk_reuseport_md *packet)
+{
+    struct settings *found = valid_settings();
+    struct tcp_start tcp;
+    struct caller caller;
+    struct option option;
+
+    if (!found || packet->eth_protocol != IPV4 || skb_load_bytes(packet, 0, &tcp, sizeof tcp) ||
+        skb_load_bytes_relative(packet, SOURCE_OFFSET, &caller.address, 4, BPF_HDR_START_NET))
+        return SK_DROP;
+    caller.port = swap16(tcp.from);
+    caller.real_port = swap16(tcp.to);
+
+    __u32 port = caller.real_port;
+    struct gate *gate = map_lookup_elem(&gates, &port);
+    struct arrival *known = map_lookup_elem(&arrivals, &caller);
+
+    if (!gate)
+        return SK_DROP;
+    if (!(tcp.flags & SYN)) /* the answer to a SYN cookie */
+        return known ? SK_PASS : SK_DROP;
+    if (is_announced(known, tcp.sequence))
+        return SK_PASS;
+    if (gate->kind == FALLBACK_GATE || !read_option(packet, &tcp, &option))
+        return SK_DROP;
+
+    /* A probe is sent to learn our clock. */
+    __u64 tick = gate->kind == PROBE_GATE ? 0 : claimed_tick(&option);
+
+    if (!is_proven(found, gate, &option, tcp.sequence, tick))
+        return SK_DROP;
+
+    struct arrival arrival = arrival_of(&option, gate);
+    bool used = true;
+
+    if (known && known->mac == arrival.mac) /* a retransmission */
+        return SK_PASS;
+    if (map_update_elem(&used_macs, &arrival.mac, &used, BPF_NOEXIST))
+        return SK_DROP;
+    return map_update_elem(&arrivals, &caller, &arrival, BPF_ANY) ? SK_DROP : SK_PASS;
+}

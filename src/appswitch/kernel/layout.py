@@ -1,0 +1,112 @@
+"""The keys and values of the maps. native/bpf/shared.h has the same structures, and says what the fields mean.
+
+Running programs keep their hooks across an upgrade: a change here needs a new `switch.kept.FORMAT`.
+"""
+
+from __future__ import annotations
+
+import mmap
+import struct
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from appswitch.linux import bpf_maps
+from appswitch.linux.bpf_maps import NO_PREALLOC, Shape
+from appswitch.model.address import ANY
+
+MAX_BACKENDS, MAX_RANGES, MAX_KEYS = 32, 256, 4
+#: Of one program.
+MAX_ROUTES = 1 << 17
+
+#: Roles of a socket.
+FRESH, PREPARING, LISTENER, CLIENT, SERVER = range(5)
+#: Paths of a connection.
+NO_PATH, LOCAL, REMOTE, FALLBACK, EGRESS, INGRESS = range(6)
+#: Actions of a route.
+BALANCE, TO_WORKER, TO_OUTSIDE, REFUSE = range(4)
+#: Kinds of gates.
+SERVICE_GATE, FALLBACK_GATE, PROBE_GATE = range(3)
+
+U32, U64 = struct.Struct("=I"), struct.Struct("=Q")
+IDENTITY = struct.Struct("=QII16s16s")
+SETTINGS = struct.Struct(f"=QQ{16 * MAX_KEYS}s")
+ROUTE_KEY = struct.Struct("=16sHH")
+BACKEND = struct.Struct("=4sIqQ")
+CALLER = struct.Struct("=4sHH")
+ARRIVAL = struct.Struct("=16sI16sI12xH2x")
+FLOW = struct.Struct("=16sQIHH")
+_END = struct.Struct("=16sI16sIQqIH6B4x")
+_GATE = struct.Struct("=QQII16s16s")
+_ROUTE = struct.Struct(f"=HHHBBII{12 * MAX_BACKENDS}s")
+
+ROUTES = Shape(bpf_maps.HASH, ROUTE_KEY.size, _ROUTE.size, MAX_ROUTES, NO_PREALLOC)
+MAPS = {
+    "identities": Shape(bpf_maps.CGROUP_STORAGE, U64.size, IDENTITY.size),
+    "settings": Shape(bpf_maps.ARRAY, U32.size, SETTINGS.size, 1),
+    "ends": Shape(bpf_maps.SOCKET_STORAGE, U32.size, _END.size, 0, NO_PREALLOC | bpf_maps.CLONE),
+    "programs": Shape(bpf_maps.HASH_OF_MAPS, U32.size, U32.size, 4096, NO_PREALLOC),
+    "turns": Shape(bpf_maps.LRU_HASH, 20, U32.size, 8192),
+    "backends": Shape(bpf_maps.HASH, U64.size, BACKEND.size, 1 << 16, NO_PREALLOC),
+    "gates": Shape(bpf_maps.HASH, U32.size, _GATE.size, 1 << 16, NO_PREALLOC),
+    "arrivals": Shape(bpf_maps.LRU_HASH, CALLER.size, ARRIVAL.size, 1 << 15),
+    "used_macs": Shape(bpf_maps.LRU_HASH, U64.size, 1, 1 << 18),
+    "flows": Shape(bpf_maps.HASH, FLOW.size, U64.size, 1 << 14, NO_PREALLOC),
+    "bell": Shape(bpf_maps.RING, 0, 0, mmap.PAGESIZE),
+}
+
+
+class SocketState(NamedTuple):
+    """`struct end`."""
+
+    local: bytes = ANY
+    local_port: int = 0
+    peer: bytes = ANY
+    peer_port: int = 0
+    backend: int = 0
+    clock_offset: int = 0
+    program: int = 0
+    real_port: int = 0
+    role: int = FRESH
+    path: int = NO_PATH
+    bound: int = False
+    v6only: int = False
+    reuseport: int = False
+    has_timeout: int = False
+
+    def packed(self) -> bytes:
+        return _END.pack(*self)
+
+    @classmethod
+    def of(cls, data: bytes | None) -> SocketState:
+        return cls(*_END.unpack(data)) if data else cls()
+
+
+class Gate(NamedTuple):
+    id: int
+    instance: int = 0
+    kind: int = SERVICE_GATE
+    program: int = 0
+    local4: bytes = ANY
+    local6: bytes = ANY
+
+    def packed(self) -> bytes:
+        return _GATE.pack(*self)
+
+    @classmethod
+    def of(cls, data: bytes) -> Gate:
+        return cls(*_GATE.unpack(data))
+
+
+def plain_route(action: int, error: int = 0) -> bytes:
+    return _ROUTE.pack(action, error, 0, 0, 0, 0, 0, b"")
+
+
+def range_route(addresses: tuple[bytes, bytes], ports: tuple[int, int], action: int, error: int = 0) -> bytes:
+    halves = (int.from_bytes(address[at : at + 8]) for address in addresses for at in (0, 8))
+    return _ROUTE.pack(action, error, 0, 0, 0, 0, 0, struct.pack("=4Q2H", *halves, *ports))
+
+
+def balanced_route(ids: Sequence[int], bounds: Sequence[int], step: int, *, random: bool, has_others: bool) -> bytes:
+    """`bounds` and `step`: of `model.balance.shares`. `has_others`: the worker could fail over to more instances."""
+    backends = b"".join(map(U64.pack, ids)).ljust(8 * MAX_BACKENDS, b"\0") + b"".join(map(U32.pack, bounds))
+    return _ROUTE.pack(BALANCE, 0, len(ids), random, has_others, bounds[-1], step, backends)

@@ -1,0 +1,167 @@
+"""Finds out whether the path to another host keeps the TCP option, and how far that host's clock is from ours.
+
+A probe connects as a program would, to a gated port of the other host's compiler, which answers with its clock.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import select
+import socket
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import NamedTuple
+
+from appswitch.kernel import layout
+from appswitch.kernel.hooks import Hooks, new_id
+from appswitch.kernel.layout import U64, Gate, SocketState
+from appswitch.linux import program_cgroup
+from appswitch.linux.event_loop import EventLoop
+from appswitch.linux.timers import Timer
+from appswitch.model.address import ANY4
+from appswitch.model.node import Node
+from appswitch.peer import tcp
+
+log = logging.getLogger("appswitch.compiler")
+
+#: Seconds for an answer; between the probes of a path that works; and at most between those of one that does not.
+TIMEOUT, INTERVAL, MAX_BACKOFF = 2.5, 60.0, 60.0
+_AT_ONCE = 8
+#: A new offset replaces the old one only if it differs by more nanoseconds.
+_DRIFT = 200_000_000
+
+
+class Path(NamedTuple):
+    """Another host's probe port. `id` is new whenever its compiler starts."""
+
+    address: str
+    port: int
+    id: int
+
+
+@dataclass(slots=True)
+class _Result:
+    offset: int | None = None
+    due: float = 0.0
+    failures: int = 0
+
+
+class Probes:
+    """`changed` is called after each probe. `own`: the port and id of this host's probe port, in a cluster."""
+
+    def __init__(self, loop: EventLoop, hooks: Hooks, changed: Callable[[], None]) -> None:
+        self._loop, self._hooks, self._changed = loop, hooks, changed
+        self.own: tuple[int, int] | None = None
+        self._listener: socket.socket | None = None
+        self._ports: tuple[int, int] | None = None
+        self._results: dict[Path, _Result] = {}
+        self._idle: list[socket.socket] = []
+        self._running: set[Path] = set()
+        self._timer = Timer(loop, self._start_due)
+        for port, gate in hooks.gates().items():
+            if gate.kind == layout.PROBE_GATE:  # a predecessor's
+                hooks.remove_gate(port)
+
+    @property
+    def has_untried(self) -> bool:
+        return any(result.offset is None and not result.failures for result in self._results.values())
+
+    def join(self, node: Node) -> None:
+        """Answer other hosts' probes while this one is a member."""
+        if self._listener is not None and self.own and (not node.host or node.port_range != self._ports):
+            self._hooks.remove_gate(self.own[0])
+            self._loop.forget(self._listener.fileno())
+            self._listener.close()
+            self._listener = self.own = None
+        if self._listener is None and node.host:
+            listener, gate = socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK), new_id()
+            try:
+                port = self._hooks.listen(
+                    listener, SocketState(), Gate(gate, kind=layout.PROBE_GATE), 1024, "0.0.0.0", node.port_range
+                )
+            except OSError as error:
+                listener.close()
+                log.error("no port for other hosts' probes (%s), so they use the fallback", error.strerror)
+                return
+            self._listener, self._ports, self.own = listener, node.port_range, (port, gate)
+            self._loop.watch(listener.fileno(), select.EPOLLIN, partial(_answer, listener))
+
+    def follow(self, paths: set[Path]) -> dict[Path, int]:
+        """Probe these from now on. Returns the clock offsets of those that work."""
+        self._results = {path: self._results.get(path) or _Result() for path in paths}
+        self._start_due()
+        return {path: result.offset for path, result in self._results.items() if result.offset is not None}
+
+    def suspect(self, address: str) -> None:
+        """A connection to this host has failed: the path may have changed."""
+        for path, result in self._results.items():
+            if path.address == address and result.offset is not None:
+                result.due = 0.0
+        self._start_due()
+
+    def _start_due(self) -> None:
+        now = time.monotonic()
+        waiting = sorted((result.due, path) for path, result in self._results.items() if path not in self._running)
+        for due, path in waiting:
+            if due > now:
+                self._timer.start(due - now)
+                return
+            if len(self._running) < _AT_ONCE:
+                self._start(path)
+
+    def _start(self, path: Path) -> None:
+        self._running.add(path)
+        try:
+            sock = self._idle.pop() if self._idle else self._new_sockets()
+        except OSError as error:
+            log.error("cannot probe other hosts (%s), so connections to them use the fallback", error.strerror)
+            self._loop.call_later(0, partial(self._finish, path, None))
+            return
+
+        def done(_events: int = 0) -> None:
+            self._loop.cancel(timer)
+            self._loop.forget(sock.fileno())
+            offset = None
+            with suppress(OSError):
+                if len(clock := sock.recv(U64.size)) == U64.size:
+                    offset = (U64.unpack(clock)[0] & (1 << 62) - 1) - time.monotonic_ns()
+            tcp.disconnect(sock)
+            self._idle.append(sock)
+            self._finish(path, offset)
+
+        state = SocketState(local=ANY4, peer=ANY4, backend=path.id, role=layout.CLIENT, path=layout.REMOTE)
+        self._hooks.set_state(sock, state)
+        sock.connect_ex((path.address, path.port))
+        timer = self._loop.call_later(TIMEOUT, done)
+        self._loop.watch(sock.fileno(), select.EPOLLIN, done)
+
+    def _new_sockets(self) -> socket.socket:
+        """A socket keeps the hooks of the group in which it was made, even when that group is gone."""
+        with program_cgroup.entered(os.getpid()) as group:
+            self._hooks.attach_for_probes(group)
+            self._idle = [socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK) for _ in range(_AT_ONCE)]
+        return self._idle.pop()
+
+    def _finish(self, path: Path, offset: int | None) -> None:
+        self._running.discard(path)
+        if (result := self._results.get(path)) is not None:
+            if offset is None:
+                if result.failures == 2:
+                    log.warning("SYNs to %s lose their TCP option or are blocked: using the fallback", path.address)
+                result.offset, result.failures = None, result.failures + 1
+                result.due = time.monotonic() + min(MAX_BACKOFF, 2.0 ** min(result.failures - 1, 6))
+            else:
+                if result.offset is None or abs(offset - result.offset) > _DRIFT:
+                    result.offset = offset
+                result.failures, result.due = 0, time.monotonic() + INTERVAL
+        self._start_due()
+        self._changed()
+
+
+def _answer(listener: socket.socket, _events: int) -> None:
+    with suppress(OSError), listener.accept()[0] as sock:
+        sock.send(U64.pack(time.monotonic_ns()), socket.MSG_DONTWAIT)

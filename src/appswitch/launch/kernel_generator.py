@@ -1,0 +1,86 @@
+"""Prepares this process for the kernel generator: it keeps the host's network namespace, in a new control group.
+
+The private namespace is made all the same. The worker creates all sockets there that are not TCP.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+
+from appswitch.launch import confine, filter, namespace_setup
+from appswitch.launch.confine import Handover, LaunchError
+from appswitch.launch.namespace_setup import Plan
+from appswitch.linux import libc, namespace, procfs, program_cgroup, seccomp, sock_diag
+from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
+from appswitch.linux.bpf import ALLOW, NOTIFY, Assembler
+
+#: glibc asks the host's resolvers through sockets here, and they do not know our names. connect() is not trapped.
+_RESOLVERS = ("/var/run/nscd", "/run/systemd/resolve")
+_OTHER_GENERATOR = "or leave --generator kernel out"
+
+
+@contextmanager
+def confined(plan: Plan) -> Iterator[Handover]:
+    """As `confine.confine`, for root. The group is removed if the block ends without an exec. Raises LaunchError."""
+    if namespace.sysctl("net.ipv6.bindv6only") == "1":
+        raise LaunchError(f"the kernel generator needs net.ipv6.bindv6only=0: set that, {_OTHER_GENERATOR}")
+    with ExitStack() as stack:
+        try:
+            with open("/proc/self/ns/net", "rb") as host:
+                around = namespace_setup.build(plan)
+                diags = [sock_diag.open_socket().detach() for _ in range(3)]
+                private = procfs.network_namespace(os.getpid())
+                libc.call("setns", host.fileno(), filter.CLONE_NEWNET)
+            for directory in _RESOLVERS:
+                with suppress(FileNotFoundError):
+                    namespace.hold_files(directory)
+        except namespace_setup.SetupError as error:
+            raise LaunchError(str(error)) from None
+        except OSError as error:
+            remedy = namespace_setup.remedy(error, "run it as the host's root")
+            raise LaunchError(f"the program cannot be confined ({error.strerror}): {remedy}") from None
+        try:
+            group = stack.enter_context(program_cgroup.entered(private))
+            fallback = socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK).detach()
+        except OSError as error:
+            raise LaunchError(
+                f"cannot create a control group for the program ({error.strerror}): make the cgroup2 file system "
+                f"writable (in a systemd unit, ProtectControlGroups=no), {_OTHER_GENERATOR}"
+            ) from None
+        try:
+            listener = seccomp.install(build_filter())
+        except (seccomp.AlreadyFiltered, OSError):
+            raise LaunchError(
+                f"the kernel generator needs a seccomp listener, and cannot get one here: {_OTHER_GENERATOR[3:]}"
+            ) from None
+        handover = confine.handover(listener, around, diags)
+        counts = handover.counts | {"cgroup": 1, "fallback": 1}
+        yield handover._replace(fds=[*handover.fds, group, fallback], counts=counts)
+
+
+def build_filter() -> bytes:
+    """Traps bind(), listen(), interface ioctls, and socket() for all but TCP. It refuses what `filter.build` does."""
+    asm = Assembler()
+    asm.load_arch()
+    asm.jump_equal(AUDIT_ARCH, no="refuse")
+    asm.load_nr()
+    if MACHINE == "x86_64":
+        asm.jump_at_least(filter.X32_BIT, yes="refuse")
+    for name in ("bind", "listen"):
+        asm.jump_equal(NUMBERS[name], yes="trap")
+    for name in ("socket", "ioctl", "sendto", "sendmsg", "sendmmsg", "setns"):
+        asm.jump_equal(NUMBERS[name], yes=name)
+    for name in ("io_uring_setup", "io_uring_enter", "io_uring_register"):
+        asm.jump_equal(NUMBERS[name], yes="refuse")
+    asm.ret(ALLOW)
+    asm.label("refuse")
+    asm.fail(errno.ENOSYS)
+    asm.label("trap")
+    asm.ret(NOTIFY)
+    filter.add_socket(asm, others=NOTIFY)
+    filter.add_guards(asm, NOTIFY)
+    return asm.assemble()

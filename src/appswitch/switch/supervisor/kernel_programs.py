@@ -1,0 +1,136 @@
+"""The supervisor's part in the kernel generator: the hooks of each program's control group, and the compiler process.
+
+Each such program holds descriptors of the same hooks. So they survive whatever it does, and go with the last one.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+from collections.abc import Callable
+from contextlib import closing, suppress
+from functools import partial
+
+from appswitch.channel import messages
+from appswitch.kernel import hooks
+from appswitch.linux import program_cgroup
+from appswitch.linux.view import view
+from appswitch.model.identity import Refusal
+from appswitch.model.node import Node
+from appswitch.switch.paths import SwitchError
+from appswitch.switch.registry import Entry
+from appswitch.switch.supervisor.context import Context
+from appswitch.table import compiled
+from appswitch.table.store import Table
+from appswitch.trap.options import DENY, KERNEL
+
+#: A process releases its seccomp filter a moment before it leaves its group. Seconds, and the number of tries.
+_REMOVAL_PAUSE, _REMOVAL_TRIES = 0.01, 10
+
+
+def check(entry: Entry, client_uid: int) -> None:
+    """Raises Refusal if this program cannot use the kernel generator. `program_request` has checked its options."""
+    if entry.options.generator != KERNEL:
+        return
+    if entry.container is not None:
+        raise Refusal("a container cannot use the kernel generator, which needs the host's network: remove that label")
+    if os.geteuid() != 0:
+        raise Refusal("--generator kernel needs root's switch: run it with sudo, or leave the option out")
+    if client_uid != 0:
+        raise Refusal(
+            "only root can use --generator kernel, because it confines less: run it with sudo and --user, or leave "
+            "the option out"
+        )
+    if entry.options.egress == DENY:
+        raise Refusal(
+            "--generator kernel cannot guarantee this switch's --egress deny, because the program keeps the host's "
+            "network: add --egress allow and restrict it by policy, or leave the option out"
+        )
+
+
+class KernelPrograms:
+    def __init__(self, context: Context) -> None:
+        self._run_dir, self._registry, self._loop = context.run_dir, context.registry, context.loop
+        self._children, self._compiler = context.children, context.roles.compiler
+        self._numbers = itertools.count()
+        self._waiting: dict[int, Callable[[], object]] = {}
+
+    def _hooks(self) -> list[int]:
+        return next((each.fds["hooks"] for each in self._registry.attached() if each.fds.get("hooks")), [])
+
+    def is_wanted(self) -> bool:
+        return bool(self._hooks())
+
+    def attach(self, entry: Entry, fds: dict[str, list[int]]) -> None:
+        """Put the hooks on a program's group, and add their descriptors to `fds`. Raises SwitchError."""
+        wanted = entry.options.generator == KERNEL
+        if [len(fds["cgroup"]), len(fds["fallback"])] != [wanted] * 2 or not all(
+            map(program_cgroup.is_group, fds["cgroup"])
+        ):
+            raise SwitchError("the program's descriptors are malformed: use the same version of both")
+        if not wanted:
+            return
+        own: list[int] = []
+        try:
+            own.extend(map(os.dup, shared) if (shared := self._hooks()) else hooks.load())
+            hooks.Hooks(own).attach(fds["cgroup"][0], entry.number, entry.identity, view(fds["fallback"][0]))
+        except OSError as error:
+            self._loop.close_later(own)
+            raise SwitchError(
+                f"the kernel generator is not available ({error.strerror}): see `appswitch doctor`, or leave "
+                "--generator kernel out"
+            ) from None
+        fds["hooks"] = own
+
+    def start_if_wanted(self) -> None:
+        if not self.is_wanted():
+            self._clean_up()
+        elif not self._compiler.alive:
+            self._children.start(self._compiler)
+
+    def greet(self, node: Node) -> None:
+        self._children.tell(self._compiler, 0, messages.StartCompiler(self._hooks(), node))
+        for number in self._waiting:
+            self._children.tell(self._compiler, 0, messages.Compile(number))
+
+    def when_compiled(self, then: Callable[[], object]) -> None:
+        """Call `then` when the maps follow the table as it is now. That is at once if no program uses them."""
+        if not self.is_wanted():
+            then()
+            return
+        self.start_if_wanted()
+        self._waiting[number := next(self._numbers)] = then
+        self._children.tell(self._compiler, 0, messages.Compile(number))
+
+    def compiled(self, number: int) -> None:
+        self._waiting.pop(number, lambda: None)()
+
+    def left(self, entry: Entry) -> None:
+        """A program has exited."""
+        for group in entry.fds.pop("cgroup", ()):
+            self._remove(group, _REMOVAL_TRIES)
+            if not self.is_wanted():
+                self._children.retire(self._compiler)
+
+    def compiler_ended(self) -> bool:
+        """Whether it is to be started again."""
+        if not self.is_wanted():
+            self._clean_up()
+        return self.is_wanted()
+
+    def _clean_up(self) -> None:
+        if compiled.read(self._run_dir.table) is not None:
+            with suppress(OSError), closing(Table(self._run_dir.table)) as table:
+                for record in table.records.of_kind(compiled.GATES):
+                    if not record.host:
+                        table.records.put(compiled.GATES, record.key, None)
+            compiled.remove(self._run_dir.table)
+        for number in list(self._waiting):
+            self.compiled(number)
+
+    def _remove(self, group: int, tries: int) -> None:
+        if program_cgroup.remove(group) or not tries:
+            self._loop.close_later([group])
+        else:
+            pause = _REMOVAL_PAUSE * 2 ** (_REMOVAL_TRIES - tries)
+            self._loop.call_later(pause, partial(self._remove, group, tries - 1))

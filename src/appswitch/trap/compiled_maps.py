@@ -1,0 +1,47 @@
+"""Holds a listen() back until programs that use the kernel generator can connect to it."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from functools import partial
+
+from appswitch.linux.seccomp import Call
+from appswitch.table import changes, compiled
+from appswitch.table.store import Table
+from appswitch.trap.program import Program
+from appswitch.trap.waiting_calls import Pending, WaitingCall
+
+
+class CompiledMaps:
+    """One worker's. `updated` is called after each run of the compiler, once `watch` has been called."""
+
+    def __init__(self, table: Table, pending: Pending) -> None:
+        self._table, self._pending = table, pending
+        self.updated: Callable[[], object] = lambda: None
+        self._watcher: changes.Watcher | None = None
+        self._waiting: dict[WaitingCall, int] = {}
+
+    def watch(self) -> None:
+        if self._watcher is None:
+            watcher = self._watcher = changes.Watcher(self._table.directory, compiled.DONE)
+            self._pending.events.watch(watcher.fd, partial(self._on_done, watcher))
+
+    def reply_when_current(self, program: Program, call: Call) -> None:
+        directory, version = self._table.directory, self._table.version()
+        if not compiled.is_behind(directory, version):
+            program.reply(call)
+            return
+        self.watch()
+        waiting = self._pending.park(program, call)
+        self._waiting[waiting] = version
+        waiting.at_end(partial(self._waiting.pop, waiting))
+        waiting.until(time.monotonic() + compiled.TIMEOUT, 0)
+        changes.wake(directory, compiled.REQUEST)
+
+    def _on_done(self, watcher: changes.Watcher, _events: int) -> None:
+        watcher.clear()
+        for waiting, version in list(self._waiting.items()):
+            if not compiled.is_behind(self._table.directory, version):
+                waiting.answer()
+        self.updated()

@@ -1,0 +1,210 @@
+"""The fallback from a kernel client: the hooks have connected it to the worker, which decides and connects as usual.
+
+A server on this host gets the accepted socket itself. Any other connection is spliced by the gateway process. The
+program's connect() has succeeded already, so a failure reaches it as a reset.
+"""
+
+from __future__ import annotations
+
+import _socket
+import errno
+import select
+import socket
+from functools import partial
+
+from appswitch.kernel import layout
+from appswitch.kernel.hooks import Hooks
+from appswitch.linux import clock
+from appswitch.linux.timers import Timer
+from appswitch.model.address import is_v4, unpack
+from appswitch.model.egress import OUTSIDE, Nobody, leave
+from appswitch.model.flow import FALLBACK, NO_OWNER, Flow
+from appswitch.model.gateway import NO_WAY_OUT
+from appswitch.model.party import outsider
+from appswitch.model.resolve import Audited, Deny, Reach, Refuse
+from appswitch.model.service import TCP, Service
+from appswitch.peer import tcp
+from appswitch.peer.gateway_dialer import DESTINATION_TIMEOUT
+from appswitch.peer.handoff import Note
+from appswitch.table.ends import REMOTE, End
+from appswitch.trap import ingress_delivery, options
+from appswitch.trap.calls.connect import dns_delivery
+from appswitch.trap.kernel.inbound import splice
+from appswitch.trap.program import Failure, Program
+from appswitch.trap.transports import full_queue, remote
+from appswitch.trap.transports.attempt import flow_of
+from appswitch.trap.transports.detached import DetachedConnect
+from appswitch.trap.transports.gateway import GatewayConnect
+from appswitch.trap.worker import Worker
+
+_DNS = 53
+_AT_ONCE = 32
+#: Seconds until another try when there is no descriptor.
+_PAUSE = 0.1
+
+
+class FallbackPort:
+    """A program's gated listener on the host's loopback. Owns `fd`."""
+
+    def __init__(self, worker: Worker, program: Program, hooks: Hooks, fd: int) -> None:
+        self._worker, self._program, self._hooks = worker, program, hooks
+        self._sock = tcp.socket_of(fd)
+        self._pause = Timer(worker.events, self._watch)
+        self._watch()
+
+    def close(self) -> None:
+        """The program may have connected and written just before it exited."""
+        while self._accept():
+            pass
+        self._pause.cancel()
+        self._worker.events.unwatch(self._sock, self._handle)
+        self._sock.close()
+
+    def _watch(self) -> None:
+        self._handle = self._worker.events.watch(self._sock.fileno(), self._on_ready)
+
+    def _on_ready(self, _events: int) -> None:
+        for _ in range(_AT_ONCE):
+            if not self._accept():
+                return
+
+    def _accept(self) -> bool:
+        try:
+            near = tcp.socket_of(self._sock._accept()[0])  # type: ignore[attr-defined]
+        except OSError as error:
+            if self._worker.is_short(error):
+                self._worker.events.unwatch(self._sock, self._handle)
+                self._pause.start(_PAUSE)
+            return False
+        state = self._hooks.state(near)
+        if state.path == layout.FALLBACK:
+            end = End(0, self._program.number, REMOTE, socket.AF_INET, False, state[2:4], state[:2])
+            _Connect(self._worker, self._program, end, near).start()
+        else:
+            tcp.reset(near)
+        return True
+
+
+class _Connect(DetachedConnect):
+    def __init__(self, worker: Worker, program: Program, end: End, near: _socket.socket) -> None:
+        super().__init__(worker, program, end)
+        self._near, self._began = near, clock.now()
+        self._note = Note(REMOTE, *end.local, *end.peer)
+
+    def succeed(self, real: _socket.socket) -> None:
+        if self.veto():
+            tcp.reset(real)
+            tcp.reset(self._near)
+        else:
+            splice(self.worker, self._near, real)
+
+    def fail(self, code: int) -> None:
+        tcp.reset(self._near)
+
+    def start(self) -> None:
+        worker, program, (destination, port) = self.worker, self.program, self.end.peer
+        if port == _DNS:
+            self._ask_relay()
+            return
+        decision, flow = worker.decide(program, destination, port), partial(flow_of, worker, program, destination, port)
+        if isinstance(decision, Audited):
+            worker.flows.audit_reach(decision, program.number, port)
+        if isinstance(decision, Reach):
+            self._reach(decision)
+        elif isinstance(decision, Deny):
+            self._deny(decision, flow())
+        elif isinstance(decision, Refuse):
+            self._refuse(flow().refused())
+        else:
+            self._leave(flow())
+
+    def _ask_relay(self) -> None:
+        try:
+            with dns_delivery(self.program, self.end.peer[0]) as deliver:
+                deliver(self._near.fileno(), self._note)
+        except (Failure, OSError):
+            tcp.reset_when_lost(self._near)
+        self._near.close()
+
+    def _reach(self, reach: Reach) -> None:
+        worker, port = self.worker, self.end.peer[1]
+        rows = worker.balancer.order(reach, self.program)
+        worker.balancer.count(rows)
+        full: Service | None = None
+        for index, row in enumerate(rows):
+            if row.remote:
+                remote.dial(self, reach, port, rows[index:], self._began, FALLBACK)
+                return
+            try:
+                ingress_delivery.bring(worker, row, self._near, self._note)
+            except BlockingIOError:
+                full = full or row
+            except OSError:
+                worker.listeners.refused(row)
+                worker.counters.add("passed_over")
+            else:
+                self._delivered(reach, row)
+                return
+        if full is None:
+            self._refuse(flow_of(worker, self.program, *self.end.peer).refused())
+        else:
+            full_queue.put(worker, full, self._near.fileno(), self._note)
+            self._delivered(reach, full)
+
+    def _delivered(self, reach: Reach, row: Service) -> None:
+        self.worker.counters.add("fallback")
+        self.worker.flows.reached(self.program.number, reach, row, FALLBACK, self._began)
+        self._near.close()
+
+    def _leave(self, flow: Flow) -> None:
+        worker, program, (destination, port) = self.worker, self.program, self.end.peer
+        access, way = worker.table.policy.access(), program.options.egress
+        verdict = access.verdict(access.party(program.identity), outsider(destination), port, TCP)
+        decision = leave(destination, worker.virtual, denied=way == options.DENY, verdict=verdict)
+        if isinstance(decision, Deny):
+            self._deny(decision, flow)
+            return
+        if isinstance(decision, Nobody):
+            self._refuse(flow.refused(NO_OWNER))
+            return
+        worker.flows.audit(verdict, access.party(program.identity), program.number, OUTSIDE, self.end.peer)
+        if way != options.GATEWAY:
+            self._dial_outside(flow.judged(verdict, FALLBACK))
+        elif gateways := worker.gateways_for(program, destination):
+            GatewayConnect(self, gateways, flow.judged(verdict, "gateway"), self._began).start()
+        else:
+            self._deny(Deny(NO_WAY_OUT, OUTSIDE), flow)
+
+    def _dial_outside(self, flow: Flow) -> None:
+        destination, port = self.end.peer
+
+        def finish(code: int) -> None:
+            self.worker.flows.add(flow.ended(code), self._began)
+            if code:
+                sock.close()
+                self.fail(code)
+            else:
+                self.succeed(sock)
+
+        def waited() -> None:
+            stop()
+            finish(errno.ETIMEDOUT if tcp.is_under_way(sock) else sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
+
+        try:
+            sock = self.new_socket(socket.AF_INET if is_v4(destination) else socket.AF_INET6)
+        except OSError:
+            self.fail(errno.ENOBUFS)
+            return
+        if (code := sock.connect_ex((unpack(destination), port))) == errno.EINPROGRESS:
+            stop = self.worker.wait(sock, select.EPOLLOUT, waited, DESTINATION_TIMEOUT, waited)
+        else:
+            finish(code)
+
+    def _deny(self, denial: Deny, flow: Flow) -> None:
+        self.worker.flows.denied(self.program.identity, denial.service, self.end.peer, denial.rule, flow, self._began)
+        self.fail(errno.EACCES)
+
+    def _refuse(self, flow: Flow) -> None:
+        self.worker.counters.add("refused")
+        self.worker.flows.add(flow, self._began)
+        self.fail(errno.ECONNREFUSED)

@@ -1,0 +1,231 @@
+"""A worker's programs that use the kernel generator, and their calls: socket(), bind() and listen().
+
+Their TCP sockets are the host's, and a bind() only gives one a virtual address. A twin of the socket in the program's
+private namespace finds the errors that the kernel would, and a listener's twin keeps its port taken there.
+"""
+
+from __future__ import annotations
+
+import _socket
+import errno
+import os
+import socket
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing
+from functools import partial
+from socket import AF_INET, AF_INET6, IPPROTO_TCP, SO_DOMAIN, SO_REUSEADDR, SO_REUSEPORT, SOL_SOCKET
+
+from appswitch.kernel import layout
+from appswitch.kernel.hooks import Hooks, new_id
+from appswitch.kernel.layout import Gate, SocketState
+from appswitch.linux import libc, other_namespace, procfs, sockaddr
+from appswitch.linux.arch import NUMBERS
+from appswitch.linux.seccomp import Call
+from appswitch.linux.sockopt import SO_PROTOCOL
+from appswitch.linux.view import release
+from appswitch.model.address import ANY, ANY4
+from appswitch.model.service import KERNEL_LISTENER, TCP
+from appswitch.peer import tcp
+from appswitch.trap.calls import HANDLERS, listen
+from appswitch.trap.calls.bind import bind_ephemeral, raw_bind
+from appswitch.trap.calls.nested import given_address
+from appswitch.trap.generators.seccomp import SeccompGenerator
+from appswitch.trap.kernel import inbound
+from appswitch.trap.kernel.inbound import Server
+from appswitch.trap.kernel.outbound import FallbackPort
+from appswitch.trap.namespaces import is_nested, is_of_host
+from appswitch.trap.program import Borrowed, Failure, Program, as_int, cookie_of
+from appswitch.trap.sockets import Listener
+from appswitch.trap.supervisor_link import SupervisorLink
+from appswitch.trap.worker import Handler, Worker
+
+_OnHost = Callable[[Program, Call, Borrowed, Hooks], None]
+
+
+class KernelGenerator(SeccompGenerator):
+    """The calls that remain come by seccomp. The compiled core does not serve this type."""
+
+    __slots__ = ()
+
+
+class KernelPrograms:
+    """`handlers`: by the number of the call."""
+
+    def __init__(self, worker: Worker, supervisor: SupervisorLink) -> None:
+        self._worker, self._supervisor = worker, supervisor
+        self._host = procfs.network_namespace(os.getpid())
+        self._hooks: dict[int, Hooks] = {}
+        self._ports: dict[int, FallbackPort] = {}
+        #: By real port.
+        self._servers: dict[int, Server] = {}
+        self.handlers: dict[int, Handler] = {
+            NUMBERS["socket"]: self._socket,
+            NUMBERS["bind"]: partial(self._dispatch, self._bind, HANDLERS["bind"]),
+            NUMBERS["listen"]: partial(self._dispatch, self._listen, HANDLERS["listen"]),
+            NUMBERS["ioctl"]: HANDLERS["ioctl"],
+        }
+        worker.compiled_maps.updated = self._sweep
+
+    def attach(self, program: Program, fds: Sequence[int], fallback: int) -> None:
+        """Takes ownership of the descriptors."""
+        hooks = self._hooks[program.number] = Hooks(fds)
+        self._ports[program.number] = FallbackPort(self._worker, program, hooks, fallback)
+        self._worker.compiled_maps.watch()
+
+    def recover(self, program: Program, stand_ins: dict[int, int]) -> None:
+        """Serve a predecessor's listeners. `stand_ins`: from `inbound.take_kept`."""
+        worker, hooks = self._worker, self._hooks[program.number]
+        gates = {gate.instance: (port, gate.id) for port, gate in hooks.gates().items()}
+        for row in worker.table.services(program.number, TCP):
+            if (listener := worker.listeners.get(row.cookie)) is None:
+                continue
+            if row.instance in gates and row.cookie in stand_ins:
+                stand_in = _socket.socket(fileno=stand_ins.pop(row.cookie))
+                self._serve(Server(worker, hooks, listener, stand_in, *gates[row.instance]))
+            else:
+                worker.listeners.drop(listener)
+        for cookie, fd in stand_ins.items():
+            os.close(fd)
+            self._supervisor.forget(inbound.key_of(cookie))
+
+    def detach(self, program: Program) -> None:
+        if (hooks := self._hooks.pop(program.number, None)) is not None:
+            for server in [each for each in self._servers.values() if each.listener.program == program.number]:
+                self._remove(server)
+            self._ports.pop(program.number).close()
+            for fd in hooks.fds:
+                os.close(fd)
+
+    def _sweep(self) -> None:
+        for server in [server for server in self._servers.values() if not server.is_open()]:
+            self._remove(server)
+
+    def _serve(self, server: Server) -> None:
+        if (before := self._servers.get(server.port)) is not None:
+            self._remove(before)
+        self._servers[server.port] = server
+
+    def _remove(self, server: Server) -> None:
+        del self._servers[server.port]
+        server.close()
+        self._worker.listeners.drop(server.listener)
+        self._supervisor.forget(inbound.key_of(server.listener.cookie))
+
+    # The calls
+
+    def _socket(self, _: Worker, program: Program, call: Call) -> None:
+        if procfs.network_namespace(call.tid) not in (0, self._host):
+            program.proceed(call)  # a namespace that the program has made, and cannot leave
+            return
+        kind = as_int(call.a1)
+        with other_namespace.of_socket(program.diag.fileno()):
+            try:
+                fd = libc.call("socket", as_int(call.a0), kind | socket.SOCK_CLOEXEC, as_int(call.a2))
+            except OSError as error:
+                raise Failure(error.errno or errno.EINVAL) from None
+        try:
+            os.fchown(fd, program.identity.uid, -1)
+            program.hand_over(call, fd, bool(kind & socket.SOCK_CLOEXEC))
+        except OSError as error:
+            raise Failure(errno.EMFILE) if error.errno == errno.EMFILE else error from None
+        finally:
+            os.close(fd)
+
+    def _dispatch(self, on_host: _OnHost, otherwise: Handler, worker: Worker, program: Program, call: Call) -> None:
+        sock = program.borrow(call, call.a0)
+        try:
+            if _is_tcp(sock) and not is_nested(sock) and is_of_host(sock):
+                on_host(program, call, sock, self._hooks[program.number])
+                return
+        finally:
+            release(sock)
+        otherwise(worker, program, call)
+
+    def _bind(self, program: Program, call: Call, sock: Borrowed, hooks: Hooks) -> None:
+        raw, state = given_address(program, call), hooks.state(sock)
+        if self._waits_for_port(program, call, int.from_bytes(raw[2:4])):
+            return
+        with closing(_twin(program, sock, state)) as twin:
+            self._bind_twin(program, twin, raw)
+            address, port = listen.name_of(twin)
+        if state.bound or not tcp.has_failed(sock):
+            raise Failure(errno.EINVAL)
+        hooks.set_state(sock, state._replace(local=address, local_port=port, bound=True))
+        if not program.reply(call):
+            hooks.set_state(sock, state)  # it was interrupted, and will be made again
+
+    def _bind_twin(self, program: Program, twin: _socket.socket, raw: bytes) -> None:
+        if len(raw) >= sockaddr.IN_SIZE and not any(raw[2:4]):
+            bind_ephemeral(self._worker, program, twin, raw)
+        elif code := raw_bind(twin.fileno(), raw):
+            raise Failure(code)
+
+    def _waits_for_port(self, program: Program, call: Call, port: int) -> bool:
+        """A closed listener's twin holds the port until the supervisor has closed its copies."""
+        self._sweep()
+        worker = self._worker
+        if held := worker.listeners.reserved_ports.hold(program, port):
+            again = partial(worker.handle, self.handlers[call.nr], program, call)
+            worker.listeners.reserved_ports.when_free(program, port, call, again)
+        return held
+
+    def _listen(self, program: Program, call: Call, sock: Borrowed, hooks: Hooks) -> None:
+        worker, state, backlog = self._worker, hooks.state(sock), listen.backlog_of(call)
+        if self._waits_for_port(program, call, state.local_port if state.bound else 0):
+            return
+        if state.role == layout.LISTENER and state.real_port in self._servers:
+            sock.listen(backlog)
+            worker.compiled_maps.reply_when_current(program, call)
+            return
+        if state.role != layout.LISTENER and not tcp.has_failed(sock):
+            raise Failure(errno.EINVAL)
+        worker.listeners.check_room(program)
+        with closing(_twin(program, sock, state)) as twin:
+            name = (state.local, state.local_port) if state.bound else (ANY4 if twin.family == AF_INET else ANY, 0)
+            self._bind_twin(program, twin, sockaddr.encode(twin.family, *name))
+            listen.listen_natively(twin, 1)
+            self._open(program, sock, hooks, twin, backlog)
+        worker.compiled_maps.reply_when_current(program, call)
+
+    def _open(self, program: Program, sock: Borrowed, hooks: Hooks, twin: _socket.socket, backlog: int) -> None:
+        """The row is that of a Unix listener, as for any program, but the worker accepts there."""
+        worker, who, instance = self._worker, program.identity, self._worker.new_instance(program)
+        address, port = listen.name_of(twin)
+        state = hooks.state(sock)._replace(local=address, local_port=port, bound=True, program=program.number)
+        gate = Gate(new_id(), instance, layout.SERVICE_GATE, program.number, who.source4, who.source6)
+        everywhere = "0.0.0.0" if twin.family == AF_INET else "::"
+        try:
+            real_port = hooks.listen(sock, state, gate, backlog, everywhere, worker.hosts.node.port_range)
+        except OSError as error:
+            raise Failure(errno.EADDRINUSE) if error.errno == errno.EADDRINUSE else error from None
+        with ExitStack() as on_failure:
+            on_failure.callback(sock.shutdown, socket.SHUT_RDWR)
+            stand_in = _socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+            on_failure.callback(stand_in.close)
+            row = listen.new_row(program, instance, twin, stand_in, KERNEL_LISTENER)
+            stand_in.bind(row.listener)
+            stand_in.listen(backlog)
+            native = os.dup(twin.fileno())
+            listener = Listener(row.cookie, cookie_of(twin), row.program, twin.family, (address, port), row, native, -1)
+            server = Server(worker, hooks, listener, stand_in, real_port, gate.id)
+            self._serve(server)
+            on_failure.callback(self._remove, server)
+            self._supervisor.keep(inbound.key_of(row.cookie), program.number, [stand_in.fileno()])
+            listen.publish(worker, program, listener)
+            worker.listeners.changed(listener.row)
+            on_failure.pop_all()
+
+
+def _is_tcp(sock: Borrowed) -> bool:
+    family, protocol = (sock.getsockopt(SOL_SOCKET, name) for name in (SO_DOMAIN, SO_PROTOCOL))
+    return family in (AF_INET, AF_INET6) and protocol == IPPROTO_TCP
+
+
+def _twin(program: Program, sock: Borrowed, state: SocketState) -> _socket.socket:
+    with other_namespace.of_socket(program.diag.fileno()):
+        twin = _socket.socket(sock.getsockopt(SOL_SOCKET, SO_DOMAIN), socket.SOCK_STREAM)
+    twin.setsockopt(SOL_SOCKET, SO_REUSEADDR, sock.getsockopt(SOL_SOCKET, SO_REUSEADDR))
+    twin.setsockopt(SOL_SOCKET, SO_REUSEPORT, state.reuseport)
+    if twin.family == AF_INET6:
+        twin.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, state.v6only)
+    return twin
