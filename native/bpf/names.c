@@ -36,25 +36,13 @@ INLINE int report6(struct bpf_sock_addr *call, bool of_peer)
     return PASS;
 }
 
-SECTION("getsockname4") int getsockname4(struct bpf_sock_addr *call)
-{
-    return report4(call, false);
-}
+SECTION("getsockname4") int getsockname4(struct bpf_sock_addr *call) { return report4(call, false); }
 
-SECTION("getsockname6") int getsockname6(struct bpf_sock_addr *call)
-{
-    return report6(call, false);
-}
+SECTION("getsockname6") int getsockname6(struct bpf_sock_addr *call) { return report6(call, false); }
 
-SECTION("getpeername4") int getpeername4(struct bpf_sock_addr *call)
-{
-    return report4(call, true);
-}
+SECTION("getpeername4") int getpeername4(struct bpf_sock_addr *call) { return report4(call, true); }
 
-SECTION("getpeername6") int getpeername6(struct bpf_sock_addr *call)
-{
-    return report6(call, true);
-}
+SECTION("getpeername6") int getpeername6(struct bpf_sock_addr *call) { return report6(call, true); }
 
 /* The worker answers the program's bind(), and binds the real port at listen(). */
 INLINE int only_for_the_worker(struct bpf_sock_addr *call)
@@ -64,12 +52,6 @@ INLINE int only_for_the_worker(struct bpf_sock_addr *call)
     return is_nested(call) || (end && end->role == PREPARING) ? PASS : refuse(EINVAL);
 }
 
-SECTION("bind4") int bind4(struct bpf_sock_addr *call)
-{
-    return only_for_the_worker(call);
-}
+SECTION("bind4") int bind4(struct bpf_sock_addr *call) { return only_for_the_worker(call); }
 
-SECTION("bind6") int bind6(struct bpf_sock_addr *call)
-{
-    return only_for_the_worker(call);
-}
+SECTION("bind6") int bind6(struct bpf_sock_addr *call) { return only_for_the_worker(call); }

@@ -22,10 +22,7 @@ struct sip {
     __u64 v0, v1, v2, v3;
 };
 
-INLINE __u64 rotate(__u64 value, int bits)
-{
-    return value << bits | value >> (64 - bits);
-}
+INLINE __u64 rotate(__u64 value, int bits) { return value << bits | value >> (64 - bits); }
 
 INLINE void sip_round(struct sip *s)
 {

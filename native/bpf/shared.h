@@ -149,10 +149,7 @@ INLINE int refuse(int error)
     return DENY;
 }
 
-INLINE struct address mapped(__u32 address)
-{
-    return (struct address){{0, 0, MAPPED, address}};
-}
+INLINE struct address mapped(__u32 address) { return (struct address){{0, 0, MAPPED, address}}; }
 
 INLINE bool is_v4(const struct address *address)
 {
@@ -166,10 +163,7 @@ INLINE bool is_loopback(const struct address *address)
     return !(address->word[0] | address->word[1] | address->word[2]) && address->word[3] == LOOPBACK6;
 }
 
-INLINE struct address loopback(bool v4)
-{
-    return v4 ? mapped(LOOPBACK4) : (struct address){{0, 0, 0, LOOPBACK6}};
-}
+INLINE struct address loopback(bool v4) { return v4 ? mapped(LOOPBACK4) : (struct address){{0, 0, 0, LOOPBACK6}}; }
 
 /* Whether a call is in a network namespace that the program has made for itself. No hook acts there. */
 INLINE bool is_nested(void *context)

@@ -23,6 +23,7 @@ uname -srm
 appswitch doctor
 python3 tools/demo.py
 python3 -m pytest tests/trap/emulated.py
+python3 -m pytest tests/kernel/test_kernel_one_host.py tests/kernel/test_kernel_hosts.py::test_the_option_crosses_hosts
 """
 _LONGEST = "2h"
 

@@ -7,6 +7,7 @@ mkdir -p /busybox /proc /sys /dev /run /tmp /var/tmp
 /bin/busybox --install -s /busybox
 mount -t proc proc /proc
 mount -t sysfs sys /sys
+mount -t cgroup2 cgroup /sys/fs/cgroup
 mount -t devtmpfs dev /dev
 mount -t tmpfs tmp /tmp
 mkdir /dev/pts /dev/shm

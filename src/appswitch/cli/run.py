@@ -52,7 +52,9 @@ def main(values: Values) -> int:
             warn(sentence)
         with switch, ExitStack() as stack:
             environment = confine.inherited_environment()
-            enter = partial(_enter, switch, ours, spec, values.one("--trace"), [runner.fd] if runner else [], stack)
+            enter = partial(
+                _enter, switch, ours, spec, user, values.one("--trace"), [runner.fd] if runner else [], stack
+            )
             if spec.generator == _KERNEL:
                 enter()  # it takes root
             if user is not None:
@@ -136,7 +138,13 @@ def _check_master(switch: Connection, user: User | None) -> None:
 
 
 def _enter(
-    switch: Connection, ours: wire.Message, spec: ProgramSpec, trace_to: str | None, runner: list[int], stack: ExitStack
+    switch: Connection,
+    ours: wire.Message,
+    spec: ProgramSpec,
+    user: User | None,
+    trace_to: str | None,
+    runner: list[int],
+    stack: ExitStack,
 ) -> None:
     """Become trapped, and wait until a worker has taken this program over. `stack` cleans up after a failed start."""
     plan = Plan(
@@ -152,7 +160,7 @@ def _enter(
     if spec.generator == _KERNEL:
         from appswitch.launch import kernel_generator  # here, for few programs use it
 
-        handover = stack.enter_context(kernel_generator.confined(plan))
+        handover = stack.enter_context(kernel_generator.confined(plan, user.uid if user else 0))
     else:
         handover = confine.confine(plan)
     counts = handover.counts | {"trace": len(trace), "runner": len(runner)}
@@ -264,6 +272,9 @@ name may share it. With --at it is opened at gateways, and may be UDP: --expose 
 
 --open 5173 serves http://NAME.localhost:5173 on this host's loopback, even if the program listens only on its own.
 All programs may open the same port: the Host header of a connection's first request chooses one.
+
+--generator kernel makes new connections without a trap, between programs that both use it. It is for root and for
+trusted services, because the program keeps the host's network namespace.
 
 --trace prints a line for each call that the switch answers: time, thread, call, result, decision, and the
 microseconds that the switch took. If the reader is too slow, lines are dropped and counted.

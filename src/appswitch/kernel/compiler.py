@@ -77,7 +77,7 @@ class Compiler:
         while True:
             self._loop.turn()
 
-    def _watch(self, fd: int, ready: Callable[[], object]) -> None:
+    def _watch(self, fd: int, ready: Callable[[], None]) -> None:
         self._loop.watch(fd, select.EPOLLIN, lambda _: ready())
 
     def _follow(self, watcher: changes.Watcher) -> None:

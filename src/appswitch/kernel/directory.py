@@ -90,10 +90,7 @@ class Directory:
     def _publish(self, own: dict[int, Backend], node: Node) -> None:
         low, high = node.port_range or (0, 1 << 16)  # a listener may be older than the membership
         wanted = {str(instance): [each.port, each.id] for instance, each in own.items() if low <= each.port <= high}
-        if not (wanted and self._probes.own):
-            wanted = {}
-        elif self._probes.own:
-            wanted[_PROBE] = list(self._probes.own)
+        wanted = wanted | {_PROBE: list(self._probes.own)} if wanted and self._probes.own else {}
         records = self._table.records
         current = {key: value for host, key, value in records.of_kind(GATES) if not host}
         for key in current.keys() | wanted.keys():

@@ -14,7 +14,7 @@ from appswitch.kernel import layout
 from appswitch.kernel.layout import U32, U64, Gate, SocketState
 from appswitch.linux import bpf_loader, bpf_maps
 from appswitch.linux.ports import bind_in
-from appswitch.linux.sockopt import SO_NETNS_COOKIE
+from appswitch.linux.sockopt import NO_DEVICE, SO_BINDTOIFINDEX, SO_NETNS_COOKIE
 from appswitch.model.identity import Identity
 
 OBJECTS = Path(__file__).with_name("bin")
@@ -108,16 +108,16 @@ class Hooks:
         address: str,
         ports: tuple[int, int] | None = None,
     ) -> int:
-        """Put a gate on a socket of the host, and only then let it listen. Returns its real port. Raises OSError."""
+        """Let a socket of the host listen behind a gate. Returns its real port. Raises OSError."""
         self.set_state(sock, state._replace(role=layout.PREPARING))
         try:
-            if not sock.getsockname()[1]:  # else it has listened before
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 0)  # or it could join another listener
-                with socket.socket(fileno=os.dup(sock.fileno())) as typed:  # a view does not know its family
-                    bind_in(typed, address, ports)
+            _bind(sock, address, ports)
+            # Some kernels attach a gate only to a socket that listens. Without a device it gets no SYN until then.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-            sock.setsockopt(socket.SOL_SOCKET, _ATTACH_REUSEPORT_EBPF, self._code["gate"])
+            sock.setsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX, NO_DEVICE)
             sock.listen(backlog)
+            sock.setsockopt(socket.SOL_SOCKET, _ATTACH_REUSEPORT_EBPF, self._code["gate"])
+            sock.setsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX, 0)
             port: int = sock.getsockname()[1]
             self.set_state(sock, state._replace(role=layout.LISTENER, real_port=port))
             self._gates.put(U32.pack(port), gate.packed())
@@ -140,6 +140,17 @@ class Hooks:
 
     def remove_gate(self, port: int) -> None:
         self._gates.delete(U32.pack(port))
+
+
+def _bind(sock: _socket.socket, address: str, ports: tuple[int, int] | None) -> None:
+    """Without SO_REUSEPORT, or it could join another listener. One that has listened before may still have its port."""
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 0)
+    with socket.socket(fileno=os.dup(sock.fileno())) as typed:  # a view does not know its family
+        try:
+            bind_in(typed, address, ports)
+        except OSError as error:
+            if error.errno != errno.EINVAL:
+                raise
 
 
 def new_id() -> int:

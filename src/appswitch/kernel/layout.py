@@ -97,6 +97,11 @@ class Gate(NamedTuple):
         return cls(*_GATE.unpack(data))
 
 
+def was_admitted(arrival: bytes | None) -> bool:
+    """Whether a gate has seen the SYN that was announced. The entry goes when the handshake is over."""
+    return arrival is None or any(arrival[-2:])
+
+
 def plain_route(action: int, error: int = 0) -> bytes:
     return _ROUTE.pack(action, error, 0, 0, 0, 0, 0, b"")
 

@@ -5,6 +5,7 @@ The kernel takes a cover away when the host replaces the file beneath it (rename
 
 from __future__ import annotations
 
+import errno
 import os
 
 from appswitch.linux import namespace
@@ -63,14 +64,19 @@ def begin(resolv_conf: str, aside: str, hostname: str, address: str) -> None:
     _lay(resolv_conf, aside, found)
 
 
-def renew(resolv_conf: str, aside: str, text: bytes, found: Beneath) -> None:
+def renew(resolv_conf: str, aside: str, text: bytes, found: Beneath, owner: int) -> None:
     """The same for a program that runs, as this process has entered its mount namespace; `text`: of its /etc/hosts.
 
-    Only what is the host's file is covered, not what a sandbox has made of it.
+    Only what is the host's file is covered, not what a sandbox has made of it. `owner`: the program's user.
     """
     if os.path.exists(aside + _OWN_HOSTS):  # else this namespace is none that `begin` has made, nor a copy
-        _write(aside + _OWN_HOSTS, text)
+        _write(aside + _OWN_HOSTS, text, owner)
         _lay(resolv_conf, aside, found)
+
+
+def give(aside: str, owner: int) -> None:
+    """For a program that gives up root only after `begin`. Raises OSError."""
+    os.chown(aside + _OWN_HOSTS, owner, -1)
 
 
 def beneath() -> Beneath:
@@ -101,10 +107,15 @@ def read_hosts() -> bytes:
         return b""
 
 
-def _write(path: str, text: bytes) -> None:
-    """Make the file, or give it other contents while it is read: it gets no shorter, empty lines fill the rest."""
-    fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+def _write(path: str, text: bytes, owner: int | None = None) -> None:
+    """Make the file, or give it other contents while it is read: it gets no shorter, empty lines fill the rest.
+
+    Raises PermissionError unless it is `owner`'s: a program can put a link to any file there.
+    """
+    fd = os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_NONBLOCK | (os.O_CREAT if owner is None else 0), 0o644)
     try:
+        if owner not in (None, os.fstat(fd).st_uid):
+            raise PermissionError(errno.EPERM, f"{path} is not the program's own file")
         os.write(fd, text + b"\n" * (os.fstat(fd).st_size - len(text)))
         os.fchmod(fd, 0o644)
     finally:

@@ -11,7 +11,7 @@ import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
-from appswitch.launch import confine, filter, namespace_setup
+from appswitch.launch import confine, filter, host_files, namespace_setup
 from appswitch.launch.confine import Handover, LaunchError
 from appswitch.launch.namespace_setup import Plan
 from appswitch.linux import libc, namespace, procfs, program_cgroup, seccomp, sock_diag
@@ -24,8 +24,11 @@ _OTHER_GENERATOR = "or leave --generator kernel out"
 
 
 @contextmanager
-def confined(plan: Plan) -> Iterator[Handover]:
-    """As `confine.confine`, for root. The group is removed if the block ends without an exec. Raises LaunchError."""
+def confined(plan: Plan, uid: int) -> Iterator[Handover]:
+    """As `confine.confine`, for root. `uid`: the user that it becomes afterwards. Raises LaunchError.
+
+    The group is removed if the block ends without an exec.
+    """
     if namespace.sysctl("net.ipv6.bindv6only") == "1":
         raise LaunchError(f"the kernel generator needs net.ipv6.bindv6only=0: set that, {_OTHER_GENERATOR}")
     with ExitStack() as stack:
@@ -35,6 +38,8 @@ def confined(plan: Plan) -> Iterator[Handover]:
                 diags = [sock_diag.open_socket().detach() for _ in range(3)]
                 private = procfs.network_namespace(os.getpid())
                 libc.call("setns", host.fileno(), filter.CLONE_NEWNET)
+            with suppress(FileNotFoundError):
+                host_files.give(plan.aside, uid)
             for directory in _RESOLVERS:
                 with suppress(FileNotFoundError):
                     namespace.hold_files(directory)

@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from appswitch.linux import control_groups, procfs
 
 _PREFIX = "appswitch-net-"
-_MEMBER = re.compile(rf"^0::.*?/{_PREFIX}(\d+)(/|$)".encode(), re.MULTILINE)
+_MEMBER = re.compile(rf"^0::(.*?/{_PREFIX}(\d+))(/|$)".encode(), re.MULTILINE)
 _RETRIES = 5
 
 
@@ -25,17 +25,24 @@ def namespace_of(pid: int, host: int | None = None) -> int:
     `host`: the inode of our own network namespace, if the caller has it at hand.
     """
     found = procfs.network_namespace(pid)
-    if found == (host or procfs.network_namespace(os.getpid())):
-        return of_group(pid) or found
+    if found == (host or procfs.network_namespace(os.getpid())) and (match := _match(pid)):
+        # A user who may create groups could give one this name.
+        with suppress(OSError):
+            if (own := control_groups.own()) and os.stat(os.fsencode(own.mount) + match[1]).st_uid == 0:
+                return int(match[2])
     return found
 
 
 def of_group(pid: int) -> int:
-    """The namespace that a process's group is named after; 0 if it is in no such group."""
+    """The namespace that a process's group is named after, whoever made the group; 0 if it is in no such group."""
+    match = _match(pid)
+    return int(match[2]) if match else 0
+
+
+def _match(pid: int) -> re.Match[bytes] | None:
     with suppress(OSError), open(f"/proc/{pid}/cgroup", "rb", buffering=0) as file:
-        if match := _MEMBER.search(file.read()):
-            return int(match[1])
-    return 0
+        return _MEMBER.search(file.read())
+    return None
 
 
 @contextmanager

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from appswitch.linux.systemd_units import Settings
-from appswitch.trap.options import DENY, ProgramOptions
+from appswitch.trap.options import DENY, KERNEL, ProgramOptions
 
 _BOTH_WAYS = ("IPAddressDeny", "RestrictNetworkInterfaces", "PrivateNetwork", "NetworkNamespacePath")
 _OUTBOUND = (*_BOTH_WAYS, "IPEgressFilterPath")
@@ -19,7 +19,7 @@ _TRUE = ("1", "yes", "y", "true", "t", "on")
 def warnings(units: Mapping[str, Settings], options: ProgramOptions) -> list[str]:
     """One sentence for each direction in which the program is open to the outside despite its units."""
     found = []
-    if options.egress != DENY and (lost := _in_use(units, _OUTBOUND)):
+    if options.egress != DENY and options.generator != KERNEL and (lost := _in_use(units, _OUTBOUND)):
         found.append(
             f"this program's connections bypass {lost}, because the switch makes them: add --egress deny to block "
             "addresses outside AppSwitch, or restrict them with `appswitch policy`"

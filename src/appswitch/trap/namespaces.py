@@ -56,6 +56,11 @@ def is_of_host(sock: View) -> bool:
     return _is_outside(namespace_of(sock))
 
 
+def is_switchs(sock: View) -> bool:
+    """Whether the socket was made in the switch's own namespace."""
+    return namespace_of(sock) == _of_host()
+
+
 def _is_outside(namespace: bytes) -> bool:
     return namespace == _of_host() or namespace in engine_network.known
 

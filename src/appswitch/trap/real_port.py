@@ -16,7 +16,7 @@ from dataclasses import replace
 
 from appswitch.header.connection import EPOCH_SIZE
 from appswitch.header.window import Windows
-from appswitch.linux.sockopt import SO_BINDTOIFINDEX
+from appswitch.linux.sockopt import NO_DEVICE, SO_BINDTOIFINDEX
 from appswitch.linux.view import view
 from appswitch.model.address import pack, show
 from appswitch.model.service import Service
@@ -35,8 +35,6 @@ log = logging.getLogger("appswitch.worker")
 _AT_ONCE = 64
 #: Seconds until a worker without descriptors looks again at what has come from other hosts.
 _PAUSE = 0.1
-#: An interface index that no device has.
-_NO_DEVICE = 2**31 - 1
 
 
 class RealPorts:
@@ -135,8 +133,8 @@ class RealPorts:
         sock = view(listener.real)
         device = sock.getsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX)
         if refusing and not device:  # a link-local address needs the device that it has
-            sock.setsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX, _NO_DEVICE)
-        elif not refusing and device == _NO_DEVICE:
+            sock.setsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX, NO_DEVICE)
+        elif not refusing and device == NO_DEVICE:
             try:
                 sock.setsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX, 0)
             except PermissionError:  # unbinding needs CAP_NET_RAW

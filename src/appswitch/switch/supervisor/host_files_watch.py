@@ -40,6 +40,7 @@ class Program(NamedTuple):
 
     hostname: str | None
     address: str
+    uid: int
 
 
 class HostFiles:
@@ -109,7 +110,7 @@ def _lay_again(entries: Iterable[Entry], resolv_conf: str, aside: str) -> None:
         if child == 0:
             try:
                 _enter(pid)
-                host_files.renew(resolv_conf, aside, own, found)
+                host_files.renew(resolv_conf, aside, own, found, program.uid)
             except OSError as error:
                 log.info("process %d does not see what the host's files say now: %s", pid, error)
             finally:
@@ -121,7 +122,7 @@ def _by_network(entries: Iterable[Entry]) -> dict[int, Program]:
     """Programs by their network namespaces, which all of their processes share."""
     found = {}
     for entry in entries:
-        program = Program(entry.hostname, unpack(entry.identity.vip))
+        program = Program(entry.hostname, unpack(entry.identity.vip), entry.identity.uid)
         try:
             if entry.attached:
                 fd = fcntl.ioctl(entry.diags.queries, SIOCGSKNS)

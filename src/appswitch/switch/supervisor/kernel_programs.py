@@ -22,6 +22,7 @@ from appswitch.switch.registry import Entry
 from appswitch.switch.supervisor.context import Context
 from appswitch.table import compiled
 from appswitch.table.store import Table
+from appswitch.trap.namespaces import is_switchs
 from appswitch.trap.options import DENY, KERNEL
 
 #: A process releases its seccomp filter a moment before it leaves its group. Seconds, and the number of tries.
@@ -70,6 +71,11 @@ class KernelPrograms:
             raise SwitchError("the program's descriptors are malformed: use the same version of both")
         if not wanted:
             return
+        if not is_switchs(view(fds["fallback"][0])):
+            raise SwitchError(
+                "--generator kernel needs the switch's network namespace, and this process is in another (in a systemd "
+                "unit, PrivateNetwork=): start it there, or leave the option out"
+            )
         own: list[int] = []
         try:
             own.extend(map(os.dup, shared) if (shared := self._hooks()) else hooks.load())
@@ -109,8 +115,13 @@ class KernelPrograms:
         """A program has exited."""
         for group in entry.fds.pop("cgroup", ()):
             self._remove(group, _REMOVAL_TRIES)
-            if not self.is_wanted():
+            if self.is_wanted():
+                return
+            if self._compiler.alive:
                 self._children.retire(self._compiler)
+            else:  # it was to be restarted
+                self._children.dismiss(self._compiler)
+                self._clean_up()
 
     def compiler_ended(self) -> bool:
         """Whether it is to be started again."""

@@ -71,6 +71,10 @@ class Server:
         gate = None if self._closed else self._hooks.gate(self.port)
         return gate is not None and gate.id == self._gate
 
+    def _detached(self) -> bool:
+        """The program has exited, and the descriptors of its hooks are closed."""
+        return self.listener.program not in self._worker.programs
+
     def close(self) -> None:
         self._closed = True
         self._pause.cancel()
@@ -117,11 +121,12 @@ class Server:
         arrivals.put(caller, layout.ARRIVAL.pack(note.client, note.client_port, note.server, note.server_port, path))
 
         def finish() -> None:
-            # The gate is checked afterwards: had it closed, somebody else might have the port.
-            if not (tcp.is_under_way(far) or tcp.has_failed(far)) and self.is_open():
+            connected = not (self._detached() or tcp.is_under_way(far) or tcp.has_failed(far))
+            # Had the listener been closed before, somebody else might have the port.
+            if connected and layout.was_admitted(arrivals.get(caller)):
                 splice(worker, near, far)
                 return
-            if not self._closed:
+            if not self._detached():
                 arrivals.delete(caller)
             near.close()
             tcp.reset(far)

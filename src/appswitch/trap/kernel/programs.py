@@ -33,7 +33,7 @@ from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.kernel import inbound
 from appswitch.trap.kernel.inbound import Server
 from appswitch.trap.kernel.outbound import FallbackPort
-from appswitch.trap.namespaces import is_nested, is_of_host
+from appswitch.trap.namespaces import is_switchs
 from appswitch.trap.program import Borrowed, Failure, Program, as_int, cookie_of
 from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
@@ -59,7 +59,7 @@ class KernelPrograms:
         #: By real port.
         self._servers: dict[int, Server] = {}
         self.handlers: dict[int, Handler] = {
-            NUMBERS["socket"]: self._socket,
+            NUMBERS["socket"]: self._make_socket,
             NUMBERS["bind"]: partial(self._dispatch, self._bind, HANDLERS["bind"]),
             NUMBERS["listen"]: partial(self._dispatch, self._listen, HANDLERS["listen"]),
             NUMBERS["ioctl"]: HANDLERS["ioctl"],
@@ -113,7 +113,7 @@ class KernelPrograms:
 
     # The calls
 
-    def _socket(self, _: Worker, program: Program, call: Call) -> None:
+    def _make_socket(self, _: Worker, program: Program, call: Call) -> None:
         if procfs.network_namespace(call.tid) not in (0, self._host):
             program.proceed(call)  # a namespace that the program has made, and cannot leave
             return
@@ -134,7 +134,7 @@ class KernelPrograms:
     def _dispatch(self, on_host: _OnHost, otherwise: Handler, worker: Worker, program: Program, call: Call) -> None:
         sock = program.borrow(call, call.a0)
         try:
-            if _is_tcp(sock) and not is_nested(sock) and is_of_host(sock):
+            if _is_tcp(sock) and is_switchs(sock):
                 on_host(program, call, sock, self._hooks[program.number])
                 return
         finally:

@@ -68,6 +68,7 @@ def join_by_pair(attempt: Attempt, deliver: Callable[[int, Note], None], note: N
     """For a socket that an earlier connect() has replaced, if the server takes no Unix end: TCP over the host's."""
     ours, theirs = loopback_pair()
     with ours, theirs:
+        ours.setblocking(True)
         attempt.dress(ours)
         note = note._replace(kind=REMOTE)
         attempt.remember(cookie_of(ours), REMOTE, note, {}, in_progress=False)
