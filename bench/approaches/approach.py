@@ -1,0 +1,66 @@
+"""What an approach must provide: a place for an application, and a way for clients to reach a service there."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import ClassVar
+
+from support.hosts import Host
+
+from .container import Container
+from .testbed import Testbed
+
+
+@dataclass(frozen=True)
+class Application:
+    name: str
+    number: int
+    """Unique; approaches derive addresses and ports from it."""
+
+
+SERVICES = WEB, NEIGHBOUR = Application("web", 1), Application("neighbour", 2)
+CLIENTS = Application("alice", 3), Application("bob", 4)
+
+
+@dataclass(frozen=True)
+class Place:
+    """Where an application runs. Its command begins with `prefix`."""
+
+    application: Application
+    host: Host
+    prefix: Sequence[str] = ()
+    container: Container | None = None
+
+    @classmethod
+    def inside(cls, application: Application, host: Host, container: Container) -> Place:
+        return cls(application, host, container.namespace.enter(), container)
+
+
+class Approach(ABC):
+    """The constructor sets the hosts up. All commands go through the testbed, which counts them."""
+
+    tools: ClassVar[Sequence[str]] = ()
+    """The programs that it needs."""
+    port: ClassVar[int] = 80
+    """Where nginx listens."""
+
+    def __init__(self, bed: Testbed) -> None:
+        self.bed = bed
+
+    @abstractmethod
+    def endpoint(self, service: Application) -> str:
+        """HOST:PORT that clients are configured with. It never changes."""
+
+    def prepare(self, application: Application, host: Host) -> Place:
+        """Do what can be done before the application starts, and while its previous instance still serves."""
+        return Place(application, host)
+
+    def publish(self, place: Place, previous: Place | None) -> None:  # noqa: B027
+        """Direct clients to a service that has just started; `previous` is where it ran before."""
+
+    def release(self, place: Place) -> None:
+        """Undo `prepare`."""
+        if place.container:
+            place.container.remove()

@@ -1,0 +1,42 @@
+"""A proxy: plain processes, and HAProxy on the clients' host, with a loopback address for each service."""
+
+from __future__ import annotations
+
+from ..forwarders import HAPROXY_DEFAULTS
+from ..lab import wait_listening
+from .approach import SERVICES, Application, Approach, Place
+from .testbed import Testbed
+
+_OPTIONS = """\
+    option splice-auto
+global
+    stats socket {api} level admin
+"""
+_SERVICE = """\
+listen {name}
+    bind {endpoint}
+    server instance {address}:{port}
+"""
+
+
+class Proxy(Approach):
+    tools = ("haproxy", "socat")
+    port = 8001
+
+    def __init__(self, bed: Testbed) -> None:
+        super().__init__(bed)
+        self._api, config = bed.client.work / "haproxy.sock", bed.client.work / "haproxy.cfg"
+        sections = (
+            _SERVICE.format(name=one.name, endpoint=self.endpoint(one), address=bed.servers[0].address, port=self.port)
+            for one in SERVICES
+        )
+        config.write_text(HAPROXY_DEFAULTS + _OPTIONS.format(api=self._api) + "".join(sections))
+        wait_listening(bed.start(bed.client, ["haproxy", "-db", "-f", str(config)]).pid, 80)
+
+    def endpoint(self, service: Application) -> str:
+        return f"127.0.1.{service.number}:80"
+
+    def publish(self, place: Place, previous: Place | None) -> None:
+        """The runtime API takes effect at once, without a reload or a health check's interval."""
+        request = f"set server {place.application.name}/instance addr {place.host.address}"
+        self.bed.run(self.bed.client, "sh", "-c", 'echo "$0" | socat - "UNIX-CONNECT:$1"', request, str(self._api))

@@ -1,0 +1,33 @@
+"""AppSwitch: root's switch on each host, and a name for each application."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import ClassVar
+
+from support.hosts import Host
+
+from .approach import Application, Approach, Place
+from .testbed import Testbed
+
+
+class Switched(Approach):
+    options: ClassVar[Sequence[str]] = ()
+    """Further options of `appswitch run`, for clients and servers."""
+
+    def __init__(self, bed: Testbed) -> None:
+        super().__init__(bed)
+        # In a thread, which Ctrl-C waits for: a switch that is still starting cannot be taken down.
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(bed.hosts.up).result()
+
+    def endpoint(self, service: Application) -> str:
+        return f"{service.name}.appswitch.:{self.port}"
+
+    def prepare(self, application: Application, host: Host) -> Place:
+        return Place(application, host, host.command_line([], name=application.name, options=self.options))
+
+
+class SwitchedInKernel(Switched):
+    options = ("--generator", "kernel")

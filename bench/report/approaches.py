@@ -1,0 +1,111 @@
+"""docs/approaches.md. Pure."""
+
+from __future__ import annotations
+
+import math
+
+from ..record import Run
+from ..stats import NOT_MEASURED, Figure, Results
+from .tables import figure, gaps, made, reflow, spread, table
+
+NAME = "approaches"
+ROUTED, PORTS, VXLAN, NAT = "routed addresses", "per-application ports", "VXLAN", "nftables NAT"
+DNS, PROXY, APPSWITCH, KERNEL = "dnsmasq", "HAProxy", "AppSwitch", "AppSwitch, `--generator kernel`"
+ROWS = (ROUTED, PORTS, VXLAN, NAT, DNS, PROXY, APPSWITCH, KERNEL)
+
+SHARING, CALLER, SPEED, MOVE = "sharing", "caller", "speed", "move"
+SHARED, IDENTIFIED = "shared port", "sees the caller"
+THROUGHPUT, RATE = "Gbit/s", "connections a second"
+OUTAGE, COMMANDS, HOSTS = "outage, ms", "commands for a move", "hosts"
+CASES = {SHARING: (SHARED,), CALLER: (IDENTIFIED,), SPEED: (THROUGHPUT, RATE), MOVE: (OUTAGE, COMMANDS, HOSTS)}
+"""The cells of each case, in the order of measuring. A move is last: it may leave the service unreachable."""
+
+LARGE_MIB = 1
+POLL_MS = 5
+RECOVERY_SECONDS = 5
+TTL = 1
+
+
+def _verdict(one: Figure) -> str:
+    return NOT_MEASURED if not one.samples else "yes" if all(one.samples) else "no"
+
+
+def _outage(one: Figure) -> str:
+    """An infinite sample is a move after which the client did not recover; no median may hide it."""
+    if math.inf not in one.samples:
+        return spread(one, 0)
+    return "never recovers" if len(one.samples) == 1 else f"no recovery after move {len(one.samples)}"
+
+
+def _commands(results: Results, row: str) -> str:
+    commands, hosts = (results.get(MOVE, cell, row).samples for cell in (COMMANDS, HOSTS))
+    return f"{figure(max(commands), 0)} on {figure(max(hosts), 0)} hosts" if commands else NOT_MEASURED
+
+
+def files(run: Run) -> dict[str, str]:
+    results = run.results
+    rows = [
+        [
+            row,
+            _verdict(results.get(SHARING, SHARED, row)),
+            _verdict(results.get(CALLER, IDENTIFIED, row)),
+            _outage(results.get(MOVE, OUTAGE, row)),
+            _commands(results, row),
+            spread(results.get(SPEED, THROUGHPUT, row)),
+            spread(results.get(SPEED, RATE, row), 0),
+        ]
+        for row in ROWS
+    ]
+    text = f"""
+# Approaches, measured
+Table 1 of the [paper](../README.md#credit) compares ways to give an application an identity. Here nginx runs under
+each of them, and every cell is the result of an experiment.
+
+{table(["", SHARED, IDENTIFIED, OUTAGE, COMMANDS, THROUGHPUT, RATE], rows)}
+
+{made(run, "make bench-approaches", NAME)}
+
+## Where AppSwitch loses
+With the default generator, every new connection passes through the switch on both hosts. Its connection rate is
+therefore below that of the approaches that stay in the kernel, and can be below HAProxy's. Its throughput is at best
+that of plain ports: the data takes the same path.
+
+A move takes no configuration, but the outage is longer than with a route, ARP entry, NAT rule or proxy that is updated
+at once: `appswitch run` must start the program, and gossip must carry the news. AppSwitch also needs its processes on
+every host, and must start the clients as well as the servers.
+
+## Method
+Each row has three hosts of its own, one for the clients and two for the service. They are network namespaces on a
+bridge, and share the machine's processors. So the speeds show processor cost, without a network card's offloads.
+
+- **{ROUTED}**: a namespace and a /32 route for each application. A move replaces the route.
+- **{PORTS}**: plain processes; clients use the host's address. This is also the native speed.
+- **{VXLAN}**: a namespace for each application, on a bridge that spans the hosts. A move sends a gratuitous ARP.
+- **{NAT}**: masqueraded namespaces with published ports, and a service address that the clients' host translates.
+  A move updates the maps and deletes the old conntrack entries.
+- **{DNS}**: plain processes, a record with a TTL of {TTL} s, and a cache on the clients' host. A move rewrites the
+  record. The outage follows from the TTL; without a cache it is shorter, and every lookup crosses the network.
+- **{PROXY}**: plain processes, and a TCP proxy with `splice-auto` on the clients' host. A move uses the runtime API.
+- **{APPSWITCH}**: `appswitch run --name` for clients and servers, under root's switch.
+
+The columns:
+
+- **{SHARED}**: a second nginx listens on the same port of the same host, and a client reaches each. Behind HAProxy,
+  clients can use one port for both, but the servers cannot.
+- **{IDENTIFIED}**: nginx sees two client applications of one host at two different, constant addresses. The PROXY
+  protocol would not help: it passes on an address that both clients share.
+- **outage**: the time from the old instance's last answer to the new one's first. Every move is stop-then-start, with
+  the new namespace prepared beforehand. The client is never reconfigured: every {POLL_MS} ms it resolves the same name
+  or address and opens a new connection. "Never recovers" means no answer within {RECOVERY_SECONDS} s.
+- **{COMMANDS}**: all that the benchmark executes, including the two that stop and start nginx. Creating
+  and deleting a namespace count as one each. Routes, NAT and HAProxy need more for each further host with clients.
+- **{THROUGHPUT}**, **{RATE}**: wrk fetches a file of {LARGE_MIB} MiB over kept connections, or a small one over a
+  new connection each time. It resolves a name only once.
+
+The benchmark itself reconfigures the other approaches, without delay. In production a container engine and a control
+plane would run those commands for you, and add their own delay. Real systems also combine approaches: Kubernetes puts
+NAT on top of routed addresses or an overlay, which preserves the caller's address.
+
+{gaps(results)}
+"""
+    return {f"{NAME}.md": reflow(text)}
