@@ -76,7 +76,7 @@ every host, and must start the clients as well as the servers.
 
 ## Method
 Each row has three hosts of its own, one for the clients and two for the service. They are network namespaces on a
-bridge, and share the machine's processors. So the speeds show processor cost, without a network card's offloads.
+bridge, and share the machine's processors. So the speeds show processor cost, not the limits of a real link.
 
 - **{ROUTED}**: a namespace and a /32 route for each application. A move replaces the route.
 - **{PORTS}**: plain processes; clients use the host's address. This is also the native speed.
