@@ -3,6 +3,7 @@
 import socket
 import subprocess
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -114,3 +115,21 @@ def test_resolvers_that_start_again_are_not_asked_past_the_switch(
         program.close()
     finally:
         host.close()
+
+
+def test_a_program_cannot_make_roots_switch_write_another_file(
+    appswitch_command: Callable[[Person], Path], actor_file: Path, python: str
+) -> None:
+    if modes.MYSELF.uid != 0:
+        pytest.skip("a host with an /etc of its own needs root")
+    host = HostWithDirectory(1, modes.MODES[2], appswitch_command)
+    host.replace("hosts", "")
+    (victim := host.base / "victim").write_text("root's")
+    with closing(host):
+        host.up()
+        with closing(start_actor(host, actor_file.parent, python)) as program:
+            own = f"{host.run_dir}/stats/hosts"
+            program(f"os.unlink('{own}'); os.symlink('{victim}', '{own}')")
+            host.replace("hosts", "192.0.2.1 db\n")
+            wait_until(lambda: "is not the program's own file" in host.describe(), host.describe)
+            assert victim.read_text() == "root's"
