@@ -17,6 +17,9 @@ from support.ports import quiet_ports
 from support.program import DEADLINE, Program, wait_until
 from support.switch import Switch
 
+#: The processes that hold the programs' descriptors.
+_HOLDERS = ("supervisor", "keeper")
+
 
 def status(switch: Switch) -> dict[str, Any]:
     """Asked without the time that a command takes; again when the supervisor ended before it could answer."""
@@ -27,6 +30,9 @@ def status(switch: Switch) -> dict[str, Any]:
             try:
                 wire.send(sock, {"op": "status"})
                 found: dict[str, Any] = wire.receive(sock)["result"]
+                # Until the switch has closed its end, which would be counted among its descriptors.
+                sock.shutdown(socket.SHUT_WR)
+                sock.recv(1)
                 return found
             except ConnectionError:
                 pass
@@ -48,13 +54,16 @@ def cluster_of_one() -> list[str]:
 
 
 class Loads:
-    """They run from the start on; `finish` ends them and looks what they have seen. To be closed."""
+    """They run from the start on; `finish` ends them and looks what they have seen. To be closed.
 
-    def __init__(self, switch: Switch, python: str, public: Path) -> None:
+    In the end the switch must hold as many descriptors as now, or as `like`: an idle one of today's version.
+    """
+
+    def __init__(self, switch: Switch, python: str, public: Path, like: Switch | None = None) -> None:
         self._switch, self._python = switch, python
         self._file = Path(shutil.copyfile(SOURCES / "load.py", public / "load.py"))
         self._file.chmod(0o644)
-        self.expect_descriptors_of(switch)
+        self._files_before = _descriptors_when_idle(like or switch)
         self._servers = [
             self._start("serve", name="web"),
             self._start("serve", name="tcp", options=("--transport", "tcp")),
@@ -67,12 +76,6 @@ class Loads:
         self._served = self._rows()
         assert len(self._served) == 8
         self._passers = Passers(switch, [python, "-S", self._file, "pass"])
-
-    def expect_descriptors_of(self, idle: Switch) -> None:
-        """In the end the switch must hold as many as this one does now."""
-        # The fewest: asking takes some for a moment.
-        looks = [self._open_files(idle) for _ in range(5)]
-        self._files_before = {role: min(look[role] for look in looks) for role in looks[0]}
 
     def close(self) -> None:
         self._passers.stop()
@@ -109,7 +112,11 @@ class Loads:
         wait_until(lambda: switch.cli("ps", "-o", "json") == [], lambda: "the programs to be forgotten")
         wait_until(lambda: switch.services() == [], lambda: f"no row: {switch.services()}")
         wait_until(lambda: not list((switch.run_dir / "l").iterdir()), lambda: "no listener's file")
-        wait_until(lambda: self._open_files() == self._files_before, lambda: f"{self._open_files()} descriptors")
+        now = roles(switch)  # once: each query takes a descriptor for a while
+        wait_until(
+            lambda: _counts(now) == self._files_before,
+            lambda: f"{self._files_before} descriptors, not {_counts(now)}: {[_files(now[role]) for role in _HOLDERS]}",
+        )
 
     def _start(self, *words: str, name: str | None = None, options: tuple[str, ...] = ()) -> Program:
         line = [self._python, "-S", self._file, *words]
@@ -121,10 +128,35 @@ class Loads:
         """Of the servers; other listeners come and go."""
         return sorted((row["name"], row["port"]) for row in self._switch.services() if row["name"] in ("web", "tcp"))
 
-    def _open_files(self, other: Switch | None = None) -> dict[str, int]:
-        """How many descriptors those have who hold the programs'."""
-        now = roles(other or self._switch)
-        return {role: len(os.listdir(f"/proc/{now[role]}/fd")) for role in ("supervisor", "keeper") if role in now}
+
+def _files(pid: int) -> list[str]:
+    """What a process has open."""
+    found = []
+    for link in Path(f"/proc/{pid}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            found.append(os.readlink(link))
+    return sorted(found)
+
+
+def _counts(pids: dict[str, int]) -> dict[str, int]:
+    return {role: len(_files(pids[role])) for role in _HOLDERS}
+
+
+def _descriptors_when_idle(switch: Switch) -> dict[str, int]:
+    """How many the holders have, once the switch has started completely and answers no query.
+
+    The supervisor has a pidfd of the process that answered a query until it has reaped that, which is after the answer.
+    And `up` does not wait for the workers, each of which sends its watchdog timer to the supervisor when it begins.
+    """
+    now = roles(switch)
+    workers = sum(role.startswith("worker") for role in now)
+    wanted = {"anon_inode:[timerfd]": workers, "anon_inode:[pidfd]": len(now) - 1}
+
+    def settled() -> bool:
+        return wanted.items() <= Counter(_files(now["supervisor"])).items()
+
+    wait_until(settled, lambda: f"{wanted} among {_files(now['supervisor'])}")
+    return _counts(now)
 
 
 class Passers:

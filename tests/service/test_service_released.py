@@ -155,10 +155,11 @@ def test_upgraded_under_load(
     public: Path,
     workers: str,
 ) -> None:
-    switch = new_switch(env={"APPSWITCH_WORKERS": workers})
+    switch, fresh = new_switch(env={"APPSWITCH_WORKERS": workers}), new_switch()
     use(switch, versions.released)
-    switch.up("--workers", workers, *cluster_of_one())
-    with closing(Loads(switch, python, public)) as loads, closing(Shop(switch, start)) as shop:
+    for each in (switch, fresh):
+        each.up("--workers", workers, *cluster_of_one())
+    with closing(Loads(switch, python, public, like=fresh)) as loads, closing(Shop(switch, start)) as shop:
         known, before = shop.identities(), roles(switch)
         use(switch, versions.today)
         switch.control("up", "--upgrade", status=0)
@@ -173,9 +174,6 @@ def test_upgraded_under_load(
         assert "cannot be taken over by version" in refused.stderr
         shop.end_waiting()
         shop.close()
-        fresh = new_switch()
-        fresh.up("--workers", workers, *cluster_of_one())
-        loads.expect_descriptors_of(fresh)
         loads.finish()
 
 
