@@ -8,6 +8,7 @@ import socket
 import subprocess
 import threading
 from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,8 @@ from support.switch import Switch
 
 #: The processes that hold the programs' descriptors.
 _HOLDERS = ("supervisor", "keeper")
+#: Seconds between two passers, unless they hurry.
+_PAUSE = 0.3
 
 
 def status(switch: Switch) -> dict[str, Any]:
@@ -76,6 +79,20 @@ class Loads:
         self._served = self._rows()
         assert len(self._served) == 8
         self._passers = Passers(switch, [python, "-S", self._file, "pass"])
+
+    @contextlib.contextmanager
+    def at_full_speed(self) -> Iterator[None]:
+        """Without pauses, so that calls are under way at every moment. That takes all processors."""
+        self._tell(b"hurry\n")
+        self._passers.hurrying.set()
+        yield
+        self._passers.hurrying.clear()
+        self._tell(b"pause\n")
+
+    def _tell(self, line: bytes) -> None:
+        for program in self._clients:
+            program.stdin.write(line)
+            program.stdin.flush()
 
     def close(self) -> None:
         self._passers.stop()
@@ -165,12 +182,13 @@ class Passers:
     def __init__(self, switch: Switch, argv: list[str | os.PathLike[str]]) -> None:
         self.outcomes: Counter[str] = Counter()
         self._line, self._switch = switch.command_line(argv, name="passer"), switch
-        self._stopping = False
+        self._stopping, self.hurrying = False, threading.Event()
         self._thread = threading.Thread(target=self._go_on)
         self._thread.start()
 
     def stop(self) -> None:
         self._stopping = True
+        self.hurrying.set()
         self._thread.join(DEADLINE)
 
     def _go_on(self) -> None:
@@ -191,6 +209,7 @@ class Passers:
                 self.outcomes["passed"] += 1
             else:
                 self.outcomes[f"exit code {done.returncode}: {done.stdout}{done.stderr}"] += 1
+            self.hurrying.wait(_PAUSE)
 
 
 def _result(program: Program) -> dict[str, Any]:

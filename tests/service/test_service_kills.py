@@ -31,10 +31,12 @@ def test_kills_at_any_moment(
     new_switch: Callable[..., Switch], python: str, public: Path, pytestconfig: pytest.Config
 ) -> None:
     seed = pytestconfig.getoption("--seed") or random.randrange(1 << 32)
+    kills = pytestconfig.getoption("--kills") // len(MODES)
     switch = new_switch()
     switch.up("--workers", "2", *cluster_of_one())
     with closing(Loads(switch, python, public)) as loads:
-        killed, slowest = kill_at_random(switch, random.Random(seed), pytestconfig.getoption("--kills") // len(MODES))
+        with loads.at_full_speed():
+            killed, slowest = kill_at_random(switch, random.Random(seed), kills)
         told = f"seed {seed}: {dict(killed)}, supervisors and keepers replaced within {slowest:.2f} s"
         # A supervisor that is killed itself may not have heard yet of another's death.
         assert 0 < status(switch)["restarts"] <= killed.total(), told

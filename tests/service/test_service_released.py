@@ -162,7 +162,8 @@ def test_upgraded_under_load(
     with closing(Loads(switch, python, public, like=fresh)) as loads, closing(Shop(switch, start)) as shop:
         known, before = shop.identities(), roles(switch)
         use(switch, versions.today)
-        switch.control("up", "--upgrade", status=0)
+        with loads.at_full_speed():
+            switch.control("up", "--upgrade", status=0)
         after = roles(switch)
         assert {role for role in before if before[role] == after[role]} == {"keeper"}
         shop.go_on()

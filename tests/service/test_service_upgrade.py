@@ -51,7 +51,8 @@ def test_programs_do_not_notice(new_switch: Callable[..., Switch], python: str, 
     with closing(Loads(switch, python, public)) as loads:
         before = roles(switch)
         place = install(public / f"upgrade-{switch.mode}", "97")
-        done = up(switch, place)
+        with loads.at_full_speed():
+            done = up(switch, place)
         assert done.output() == f"The switch in {switch.run_dir} now runs version 97.\n", done
         assert done.returncode == 0
         assert status(switch)["version"] == "97"

@@ -2,6 +2,7 @@
 
 argv[1] is what to do (serve, call, churn, pass), the rest its arguments. It goes on until standard input ends and
 then tells, as JSON, how often what happened, how long the longest call of each kind took, and what went wrong.
+Clients pause between calls, except from a line `hurry` on standard input until the next line.
 """
 
 # ruff: noqa: F403, F405
@@ -21,13 +22,24 @@ from socket import *
 
 TIMEOUT = 60.0  # seconds after which something is taken for lost
 TIMED = struct.pack("qq", int(TIMEOUT), 0)
+PAUSE = 0.03  # seconds between two calls of one thread
 HURRIED = struct.pack("qq", 0, 50000)
 
 #: What a client may see of a connection that was on its way when a worker was killed: its end, never a refusal.
 LOST = ("ended", "ECONNRESET", "EPIPE")
 
 seen, longest, wrong = Counter(), {}, []
-stopping = threading.Event()
+stopping, hurrying = threading.Event(), threading.Event()
+
+
+def obey():
+    """Follow standard input to its end, which stops all threads."""
+    for line in sys.stdin:
+        if line == "hurry\n":
+            hurrying.set()
+        else:
+            hurrying.clear()
+    stopping.set()
 
 
 def note(what, outcome, allowed, where=""):
@@ -47,7 +59,7 @@ def timed(function, *arguments, what=None):
         longest[what] = max(longest.get(what, 0.0), time.monotonic() - since)
 
 
-def repeat(what, function, *arguments, allowed=("done", *LOST)):
+def repeat(what, function, *arguments, allowed=("done", *LOST), pause=PAUSE):
     """In a thread: again and again until the end."""
 
     def go_on():
@@ -59,6 +71,7 @@ def repeat(what, function, *arguments, allowed=("done", *LOST)):
                 outcome = errno.errorcode.get(error.errno, str(error))
                 where = traceback.format_tb(error.__traceback__)[-1]
             note(what, outcome, allowed, where)
+            hurrying.wait(pause)
 
     thread = threading.Thread(target=go_on, daemon=True)
     thread.start()
@@ -119,9 +132,9 @@ def serve():
             return echo(sock)
 
     threads = [
-        repeat("accept", lambda: echo(taken(blocking))),
-        repeat("accept polling", poll),
-        repeat("accept timed", lambda: echo(taken(hurried)), allowed=("done", "EAGAIN", *LOST)),
+        repeat("accept", lambda: echo(taken(blocking)), pause=0),
+        repeat("accept polling", poll, pause=0),
+        repeat("accept timed", lambda: echo(taken(hurried)), allowed=("done", "EAGAIN", *LOST), pause=0),
     ]
     print("ready", flush=True)
 
@@ -131,8 +144,7 @@ def serve():
                 sock.sendall(data)
 
     threading.Thread(target=stay, daemon=True).start()
-    sys.stdin.readline()
-    stopping.set()
+    obey()
     for port in (80, 82):
         socket().connect(("127.0.0.1", port))
     for thread in threads:
@@ -187,14 +199,14 @@ def call(name):
         text = f"{count:064}".encode()
         steady.sendall(text)
         heard = steady.recv(64, MSG_WAITALL)
-        if count % 100 == 0 and ends != (timed(steady.getsockname), timed(steady.getpeername)):
+        due = count % 100 == 0 or not hurrying.is_set()
+        if due and ends != (timed(steady.getsockname), timed(steady.getpeername)):
             return "other addresses"
         return "done" if heard == text else f"heard {heard!r}"
 
     # Of this the switch knows nothing: it tells how long the machine itself lets programs wait.
     threads.append(repeat("speak", lambda: timed(speak), allowed=("done",)))
-    sys.stdin.readline()
-    stopping.set()
+    obey()
     for thread in threads:
         thread.join(2 * TIMEOUT)
 
@@ -245,8 +257,7 @@ def churn():
     """Listeners come and go, at ports of one's own choice and of the kernel's."""
     threads = [repeat("listen", once, 90), repeat("listen anywhere", once, 0)]
     print("ready", flush=True)
-    sys.stdin.readline()
-    stopping.set()
+    obey()
     for thread in threads:
         thread.join(2 * TIMEOUT)
 
