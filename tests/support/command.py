@@ -113,7 +113,8 @@ def _copy_environment(target: Path) -> None:
 def _copy_distribution(name: str, site_packages: Path) -> None:
     """Copy an installed distribution, with its metadata, by the list of files that its installer left."""
     for file in metadata.distribution(name).files or ():
-        if file.parts[0] == ".." or "__pycache__" in file.parts:
+        # tools/venv.sh has removed a .pth file, and the libraries need none.
+        if file.parts[0] == ".." or "__pycache__" in file.parts or file.suffix == ".pth":
             continue
         destination = site_packages / file
         destination.parent.mkdir(parents=True, exist_ok=True)
