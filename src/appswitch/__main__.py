@@ -11,18 +11,23 @@ def main() -> int:
     import gc
     import sys
 
-    if sys.argv[1:2] == ["run"]:
-        gc.disable()  # this process soon becomes the program: collecting would only delay that
-    elif sys.argv[0].rpartition("/")[2] == "appswitch":
+    gc.disable()  # imports make many objects, and hardly any garbage
+    running = sys.argv[1:2] == ["run"]
+    if not running and sys.argv[0].rpartition("/")[2] == "appswitch":
         try:  # the compiled launcher has executed Python, and `ps` would show that name
             with open("/proc/self/comm", "wb") as name:
                 name.write(b"appswitch")
         except OSError:
             pass
 
+    def loaded() -> None:
+        gc.freeze()  # modules stay: no collection need look through them, before a fork or at the exit
+        if not running:  # that process soon becomes the program: collecting would only delay it
+            gc.enable()
+
     from appswitch.cli.main import main
 
-    return main()
+    return main(loaded)
 
 
 if __name__ == "__main__":

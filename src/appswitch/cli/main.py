@@ -7,7 +7,7 @@ import io
 import os
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from appswitch.cli import options, which_switch
 from appswitch.cli.options import VARIABLES, Command, UsageError
@@ -81,8 +81,8 @@ def _help(command: Command | None = None) -> int:
     return show(help.overview(COMMANDS) if command is None else help.help_text(command))
 
 
-def main() -> int:
-    """The console script."""
+def main(loaded: Callable[[], None] = lambda: None) -> int:
+    """The console script. `loaded` is called when the command's module has been imported."""
     # Ctrl-C ends us as it ends any program: nothing that we leave half done outlives us (130 in the shell).
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
@@ -102,6 +102,7 @@ def main() -> int:
         where = f"Linux on {' or '.join(arch.KNOWN)}"
         return complain(f"AppSwitch needs {where}, and this is {sys.platform} on {arch.MACHINE}", _failure(argv[0]))
     command: Command = __import__(f"{__package__}.{argv[0]}", fromlist=["COMMAND"]).COMMAND  # spares `run` importlib
+    loaded()
     try:
         values = options.read(command, argv[1:])
         if values is None:
