@@ -1,6 +1,7 @@
 """What all tests share: the three modes, a switch for each test, and a watch on what must not change."""
 
 import contextlib
+import gc
 import os
 import shutil
 import signal
@@ -42,6 +43,17 @@ def pytest_configure(config: pytest.Config) -> None:
     slow = [hypothesis.HealthCheck.too_slow]
     hypothesis.settings.register_profile("suite", deadline=None, derandomize=True, suppress_health_check=slow)
     hypothesis.settings.load_profile("suite")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Modules and tests stay to the end: the garbage collector need not look through them again and again."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 #: Here it matters who owns what: the slow tier runs these in their other modes too.
