@@ -33,7 +33,7 @@ def wait_until(look: Callable[[], T | None], what: Callable[[], str], timeout: f
             return found
         if (waited := time.monotonic() - began) > timeout:
             raise AssertionError(f"after {timeout:g} s still waiting for {what()}")
-        time.sleep(min(POLL + waited / 8, 10 * POLL))  # a look may cost a process, which other tests must wait for
+        time.sleep(min(POLL + waited / 8, 25 * POLL))  # a look may cost a process, which other tests must wait for
 
 
 class Program:

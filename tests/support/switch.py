@@ -10,7 +10,7 @@ import socket
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -81,11 +81,16 @@ class Switch:
 
     def ask(self, command: str) -> Any:
         """What `appswitch COMMAND -o json` says; no process is started for it, for tests ask again and again."""
-        with contextlib.suppress(OSError, SwitchError), socket.socket(socket.AF_UNIX) as sock:
+        with contextlib.suppress(OSError, SwitchError), self._connect() as connection:
+            return connection.request({"op": command})["result"]
+        return self.cli(command, "-o", "json")  # which tries again, or tells what is wrong
+
+    @contextlib.contextmanager
+    def _connect(self) -> Iterator[Connection]:
+        with socket.socket(socket.AF_UNIX) as sock:
             sock.settimeout(TIMEOUT)
             sock.connect(str(self.run_dir / "control.sock"))
-            return Connection(sock, RunDir(str(self.run_dir))).request({"op": command})["result"]
-        return self.cli(command, "-o", "json")  # which tries again, or tells what is wrong
+            yield Connection(sock, RunDir(str(self.run_dir)))
 
     def services(self, who: str | None = None, port: int | None = None) -> list[Row]:
         """Rows of `appswitch services`, all or those of a name or virtual IP and a port."""
@@ -249,11 +254,11 @@ class Switch:
         problems = [] if pids else ["status lists no process of the switch"]
         watched = watch(pids)
         try:
-            down = self.control("down", "--force")
-        except AssertionError as error:
-            return [*problems, str(error)]
-        if down.returncode != 0:
-            problems.append(f"appswitch down --force: exit code {down.returncode}\n{down.stderr}")
+            with self._connect() as connection:  # as `appswitch down --force`, without a process for it
+                connection.request({"op": "down", "force": True})
+                connection.wait_end()
+        except (OSError, SwitchError) as error:
+            problems.append(f"the switch does not go down: {error}")
         problems += [f"process {pid} of the switch outlived `down`" for pid in _unended(watched)]
         if self.run_dir.exists():
             problems.append(f"`down` left {sorted(map(str, self.run_dir.rglob('*'))) or self.run_dir}")
