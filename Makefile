@@ -10,6 +10,8 @@ INSTALLED := $(VENV)/.installed
 # Extra words for the tools behind the targets: make test PYTEST_ARGS="-k nginx"
 PYTEST_ARGS ?=
 SOAK_ARGS ?=
+# Which tests `make test-no-core` runs, by their markers.
+NO_CORE_TESTS ?= not other_mode and not same_without_core
 BENCH_ARGS ?=
 SUITES_ARGS ?=
 # What make fuzz runs, and for how many seconds each.
@@ -96,7 +98,7 @@ test-slow: core ## All other tests; installs Docker, Chromium and servers (2.5 G
 
 test-no-core: core ## The tests of trapped calls, with Python alone and one worker
 	@export APPSWITCH_WITHOUT=core,launcher APPSWITCH_WORKERS=1 && \
-	  $(call pytest,--for-tests,--one-mode tests/trap tests/hostile tests/security)
+	  $(call pytest,--for-tests,--one-mode -m '$(NO_CORE_TESTS)' tests/trap tests/hostile tests/security)
 
 test-all: test test-slow test-no-core ## Every test
 
@@ -168,6 +170,7 @@ soak: dev ## A thousand kills under load; as root, planned operations during 100
 	@tools/debian-packages.sh iproute2 iptables >/dev/null
 	$(VENV_PYTHON) -m pytest -s tests/service/test_service_kills.py tests/gateway/test_gateway_soak.py \
 	  --kills 1000 --within 1 --requests 100000 $(SOAK_ARGS)
+	@$(if $(SOAK_ARGS),,$(MAKE) --no-print-directory test-no-core NO_CORE_TESTS='other_mode or same_without_core')
 
 cli-reference: venv ## Write docs/cli.md from the commands' help
 	@$(VENV_PYTHON) tools/cli_reference.py

@@ -79,6 +79,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         others = _in_other_modes(items)
         for item in others:
             item.add_marker("slow")
+            item.add_marker("other_mode")
         left_out = {item for item in others if item.path.parent.name not in _OWNERSHIP}
         items[:] = [item for item in items if item not in left_out]
         config.hook.pytest_deselected(items=list(left_out))

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from compat.lanes import LANES, NATIVE
+from compat.lanes import LANES
 from compat.scene import Scene
 from support import modes
 from support.command import installed_command
@@ -13,11 +13,11 @@ from support.command import installed_command
 CALLS = "1000"
 
 
-@pytest.mark.parametrize("lane", [lane for lane in LANES if lane != NATIVE])
-def test_no_call_of_grpc_is_trapped(lane: str, tmp_path: Path) -> None:
+def test_no_call_of_grpc_is_trapped(tmp_path: Path) -> None:
+    """`make compat` tries the other transports."""
     if modes.MYSELF.uid != 0:
         pytest.skip("network namespaces for hosts need root")
-    with LANES[lane](lambda person: installed_command()) as place:
+    with LANES["one host"](lambda person: installed_command()) as place:
         scene = Scene(place, tmp_path)
         source = scene.source("grpc_blob.py")
         server = scene.server("rpc", [sys.executable, source, "serve_sync", scene.work / "blob", "5000"], 5000)

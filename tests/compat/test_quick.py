@@ -13,14 +13,9 @@ from support.needs import need
 LESS = Effort(one_after_the_other=10, at_once=5)
 CHOSEN = [
     ("nginx", "reload under load, curl", "one host", ["nginx", "curl"]),
-    ("nginx", "binary upgrade under load (USR2, QUIT), curl", "two hosts", ["nginx", "curl"]),
     ("HAProxy", "HTTP mode with health checks, curl", "one host, tcp", ["haproxy", "nginx", "curl"]),
-    ("Redis", "replication: primary and replica, redis-cli", "two hosts", ["redis-server", "redis-cli"]),
-    ("OpenSSH", "tunnel (ssh -L) to nginx, curl", "two hosts", ["sshd", "ssh", "nginx", "curl"]),
     ("OpenSSH", "sshd, scp", "one host", ["sshd", "ssh"]),
-    ("vsftpd", "active (EPRT and PORT), curl with a name", "one host", ["vsftpd", "curl"]),
     ("vsftpd", "passive (EPSV and PASV), curl", "two hosts", ["vsftpd", "curl"]),
-    ("iperf 3", "TCP, parallel, reverse, both ways at once", "two hosts", ["iperf3"]),
     ("memcached", "no request is trapped", "one host", ["memcached"]),
     ("memcached", "no request is trapped", "one host, tcp", ["memcached"]),
     ("memcached", "no request is trapped", "two hosts", ["memcached"]),

@@ -12,6 +12,8 @@ from appswitch.model.service import Service
 from appswitch.table import store
 from hostile.fuzz import Bench, Step, play, service, step
 
+pytestmark = pytest.mark.same_without_core
+
 
 @pytest.fixture(scope="module")
 def bench() -> Iterator[Bench]:

@@ -23,6 +23,8 @@ from support.modes import MYSELF, ORDINARY, Person
 from support.program import DEADLINE
 from support.switch import PATH, Switch
 
+pytestmark = pytest.mark.same_without_core
+
 STRANGER = ORDINARY.uid + 1
 own_switch = pytest.mark.parametrize("mode", [mode for mode in modes.possible() if mode.name == "user-own"], ids=str)
 

@@ -22,6 +22,7 @@ def test_a_sandbox_reaches_itself_alone(switch: Switch, compare: Callable[..., N
         compare(switch, "sandbox.py", options=("--transport", transport))
 
 
+@pytest.mark.same_without_core  # it leaves the sockets of sandboxes to Python
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
 @pytest.mark.parametrize("file", FILES)
 def test_scenes_inside_a_sandbox_are_as_natively(switch: Switch, compare: Callable[..., None], file: str) -> None:
