@@ -34,7 +34,7 @@ def cluster(lab: Hosts, count: int | None = None) -> str:
 
 def members(host: Host, state: str | None = None) -> list[Row]:
     """Rows of `appswitch members`, all or those in a state."""
-    return [row for row in host.cli("members", "-o", "json") if state in (None, row["state"])]
+    return [row for row in host.ask("members") if state in (None, row["state"])]
 
 
 def await_members(hosts: list[Host]) -> None:
@@ -238,11 +238,11 @@ def test_only_the_switch_s_user_and_root_may_have_the_token(hosts: Make) -> None
 def test_a_router_that_is_killed_comes_back_and_cuts_nothing(hosts: Make) -> None:
     one, two = lab = hosts(2)
     cluster(lab)
-    before = {process["role"]: process["pid"] for process in two.cli("status", "-o", "json")["processes"]}
+    before = {process["role"]: process["pid"] for process in two.ask("status")["processes"]}
     os.kill(before["router"], signal.SIGKILL)
 
     def now() -> dict[str, int]:
-        return {process["role"]: process["pid"] for process in two.cli("status", "-o", "json")["processes"]}
+        return {process["role"]: process["pid"] for process in two.ask("status")["processes"]}
 
     wait_until(lambda: now().get("router") not in (None, before["router"]), lambda: f"another router: {now()}")
     assert {role: pid for role, pid in now().items() if role != "router"} == {
@@ -261,11 +261,11 @@ def test_a_supervisor_that_is_killed_makes_no_host_leave(hosts: Make) -> None:
     await_members([one, two])
     [before] = [row for row in members(one) if not row["own"]]
     for _ in range(3):
-        pids = {process["role"]: process["pid"] for process in two.cli("status", "-o", "json")["processes"]}
+        pids = {process["role"]: process["pid"] for process in two.ask("status")["processes"]}
         os.kill(pids["supervisor"], signal.SIGKILL)
 
         def now() -> dict[str, int]:
-            return {process["role"]: process["pid"] for process in two.cli("status", "-o", "json")["processes"]}
+            return {process["role"]: process["pid"] for process in two.ask("status")["processes"]}
 
         wait_until(lambda: now().get("router") not in (None, pids["router"]), lambda: f"another router: {now()}")  # noqa: B023
         await_members([one, two])
