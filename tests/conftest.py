@@ -1,6 +1,7 @@
 """What all tests share: the three modes, a switch for each test, and a watch on what must not change."""
 
 import contextlib
+import gc
 import os
 import shutil
 import signal
@@ -44,6 +45,17 @@ def pytest_configure(config: pytest.Config) -> None:
     hypothesis.settings.load_profile("suite")
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Modules and tests stay to the end: the garbage collector need not look through them again and again."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
 #: Here it matters who owns what: the slow tier runs these in their other modes too.
 _OWNERSHIP = ("security", "cli", "switch", "hostile")
 
@@ -67,6 +79,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         others = _in_other_modes(items)
         for item in others:
             item.add_marker("slow")
+            item.add_marker("other_mode")
         left_out = {item for item in others if item.path.parent.name not in _OWNERSHIP}
         items[:] = [item for item in items if item not in left_out]
         config.hook.pytest_deselected(items=list(left_out))
