@@ -57,6 +57,7 @@ FIELDS: dict[tuple[str, ...], dict[str, type | tuple[type, ...]]] = {
         "since": str,
         "services": list,
         "fenced": (str, type(None)),
+        "generator": (str, type(None)),
     },
     ("ps", "--connections"): {
         "program": int,

@@ -458,7 +458,7 @@ def test_lists_are_stable_json_and_plain_columns(switch: Switch, python: str) ->
     program.wait_output("ready")
     [row] = switch.cli("ps", "-o", "json")
     keys = ["id", "pid", "uid", "user", "name", "part", "vip", "tags", "engine_tags", "command", "since"]
-    keys += ["services", "fenced"]
+    keys += ["services", "fenced", "generator"]
     assert list(row) == keys
     assert row["fenced"] is None
     assert row["pid"] == program.pid
