@@ -161,7 +161,14 @@ def test_egress_and_dns(lab, host, kernel_on):
 def test_weights_health_drain_and_stop(host, kernel_on):
     client = kernel_on(host)
     flag = host.work / "sick"
-    health = ["--health", f"cmd:test ! -e {flag}", "--health-interval", "0.1", "--health-failures", "1"]
+    health = [
+        "--health",
+        f"cmd:test ! -e {flag}",
+        "--health-interval",
+        "1",
+        "--health-failures=1",
+        "--health-successes=1",
+    ]
     heavy, light = kernel_on(host, "web", options=["--weight", "3"]), kernel_on(host, "web", options=health)
     heavy("web = listen(80); close = greet_by_poll(web, 'heavy')")
     light("greet(listen(80), 'light')")
