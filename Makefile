@@ -1,7 +1,7 @@
 # Every target works from a bare clone: it does its own set-up first.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help venv dev core lock another demo demo-cluster test test-slow test-all test-no-core oldest compat differential soak cli-reference pictures suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway bench-policy bench-app bench-health bench-flows test-new-docker test-compose test-nomad image kubernetes-lab test-kubernetes bench-kubernetes sim packages test-packages kernels pythons clean
+.PHONY: help venv dev core lock another demo demo-cluster test test-slow test-all test-no-core oldest compat differential soak cli-reference pictures suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway bench-policy bench-app bench-health bench-flows bench-generators test-new-docker test-compose test-nomad image kubernetes-lab test-kubernetes bench-kubernetes sim packages test-packages kernels pythons clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -238,6 +238,9 @@ bench-health: core ## Measure health checks and balancing on two hosts (as root)
 
 bench-flows: core ## Measure what recording a flow costs
 	@$(VENV_PYTHON) -m bench.flows $(BENCH_ARGS)
+
+bench-generators: core ## Measure a connection under each trap generator, beside native loopback
+	@$(VENV_PYTHON) -m bench.generators $(BENCH_ARGS)
 
 sim: dev ## Simulate up to 5,000 hosts (about 2 minutes on 2 cores); writes docs/scale.md
 	@$(VENV_PYTHON) -m bench.scale $(SIM_ARGS)

@@ -110,10 +110,12 @@ class Switch:
             raise Unavailable("`appswitch status` does not tell the switch's processes")
         return found
 
-    def run(self, *argv: str, name: str | None = None, transport: str = "auto") -> list[str]:
+    def run(
+        self, *argv: str, name: str | None = None, transport: str = "auto", options: Sequence[str] = ()
+    ) -> list[str]:
         """The command line that runs a program under this switch, with a name if others are to find it."""
         identity = ["--name", name] if name else []
-        return [command(), "run", *identity, "--tag", TAG, "--transport", transport, "--", *argv]
+        return [command(), "run", *identity, "--tag", TAG, "--transport", transport, *options, "--", *argv]
 
     def wait_service(self, name: str, server: subprocess.Popen[bytes]) -> None:
         """Wait until the service table shows that `name` listens; Unavailable when the server ends first."""

@@ -14,6 +14,7 @@ from appswitch.cli.checks import (
     Facts,
     Finding,
     containers,
+    generators,
     host,
     network,
     of_sentence,
@@ -28,8 +29,8 @@ from appswitch.switch import client
 from appswitch.switch.paths import SwitchError
 
 _CHECKS = (
-    *(host.kernel, host.permissions, host.switch, trial.run, host.disk, policy.policy, containers.containers),
-    *(network.resolver, network.addresses, network.ports, network.firewall),
+    *(host.kernel, generators.generators, host.permissions, host.switch, trial.run, host.disk, policy.policy),
+    *(containers.containers, network.resolver, network.addresses, network.ports, network.firewall),
 )
 
 
@@ -79,7 +80,8 @@ COMMAND = Command(
     main,
     f"""
 It runs a test program that makes a connection. If no switch is up, it starts a temporary one and removes it again.
-It also checks the settings, the kernel, permissions, disk space, the policy, container runtimes, addresses and ports.
+It also checks the settings, the kernel, trap generators, permissions, disk space, the policy, container runtimes,
+addresses and ports.
 A problem stops something from working; a note is for your information.
 
 It sends one query to each of the host's DNS servers. In a cluster it tests up to {network.MEMBERS} members by

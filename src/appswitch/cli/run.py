@@ -40,6 +40,9 @@ def main(values: Values) -> int:
         path = confine.find_program(argv[0], os.environ)
         confine.check_nested()
         spec = run_arguments.spec_of(values)
+        ptrace_filter = confine.ptrace_filter_for(str(spec.given.get(ProgramSpec.generator, "auto")))
+        if ptrace_filter is not None:
+            spec.given[ProgramSpec.generator] = "ptrace"
         request = run_arguments.request(spec, argv) | ({"user": user.uid} if user else {})
         runner = _runner(spec)
         switch, ours = _register(values.one("--run-dir"), request, user)
@@ -51,7 +54,7 @@ def main(values: Values) -> int:
                 environment = _become(user, environment)
                 path = confine.find_program(argv[0], os.environ)  # by this user's rights
             _check_readable(path, switch)
-            _enter(switch, ours, spec.hostname, values.one("--trace"), [runner.fd] if runner else [])
+            _enter(switch, ours, spec.hostname, values.one("--trace"), [runner.fd] if runner else [], ptrace_filter)
             if runner is not None:
                 runner.start(environment)
             confine.become(path, argv, environment)
@@ -127,7 +130,12 @@ def _check_master(switch: Connection, user: User | None) -> None:
 
 
 def _enter(
-    switch: Connection, ours: wire.Message, hostname: str | None, trace_to: str | None, runner: list[int]
+    switch: Connection,
+    ours: wire.Message,
+    hostname: str | None,
+    trace_to: str | None,
+    runner: list[int],
+    ptrace_filter: bytes | None,
 ) -> None:
     """Become trapped, and wait until a worker has taken this program over."""
     plan = Plan(
@@ -140,7 +148,7 @@ def _enter(
         hostname=hostname or "",
     )
     trace = _trace(trace_to, switch.uid)
-    handover = confine.confine(plan)
+    handover = confine.confine(plan, ptrace_filter)
     counts = handover.counts | {"trace": len(trace), "runner": len(runner)}
     switch.request({"op": "attach", "device": handover.device, "fds": counts}, handover.fds + trace + runner)
 

@@ -10,7 +10,7 @@ import signal
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple, NoReturn
 
-from appswitch.launch import filter, namespace_setup
+from appswitch.launch import filter, namespace_setup, outer_listener
 from appswitch.launch.namespace_setup import Plan
 from appswitch.linux import arch, landlock, seccomp, sock_diag
 
@@ -59,12 +59,30 @@ _NESTED = (
     "program only one supervisor: start this one from outside"
 )
 _FOREIGN_LISTENER = (
-    "this process is already under AppSwitch or another seccomp supervisor, and the kernel allows only one: on WSL2, "
-    "set networkingMode=nat in .wslconfig and run `wsl --shutdown`; elsewhere, start appswitch outside that supervisor"
+    "this process is already under another seccomp supervisor, and the kernel allows only one: use --generator ptrace "
+    "or auto, or start appswitch outside that supervisor (on WSL2, set networkingMode=nat in .wslconfig)"
 )
 
 
-def confine(plan: Plan) -> Handover:
+def ptrace_filter_for(generator: str) -> bytes | None:
+    """The filter to use if this choice of generator means ptrace here, else None. Raises LaunchError."""
+    if generator not in ("auto", "ptrace"):
+        return None
+    try:
+        taken = outer_listener.find()
+    except OSError as error:
+        raise LaunchError(
+            f"cannot test the seccomp filter that this process is already under ({error.strerror}): use --generator "
+            "seccomp, or start appswitch outside that filter"
+        ) from None
+    if taken is None and generator == "auto":
+        return None
+    from appswitch.launch import ptrace_filter  # here, because few programs need it
+
+    return ptrace_filter.build(taken or ())
+
+
+def confine(plan: Plan, ptrace_filter: bytes | None = None) -> Handover:
     """Make the namespaces and put this process, for good, under the guard and the filter.
 
     From here on calls such as connect() and getsockname() wait for a worker that has been given the listener;
@@ -85,6 +103,9 @@ def confine(plan: Plan) -> Handover:
             f"the program cannot be confined ({error.strerror or error}): {namespace_setup.remedy(error, otherwise)}"
         ) from None
     try:
+        if ptrace_filter is not None:
+            seccomp.install(ptrace_filter, listener=False)
+            return handover(None, around, diags)
         listener = seccomp.install(filter.build())
     except seccomp.AlreadyFiltered:
         raise LaunchError(_FOREIGN_LISTENER) from None
@@ -105,12 +126,13 @@ def _explain(error: namespace_setup.SetupError) -> str:
     return privileges.with_remedy(str(error), privileges.current())
 
 
-def handover(listener: int, around: namespace_setup.ProgramNamespace, diags: list[int]) -> Handover:
+def handover(listener: int | None, around: namespace_setup.ProgramNamespace, diags: list[int]) -> Handover:
+    listeners = [] if listener is None else [listener]
     acceptors = [fd for fd in (around.acceptor_v4, around.acceptor_v6, around.acceptor_mapped) if fd >= 0]
     return Handover(
-        [listener, around.device_fd, *acceptors, *diags, *around.dns, *around.route],
+        [*listeners, around.device_fd, *acceptors, *diags, *around.dns, *around.route],
         {
-            "listener": 1,
+            "listener": len(listeners),
             "device": 1,
             "acceptors": len(acceptors),
             "diags": len(diags),

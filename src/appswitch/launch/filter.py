@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import socket
+from collections.abc import Mapping
 
 from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
 from appswitch.linux.bpf import ALLOW, NOTIFY, Assembler
@@ -130,8 +131,12 @@ _FAMILIES, _TYPES, _PROTOCOLS = 46, 11, 263
 _NO_TYPE = 0xFFFFFFFF & ~(0xF | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
 
 
-def build() -> bytes:
-    """The filter for this machine's architecture, as an array of struct sock_filter."""
+def build(trap: int = NOTIFY, exceptions: Mapping[str, int] | None = None) -> bytes:
+    """The filter for this machine's architecture, as an array of struct sock_filter.
+
+    `trap` is the verdict for a trapped call, unless `exceptions` has another under the call's name.
+    """
+    verdicts = {name: (exceptions or {}).get(name, trap) for name in (*TRAPPED, "setsockopt", "getsockopt", "ioctl")}
     asm = Assembler()
     asm.load_arch()
     asm.jump_equal(AUDIT_ARCH, yes="native")
@@ -142,7 +147,7 @@ def build() -> bytes:
         asm.jump_at_least(_X32_BIT, yes="refuse", no=0)
     for name in TRAPPED:
         if name in NUMBERS:
-            asm.jump_equal(NUMBERS[name], yes="trap")
+            asm.jump_equal(NUMBERS[name], yes=f"trap-{verdicts[name]}")
     for name in ("socket", "setsockopt", "getsockopt", "ioctl", "sendto", "sendmsg", "sendmmsg", "setns"):
         asm.jump_equal(NUMBERS[name], yes=name)
     for name in ("io_uring_setup", "io_uring_enter", "io_uring_register"):
@@ -150,11 +155,12 @@ def build() -> bytes:
     asm.ret(ALLOW)
     asm.label("refuse")
     asm.fail(errno.ENOSYS)
-    asm.label("trap")
-    asm.ret(NOTIFY)
+    for verdict in sorted({verdicts[name] for name in TRAPPED}):
+        asm.label(f"trap-{verdict}")
+        asm.ret(verdict)
     _socket(asm)
-    _options(asm, "setsockopt", SET_SOCKET)
-    _options(asm, "getsockopt", GET_SOCKET)
+    _options(asm, "setsockopt", SET_SOCKET, verdicts["setsockopt"])
+    _options(asm, "getsockopt", GET_SOCKET, verdicts["getsockopt"])
     asm.label("ioctl")
     asm.load_arg(1)
     asm.jump_at_least(IOCTL_LAST + 1, yes="ioctl-native")
@@ -162,7 +168,7 @@ def build() -> bytes:
     asm.label("ioctl-native")
     asm.ret(ALLOW)
     asm.label("ioctl-trap")
-    asm.ret(NOTIFY)
+    asm.ret(verdicts["ioctl"])
     for name, argument in (("sendto", 3), ("sendmsg", 2), ("sendmmsg", 3)):
         asm.label(name)
         asm.load_arg(argument)
@@ -220,7 +226,7 @@ def _socket(asm: Assembler) -> None:
     asm.ret(ALLOW)
 
 
-def _options(asm: Assembler, name: str, at_socket_level: tuple[int, ...]) -> None:
+def _options(asm: Assembler, name: str, at_socket_level: tuple[int, ...], trap: int) -> None:
     asm.label(name)
     asm.load_arg(1)
     asm.jump_equal(socket.SOL_SOCKET, yes=f"{name}-socket")
@@ -233,7 +239,7 @@ def _options(asm: Assembler, name: str, at_socket_level: tuple[int, ...]) -> Non
         asm.load_arg(2)
         for option in natives:
             asm.jump_equal(option, yes=f"{name}-native")
-        asm.ret(NOTIFY)
+        asm.ret(trap)
     asm.label(f"{name}-socket")
     asm.load_arg(2)
     for option in at_socket_level:
@@ -241,4 +247,4 @@ def _options(asm: Assembler, name: str, at_socket_level: tuple[int, ...]) -> Non
     asm.label(f"{name}-native")
     asm.ret(ALLOW)
     asm.label(f"{name}-trap")
-    asm.ret(NOTIFY)
+    asm.ret(trap)

@@ -11,7 +11,7 @@ import struct
 from collections.abc import Callable
 from contextlib import suppress
 
-from appswitch.linux import libc, namespace, pidfd
+from appswitch.linux import libc, namespace, pidfd, ptrace
 from appswitch.linux.arch import NR
 
 _KCMP_FILE = 0
@@ -60,6 +60,42 @@ def refused() -> list[str]:
         with suppress(ChildProcessError):  # the caller ignores SIGCHLD: it is gone by itself
             os.waitpid(pid, 0)
     return [line.strip() for line in said.splitlines() if not line.endswith("works")]
+
+
+def ptrace_refusal() -> str:
+    """Why a process cannot trace one that it has not started, as a tracer does its program; empty if it can."""
+    end, hold = os.pipe()
+    there, arrive = os.pipe()
+    read, write = os.pipe()
+
+    def be_program() -> None:
+        os.close(hold)
+        os.close(write)
+        if os.geteuid() != 0:
+            namespace.enter(user=True)
+        os.write(arrive, _THERE)
+        os.read(end, 1)
+
+    def be_tracer() -> None:
+        os.close(arrive)
+        os.read(there, 1)
+        try:
+            ptrace.request(ptrace.SEIZE, program)
+            os.write(write, _THERE)
+        except OSError as error:
+            os.write(write, str(error.strerror).encode())
+
+    program = _start(be_program)
+    tracer = _start(be_tracer)
+    for fd in (arrive, write):
+        os.close(fd)
+    said = os.read(read, 256)
+    for fd in (end, hold, there, read):
+        os.close(fd)
+    for pid in (tracer, program):
+        with suppress(ChildProcessError):
+            os.waitpid(pid, 0)
+    return "" if said == _THERE else said.decode() or "whoever tries it is killed"
 
 
 def _start(work: Callable[[], None]) -> int:

@@ -12,6 +12,8 @@ _LD_ABS, _JEQ, _JGE, _JSET, _AND, _RET = 0x20, 0x15, 0x35, 0x45, 0x54, 0x06
 ALLOW = 0x7FFF0000
 NOTIFY = 0x7FC00000
 ERRNO = 0x00050000
+TRACE = 0x7FF00000
+TRAP = 0x00030000
 
 # struct seccomp_data
 _NR, _ARCH, _ARGS = 0, 4, 16
@@ -45,6 +47,9 @@ class Assembler:
 
     def mask(self, value: int) -> None:
         self._code.append((_AND, 0, 0, value))
+
+    def jump(self, target: str) -> None:
+        self._code.append((_JEQ, target, target, 0))
 
     def jump_equal(self, value: int, yes: str | int = 0, no: str | int = 0) -> None:
         self._code.append((_JEQ, yes, no, value & 0xFFFFFFFF))

@@ -68,15 +68,28 @@ def write(
     memory for something else. Nothing can make the question and the writing one step (seccomp_unotify(2)); they
     follow each other as closely as Python lets them.
     """
-    middle, length = len(data), len(data) + len(data2)
-    _view[:middle] = data
-    _view[middle:length] = data2
-    _local.length = length
-    _one.base, _one.length = address, middle
-    _two.base, _two.length = address2, length - middle
+    length = _stage(address, data, address2, data2)
     writev, local, remotes = _writev, _local_p, _remotes_p
     call = _call
     _ID.pack_into(call, 0, call_id)
     fcntl.ioctl(listener, seccomp.ID_VALID, call)
     if writev(tid, local, 1, remotes, 2, 0) != length:
         raise OSError(errno.EFAULT, os.strerror(errno.EFAULT))
+
+
+def write_unchecked(tid: int, address: int, data: bytes, address2: int = 0, data2: bytes = b"") -> None:
+    """As `write`, for a thread that the caller knows to be waiting."""
+    length = _stage(address, data, address2, data2)
+    if _writev(tid, _local_p, 1, _remotes_p, 2, 0) != length:
+        raise OSError(errno.EFAULT, os.strerror(errno.EFAULT))
+
+
+def _stage(address: int, data: bytes, address2: int, data2: bytes) -> int:
+    """Fill the vectors for a write, and return its length."""
+    middle, length = len(data), len(data) + len(data2)
+    _view[:middle] = data
+    _view[middle:length] = data2
+    _local.length = length
+    _one.base, _one.length = address, middle
+    _two.base, _two.length = address2, length - middle
+    return length

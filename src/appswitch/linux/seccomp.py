@@ -13,7 +13,7 @@ from appswitch.linux.arch import NR
 from appswitch.linux.libc import libc
 
 _SET_MODE_FILTER = 1
-_FLAG_NEW_LISTENER = 8
+FLAG_NEW_LISTENER = 8
 _PR_SET_NO_NEW_PRIVS = 38
 
 _RECV = 0xC0502100
@@ -61,8 +61,8 @@ class AlreadyFiltered(Exception):
     """The task has a listener already: one per task is all the kernel gives (EBUSY)."""
 
 
-def install(program: bytes) -> int:
-    """Install a filter for this thread and what it becomes; returns the listener's descriptor (close-on-exec).
+def install(program: bytes, *, listener: bool = True) -> int:
+    """Install a filter for this thread and what it becomes; returns the listener's descriptor (close-on-exec), or 0.
 
     Needs CAP_SYS_ADMIN in the task's user namespace; without it NO_NEW_PRIVS is set first. AlreadyFiltered; OSError.
     """
@@ -70,9 +70,9 @@ def install(program: bytes) -> int:
         raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))
     request = _Filter(len(program) // 8, program)
     for attempt in (0, 1):
-        listener = libc.syscall(NR.seccomp, _SET_MODE_FILTER, _FLAG_NEW_LISTENER, ctypes.byref(request))
-        if listener >= 0:
-            return int(listener)
+        fd = libc.syscall(NR.seccomp, _SET_MODE_FILTER, FLAG_NEW_LISTENER if listener else 0, ctypes.byref(request))
+        if fd >= 0:
+            return int(fd)
         error = ctypes.get_errno()
         if error == errno.EBUSY:
             raise AlreadyFiltered

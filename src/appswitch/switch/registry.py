@@ -75,7 +75,7 @@ class Entry:
 
     @property
     def listener(self) -> int:
-        """Its seccomp listener."""
+        """Its seccomp listener, or the link to its tracer."""
         return self.fds["listener"][0]
 
     def document(self) -> dict[str, Any]:

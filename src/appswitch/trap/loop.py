@@ -14,7 +14,7 @@ import select
 import signal
 import socket
 import time
-from collections import deque
+from collections import defaultdict, deque
 from dataclasses import replace
 from functools import partial
 from typing import NoReturn
@@ -26,16 +26,19 @@ from appswitch.linux.seccomp import Call
 from appswitch.linux.storage import reserve
 from appswitch.model.container import NOBODY
 from appswitch.model.node import Node
+from appswitch.model.wait_budget import WaitBudget
 from appswitch.table.counters import Counters
 from appswitch.table.ends import RESERVED, TCP
 from appswitch.trap import accepted_sockets, core, core_support, handover, inheritance, waiting_calls
 from appswitch.trap.calls import HANDLERS, reconnect
 from appswitch.trap.engine_network import EngineNetwork
+from appswitch.trap.generators.base import Generator
+from appswitch.trap.generators.ptrace import PtraceGenerator
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.health.monitor import Monitor
 from appswitch.trap.idle import IdleReport
 from appswitch.trap.opened_ports import OpenedPorts
-from appswitch.trap.options import ProgramOptions, WorkerSettings
+from appswitch.trap.options import PTRACE, ProgramOptions, WorkerSettings
 from appswitch.trap.program import Program
 from appswitch.trap.queue_export import QueueExport
 from appswitch.trap.reactions import ListenerReactions
@@ -81,6 +84,8 @@ class Loop:
         #: Programs that have ended and have yet to go.
         self._ended: deque[Program] = deque()
         self._kept: dict[int, dict[str, list[int]]] = {}
+        #: By user.
+        self._wait_budgets: defaultdict[int, WaitBudget] = defaultdict(WaitBudget)
         self._placeholders = reconnect.left_over(self._worker)
         #: The cookies of local TCP connections that a predecessor accepted, by program.
         self._accepted_before: dict[int, list[int]] = {}
@@ -186,7 +191,8 @@ class Loop:
             self._worker.listeners.reopen()
 
     def _attach(self, message: messages.AttachProgram) -> None:
-        options, generator = ProgramOptions.of(message.options), SeccompGenerator(message.listener)
+        options = ProgramOptions.of(message.options)
+        generator = self._generator(options, message)
         program = Program(message.number, message.identity, options, generator, message.diag, message.acceptors)
         if message.trace is not None:
             self._trace(program, message.trace)
@@ -200,6 +206,11 @@ class Loop:
         self._offer(program, message)
         self._watch(program)
         self._supervisor.tell(messages.Attached(program.number))
+
+    def _generator(self, options: ProgramOptions, message: messages.AttachProgram) -> Generator:
+        if options.generator == PTRACE:
+            return PtraceGenerator(message.listener, self._events, self._wait_budgets[message.identity.uid])
+        return SeccompGenerator(message.listener)
 
     def _offer(self, program: Program, message: messages.AttachProgram) -> None:
         """Start its health checks and publish its ports."""
@@ -272,10 +283,10 @@ class Loop:
             self._watches[program.number] = self._events.watch(fd, partial(self._on_generator, program))
 
     def _on_generator(self, program: Program, events: int) -> None:
-        if events & select.EPOLLIN:
-            self._trap(program)
-        elif events & select.EPOLLHUP:
+        if events & select.EPOLLHUP:  # first, because a socket that has hung up is also readable
             self._end(program)
+        elif events & select.EPOLLIN:
+            self._trap(program)
 
     def _end(self, program: Program) -> None:
         """The program's last process has ended: it goes when calls have had their turn, for many may end at once."""

@@ -42,6 +42,7 @@ def problems(view: View, table: Table, rows: list[Service], status: Row) -> list
             (one.identity.label for one in view.entries if published_ports.problem(one, rows, time.time())),
             "ps",
         ),
+        *_some("programs that were killed because their tracer died", view.killed_with_tracer, "logs"),
         *_some("ports that the gateway cannot open", (status["gateway"] or {}).get("problems", ()), "services"),
     ]
     if states.DRAIN in table.marks.of(states.HOST):

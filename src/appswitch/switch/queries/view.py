@@ -40,6 +40,8 @@ class View:
     stopped: tuple[int, ...] = ()
     #: Programs that the compiled launcher has started.
     launched: int = 0
+    #: The last programs that were killed because their tracer died.
+    killed_with_tracer: tuple[str, ...] = ()
 
     @property
     def host(self) -> str | None:

@@ -39,7 +39,7 @@ _SOCKETS = {
 }
 
 
-def sort(message: wire.Message, fds: list[int]) -> dict[str, list[int]]:
+def sort(message: wire.Message, fds: list[int], *, has_listener: bool = True) -> dict[str, list[int]]:
     """The descriptors by kind; SwitchError unless they are as many and of the kinds that their client says."""
     wrong = SwitchError("the program's descriptors are malformed: use the same version of both")
     counts = message.get("fds")
@@ -47,7 +47,7 @@ def sort(message: wire.Message, fds: list[int]) -> dict[str, list[int]]:
         raise wrong
     found: dict[str, list[int]] = {}
     rest = list(fds)
-    for kind, allowed in _COUNTS.items():
+    for kind, allowed in (_COUNTS if has_listener else _COUNTS | {"listener": (0,)}).items():
         count = counts.get(kind, 0)
         if type(count) is not int or count not in allowed or count > len(rest):
             raise wrong
@@ -57,7 +57,7 @@ def sort(message: wire.Message, fds: list[int]) -> dict[str, list[int]]:
     kind = device_kind(message)
     try:
         right = (
-            os.readlink(f"/proc/self/fd/{fds[0]}") == _LISTENER_LINK
+            all(os.readlink(f"/proc/self/fd/{fd}") == _LISTENER_LINK for fd in found["listener"])
             and all(_is_socket(fd, *allowed) for name, allowed in _SOCKETS.items() for fd in found[name])
             and _is_device(found["device"][0], kind)
             and all(map(_is_written_to, found["trace"]))

@@ -33,10 +33,12 @@ from appswitch.switch.supervisor.sandboxes import Sandboxes
 from appswitch.switch.supervisor.shutdown import Shutdown
 from appswitch.switch.supervisor.starting import StartingPrograms
 from appswitch.switch.supervisor.tagging import Tagging
+from appswitch.switch.supervisor.tracers import Tracers
 from appswitch.switch.supervisor.worker_memory import WorkerMemory
 from appswitch.switch.supervisor.worker_pool import WorkerPool
 from appswitch.table import changes
 from appswitch.table.store import Table
+from appswitch.trap.options import PTRACE
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -60,6 +62,7 @@ class Programs:
         #: How many the compiled launcher has started under this supervisor.
         self.launched = 0
         self.starting = StartingPrograms(self._loop, self._relay, self._begin)
+        self.tracers = Tracers(context, self._on_traced)
         self.tagging = Tagging(context, self._keep, lambda entries: self.sandboxes.retagged(entries))
         self.sandboxes: Sandboxes = Sandboxes(context, self.tagging, self._keep)
         self.open_requests = OpenRequests(context, self._keep, self._end)
@@ -119,6 +122,8 @@ class Programs:
             request = check_request(message)
             uid = self._user(request, client)
             pid, container = containers.registered(client, message)
+            if container and request.options.generator == PTRACE:
+                raise Refusal("containers can only use the seccomp generator: leave --generator out")
             entry = self._claim(request, uid, pid)
             entry.container = container
             warnings = self._complete(entry)
@@ -182,9 +187,11 @@ class Programs:
         if entry is None or entry.attached:
             descriptors.close_all(fds)
             raise SwitchError("there is no identity to attach to: use `appswitch run` of the same version")
+        traced = entry.options.generator == PTRACE
         try:
             entry.device = descriptors.device_kind(message)
-            entry.fds |= descriptors.sort(message, fds)
+            found = descriptors.sort(message, fds, has_listener=not traced)
+            entry.fds |= (found | self.tracers.start(entry)) if traced else found
         except SwitchError:
             descriptors.close_all(fds)
             raise
@@ -221,10 +228,16 @@ class Programs:
             self._end([entry])
             raise SwitchError(f"the switch cannot register the program ({error}): see {self._run_dir.log}") from None
         shared = len(self._registry.sharing(entry.identity.vip)) > 1
-        self.starting.wait(entry.number, client, shared=shared)
+        self.starting.wait(entry.number, client, shared=shared, traced=traced)
         self._introduce_to_relay(entry)
         self._introduce_to_worker(entry, again=False)
         log.debug("program %d of user %d is %s", entry.number, entry.identity.uid, entry.identity.label)
+
+    def _on_traced(self, number: int, refusal: str | None) -> None:
+        if refusal is None:
+            self.starting.taken(number, "tracer")
+        elif (client := self.starting.forget(number)) is not None:
+            self._control.refuse(client, refusal)
 
     def _begin(self, client: Client) -> None:
         self.launched += client.is_launcher
@@ -260,6 +273,7 @@ class Programs:
     def _on_listener(self, entry: Entry, events: int) -> None:
         if events & (select.EPOLLHUP | select.EPOLLERR):
             self._loop.forget(entry.listener)
+            self.tracers.ended(entry)
             self._over.append(entry)
             if len(self._over) == 1:
                 self._loop.call_later(0, self._end_some)

@@ -29,10 +29,12 @@ class StartingPrograms:
         self._awaited: dict[int, set[str]] = {}
         self._relay_timeouts: dict[int, int] = {}
 
-    def wait(self, number: int, client: Client, *, shared: bool) -> None:
-        """A program is about to be told of; `shared`: others have its virtual IP."""
+    def wait(self, number: int, client: Client, *, shared: bool, traced: bool = False) -> None:
+        """A program is about to be told of; `shared`: others have its virtual IP; `traced`: it gets a tracer."""
         self._clients[number] = client
         self._awaited[number] = {"worker", "relay"} if shared else {"worker"}
+        if traced:
+            self._awaited[number].add("tracer")
         if shared:
             self._relay_timeouts[number] = self._timers.call_later(RELAY_PATIENCE, partial(self._on_timeout, number))
 
@@ -40,7 +42,7 @@ class StartingPrograms:
         return number in self._relay_timeouts
 
     def taken(self, number: int, by: str) -> None:
-        """Its worker or the relay has taken a program, which begins when all have."""
+        """Its worker, its tracer or the relay has taken a program, which begins when all have."""
         awaited = self._awaited.get(number)
         if awaited is None:
             return  # a process that was started again has told of one that runs

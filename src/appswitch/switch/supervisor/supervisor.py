@@ -410,4 +410,5 @@ class Supervisor:
             cluster_problems=self._cluster.problems(),
             stopped=tuple(self._draining.stopped),
             launched=self._programs.launched,
+            killed_with_tracer=tuple(self._programs.tracers.killed),
         )

@@ -8,7 +8,7 @@ from appswitch.linux.seccomp import Call
 
 
 class Generator(Protocol):
-    """Delivers one program's calls and their answers. No method may block the worker.
+    """Delivers one program's calls and their answers. No method may block the worker for long.
 
     A call is gone once its thread is interrupted or ends, which can happen at any moment.
     """
@@ -41,6 +41,7 @@ class Generator(Protocol):
     def hand_over(self, call: Call, ours: int, cloexec: bool) -> int:
         """Atomically give the caller a copy of our descriptor and answer with its number, which is returned.
 
+        That is -1 if it is not known yet.
         Raises OSError if nothing was given: EMFILE, or ENOENT or ESRCH if the call is gone.
         """
 

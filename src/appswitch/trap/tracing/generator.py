@@ -97,7 +97,7 @@ class TracingGenerator:
         line = self._line(call, "{number}", 0, end)
         number = self._inner.hand_over(call, ours, cloexec)
         if line is not None:
-            self._answered(call, line.replace("{number}", str(number)), True)
+            self._answered(call, line.replace("{number}", str(number) if number >= 0 else "?"), True)
         return number
 
     # lines ------------------------------------------------------------------------------------------

@@ -21,8 +21,9 @@ def swap(program: Program, call: Call, description: bytes, ours: int, registered
     When another process has the old socket, or an epoll where it cannot be replaced, the caller gets it back. A copy
     of it is returned then.
     """
-    holders = program.holders(call, procfs.inode(description))
     here = program.group(call.tid)
+    replaced = here, as_int(call.a0)  # a tracer may still be at it
+    holders = [holder for holder in program.holders(call, procfs.inode(description)) if holder != replaced]
     copies: list[int] = []
     try:
         for pid, number in holders:
@@ -64,6 +65,8 @@ def exchange(program: Program, call: Call, description: bytes, ours: int) -> Non
     """Put a TCP socket of the host's at the other numbers of the caller's process, and in their place in its epolls."""
     try:
         for number in procfs.descriptors_of_kind(call.tid, f"socket:[{procfs.inode(description)}]"):
+            if number == as_int(call.a0):
+                continue  # a tracer is still replacing it
             old = program.copy(call, number)
             try:
                 program.replace(call, ours, number, bool(program.status_flags(call, number) & os.O_CLOEXEC))

@@ -1,0 +1,112 @@
+"""Starts the tracer of each program that uses the ptrace generator.
+
+A tracer names the threads whose memory and descriptors a worker touches. So no client may supply one, or its link.
+Tracers are not restarted, and do not end with the supervisor: the keeper holds the other end of each link.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import select
+import socket
+from collections import deque
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from functools import partial
+
+from appswitch.linux import priority
+from appswitch.switch.paths import SwitchError
+from appswitch.switch.registry import Entry
+from appswitch.switch.supervisor.context import Context
+from appswitch.trap.tracer import process
+
+log = logging.getLogger("appswitch.supervisor")
+
+NAME = "appswitch-trace"
+_SEIZED = b"+"
+_MAX_REMEMBERED = 16
+
+
+class Tracers:
+    """`on_started` is called with a program's number, and with the reason if it cannot be traced."""
+
+    def __init__(self, context: Context, on_started: Callable[[int, str | None], None]) -> None:
+        self._loop, self._forks, self._log_path = context.loop, context.forks, context.run_dir.log
+        self._on_started = on_started
+        #: The last programs that were killed with their tracer.
+        self.killed: deque[str] = deque(maxlen=_MAX_REMEMBERED)
+
+    def start(self, entry: Entry) -> dict[str, list[int]]:
+        """Returns descriptors for `entry.fds`: the link, and an eventfd that is set when the tracer's work is done.
+
+        Raises SwitchError if there can be no process.
+        """
+        try:
+            with ExitStack() as on_failure, ExitStack() as always:
+                ours, theirs = (end.detach() for end in socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET))
+                on_failure.callback(os.close, ours)
+                always.callback(os.close, theirs)
+                read, write = os.pipe()
+                on_failure.callback(os.close, read)
+                always.callback(os.close, write)
+                done = os.eventfd(0)
+                on_failure.callback(os.close, done)
+                body = partial(_trace, entry.pid, entry.identity.uid, theirs, write, done, self._log_path)
+                self._forks.spawn(NAME, body, [theirs, write, done])
+                on_failure.pop_all()
+        except OSError as error:
+            raise SwitchError(
+                f"the switch cannot start a tracer ({error.strerror}): raise its limits of processes and open files"
+            ) from None
+        self._loop.watch(read, select.EPOLLIN, partial(self._on_report, entry.number, read))
+        return {"listener": [ours], "tracer_done": [done]}
+
+    def _on_report(self, number: int, read: int, _events: int) -> None:
+        report = os.read(read, 256)
+        self._loop.close_later([read])
+        refusal = (
+            f"the switch cannot trace the program ({report.decode() or 'its tracer has died'}): run it without a "
+            "debugger or strace, and have a container around the switch allow ptrace(2)"
+        )
+        self._on_started(number, None if report == _SEIZED else refusal)
+
+    def ended(self, entry: Entry) -> None:
+        """A program has ended. Report it if the death of its tracer was the reason."""
+        poll = select.poll()
+        for done in entry.fds.get("tracer_done", ()):
+            poll.register(done, select.POLLIN)
+            if not poll.poll(0):
+                self.killed.append(entry.identity.label)
+                log.error(
+                    "the tracer of program %d (%s, pid %d) has died, so the kernel killed the program: restart it",
+                    entry.number, entry.identity.label, entry.pid,
+                )  # fmt: skip
+
+
+def _trace(pid: int, uid: int, link: int, report: int, done: int, log_path: str) -> None:
+    """The body of a tracer's process."""
+    os.chdir("/")
+    with open(os.devnull, "r+b") as nothing:  # whoever reads the output of `up --foreground` must see its end
+        for number in range(3):
+            os.dup2(nothing.fileno(), number)
+    if uid == os.geteuid():
+        priority.favour_own()
+    else:  # else a user could have any number of processes work at a high priority
+        priority.be_ordinary()
+    with socket.socket(fileno=link) as sock:
+        tracer = process.Tracer(sock)
+        try:
+            process.seize(pid, uid)
+        except OSError as error:
+            os.write(report, str(error.strerror).encode())
+        else:
+            with suppress(BrokenPipeError):  # the supervisor has died
+                os.write(report, _SEIZED)
+            os.close(report)
+            try:
+                tracer.run()
+            except Exception:
+                os.dup2(os.open(log_path, os.O_WRONLY | os.O_APPEND | os.O_NOFOLLOW), 2)
+                raise
+        os.eventfd_write(done, 1)

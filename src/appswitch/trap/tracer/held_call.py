@@ -1,0 +1,117 @@
+"""A thread that is held in a trapped call, and the ways to let it go on."""
+
+from __future__ import annotations
+
+import errno
+import os
+import signal
+from collections.abc import Sequence
+
+from appswitch.launch.ptrace_filter import PROCEED_MARK
+from appswitch.linux import ptrace, registers
+from appswitch.linux.arch import NR
+from appswitch.linux.registers import Registers
+from appswitch.trap.tracer.stops import Stops
+
+_ERESTARTSYS = 512
+_ALL_SIGNALS = (1 << 64) - 1
+#: ppoll(2) with these waits for a signal, and for nothing else.
+_FOREVER = (0, 0, 0, 0, 0)
+
+
+class HeldCall:
+    """`entering`: the thread has stopped on its way into the kernel (TRACE), not on its way out (TRAP).
+
+    Every method raises ProcessLookupError if the thread is killed.
+    """
+
+    def __init__(self, tid: int, stops: Stops, *, entering: bool) -> None:
+        self.tid, self._stops, self._entering = tid, stops, entering
+        self.registers = Registers(tid)
+        #: By which a worker knows it.
+        self.id = 0
+        self.parked = False
+        #: The thread has ended or executed another program. Its id may be another process's by now.
+        self.gone = False
+        #: The serial number and the result of the last request that has failed.
+        self.failure: tuple[int, int] | None = None
+        #: The thread's own signal mask, while ours is in its place.
+        self._mask: int | None = None
+        self._missed_stop = False
+
+    def answer(self, result: int) -> None:
+        self._wake()
+        self.registers.finish(result)
+        self._resume(ptrace.CONT)
+
+    def proceed(self) -> bool:
+        """Let the kernel execute the call. Returns True if it is repeated with a mark, which must be removed after it."""
+        if self._entering:
+            self._resume(ptrace.CONT)
+            return False
+        self._enter(self.registers.number, [*self.registers.arguments[:-1], PROCEED_MARK])
+        self._resume(ptrace.SYSCALL)
+        return True
+
+    def park(self) -> None:
+        """Let the thread sleep in the kernel, because a stopped one receives no signals. A signal stops it again."""
+        if not self._entering:
+            # When aarch64 restarts a call, it takes the first argument from the last entry.
+            self._enter(NR.ppoll, self.registers.arguments)
+        self.registers.substitute(NR.ppoll, _FOREVER)
+        self._entering, self.parked = False, True
+        self._resume(ptrace.SYSCALL)
+
+    def interrupt(self) -> None:
+        """A signal has ended `park`. The kernel chooses between EINTR and a restart, as it does natively."""
+        self.registers.finish(-_ERESTARTSYS, restartable=True)
+        self._missed_stop = True  # the kernel must look at that code even if another thread has taken the signal
+        self._resume(ptrace.CONT)
+
+    def execute(self, number: int, *arguments: int) -> int:
+        """Make the thread execute another system call, and return its result. Raises OSError."""
+        self._enter(number, arguments)
+        self._step()
+        self._entering = False
+        if (result := registers.result_of(self.tid)) < 0:
+            raise OSError(-result, os.strerror(-result))
+        return result
+
+    def _enter(self, number: int, arguments: Sequence[int]) -> None:
+        """Bring the thread to the entry of this call."""
+        if self.gone:
+            raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))
+        self._wake()
+        if self._mask is None:  # no signal handler may run on our registers
+            self._mask = ptrace.signal_mask(self.tid)
+            ptrace.set_signal_mask(self.tid, _ALL_SIGNALS)
+        if self._entering:
+            self.registers.substitute(number, arguments)
+        else:
+            self.registers.rewind(number, arguments)
+            self._step()
+
+    def _wake(self) -> None:
+        if self.parked:
+            self.parked = False
+            ptrace.request(ptrace.INTERRUPT, self.tid)
+            self._await_syscall_stop()
+
+    def _step(self) -> None:
+        ptrace.request(ptrace.SYSCALL, self.tid)
+        self._await_syscall_stop()
+
+    def _await_syscall_stop(self) -> None:
+        while (code := self._stops.next_of(self.tid)) != ptrace.SYSCALL_STOP:
+            # SIGSTOP cannot be blocked. Its process stops now, and this thread follows when it is let go.
+            event, number = divmod(code, 256)
+            self._missed_stop |= number != signal.SIGTRAP
+            ptrace.request(ptrace.SYSCALL, self.tid, 0, 0 if event else number)
+
+    def _resume(self, how: int) -> None:
+        if self._mask is not None:
+            ptrace.set_signal_mask(self.tid, self._mask)
+            self._mask = None
+        if self._missed_stop:
+            ptrace.request(ptrace.INTERRUPT, self.tid)
+        ptrace.request(how, self.tid)

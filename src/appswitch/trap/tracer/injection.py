@@ -1,0 +1,120 @@
+"""Gives a held thread a descriptor: it makes a socket pair, we send through one end, and it receives at the other."""
+
+from __future__ import annotations
+
+import errno
+import os
+import resource
+import socket
+import struct
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from appswitch.linux import pidfd, procmem
+from appswitch.linux.arch import NR
+from appswitch.linux.fd_passing import send_with_fds
+from appswitch.trap.tracer.held_call import HeldCall
+
+# The thread's calls use this much of its stack: a struct msghdr, room for one SCM_RIGHTS message, and int[2].
+_HEADER, _RIGHTS, _PAIR = struct.Struct("=32xQQ8x"), struct.Struct("=Q8xi4x"), struct.Struct("=ii")
+_SCRATCH_SIZE = _HEADER.size + _RIGHTS.size + _PAIR.size
+#: Free descriptor numbers that an injection needs.
+_SPARE_FDS = 3
+_EMFILE = errno.EMFILE, os.strerror(errno.EMFILE)
+
+
+def install(call: HeldCall, ours: int, target: int | None, cloexec: bool) -> int:
+    """Put a copy of `ours` at the thread's number `target`, or at its lowest free one, and return that number.
+
+    Raises OSError if nothing was installed.
+    """
+    try:
+        return _install(call, ours, target, cloexec, None)
+    except OSError as error:
+        if error.errno != errno.EMFILE:
+            raise
+    with _raised_limit(call) as limit:
+        return _install(call, ours, target, cloexec, limit)
+
+
+def _install(call: HeldCall, ours: int, target: int | None, cloexec: bool, limit: int | None) -> int:
+    with _scratch(call) as address:
+        rights_address, pair_address = address + _HEADER.size, address + _HEADER.size + _RIGHTS.size
+        procmem.write_unchecked(call.tid, address, _HEADER.pack(rights_address, _RIGHTS.size) + bytes(_RIGHTS.size))
+        call.execute(NR.socketpair, socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC, 0, pair_address)
+        sender, receiver = temporary = list(_PAIR.unpack(procmem.read(call.tid, pair_address, _PAIR.size)))
+        try:
+            if target is None and limit is not None and sender >= limit:
+                raise OSError(*_EMFILE)
+            _send(call.tid, sender, ours)
+            if target is None:  # it has the lowest free number
+                call.execute(NR.close, temporary.pop(0))
+            flags = socket.MSG_DONTWAIT | (socket.MSG_CMSG_CLOEXEC if cloexec or target is not None else 0)
+            call.execute(NR.recvmsg, receiver, address, flags)
+            length, received = _RIGHTS.unpack(procmem.read(call.tid, rights_address, _RIGHTS.size))
+            if not length:
+                raise OSError(*_EMFILE)
+            if target is None or target == received:
+                return int(received)
+            temporary.append(received)
+            call.execute(NR.dup3, received, target, os.O_CLOEXEC if cloexec else 0)
+            if target in temporary:  # another thread had closed it
+                temporary.remove(target)
+            return target
+        finally:
+            _close(call, sorted(temporary))
+
+
+def _send(tid: int, number: int, ours: int) -> None:
+    """Another thread may have put any file at that number, so nothing is written but an empty Unix datagram."""
+    if (copy := pidfd.copy_of(tid, number)) < 0:
+        raise OSError(errno.EBADF, os.strerror(errno.EBADF))
+    try:
+        sock = socket.socket(fileno=copy)
+    except OSError:
+        os.close(copy)
+        raise
+    with sock:
+        if sock.getsockopt(socket.SOL_SOCKET, socket.SO_DOMAIN) != socket.AF_UNIX:
+            raise OSError(errno.EBADF, os.strerror(errno.EBADF))
+        send_with_fds(sock, b"", [ours], socket.MSG_DONTWAIT)
+
+
+def _close(call: HeldCall, numbers: list[int]) -> None:
+    if len(numbers) > 1 and numbers[-1] - numbers[0] == len(numbers) - 1:
+        with suppress(OSError):  # the program's own filter may not know this call
+            call.execute(NR.close_range, numbers[0], numbers[-1], 0)
+            return
+    for number in numbers:
+        call.execute(NR.close, number)
+
+
+@contextmanager
+def _scratch(call: HeldCall) -> Iterator[int]:
+    """Borrow memory next to the stack pointer. It is restored, because x86-64 programs keep data just below it."""
+    address = call.registers.sp - _SCRATCH_SIZE
+    try:
+        saved = procmem.read(call.tid, address, _SCRATCH_SIZE)
+    except OSError:  # the stack has not grown that far
+        address = call.registers.sp
+        saved = procmem.read(call.tid, address, _SCRATCH_SIZE)
+    try:
+        yield address
+    finally:
+        if not call.gone:
+            procmem.write_unchecked(call.tid, address, saved)
+
+
+@contextmanager
+def _raised_limit(call: HeldCall) -> Iterator[int]:
+    """Make room for the temporary descriptors. Yields the program's own limit."""
+    soft, hard = resource.prlimit(call.tid, resource.RLIMIT_NOFILE)
+    try:
+        resource.prlimit(call.tid, resource.RLIMIT_NOFILE, (soft + _SPARE_FDS, max(hard, soft + _SPARE_FDS)))
+    except (PermissionError, ValueError):
+        raise OSError(*_EMFILE) from None
+    try:
+        yield soft
+    finally:
+        if not call.gone:
+            resource.prlimit(call.tid, resource.RLIMIT_NOFILE, (soft, hard))

@@ -1,0 +1,230 @@
+"""A tracer's process. It lives as long as its program does, whatever happens to the switch."""
+
+from __future__ import annotations
+
+import errno
+import os
+import select
+import signal
+import socket
+import time
+from collections import deque
+from contextlib import suppress
+
+from appswitch.channel import tracer_protocol as protocol
+from appswitch.launch.ptrace_filter import SIGNAL_DATA
+from appswitch.linux import arch, libc, ptrace, registers, signalfd
+from appswitch.linux.fd_passing import receive_with_fds
+from appswitch.trap.tracer import injection
+from appswitch.trap.tracer.held_call import HeldCall
+from appswitch.trap.tracer.open_calls import OpenCalls
+from appswitch.trap.tracer.stops import Stops
+
+# EXITKILL: a program without its tracer could attach one of its own, and let its calls through.
+_OPTIONS = (
+    ptrace.O_TRACESYSGOOD
+    | ptrace.O_TRACEFORK
+    | ptrace.O_TRACEVFORK
+    | ptrace.O_TRACECLONE
+    | ptrace.O_TRACEEXEC
+    | ptrace.O_TRACESECCOMP
+    | ptrace.O_EXITKILL
+)
+#: Seconds for which a thread stays stopped without an answer. Its signals are delayed by at most that.
+_PARK_AFTER = 0.005
+#: Stops that are handled before the worker's requests get a turn.
+_MAX_STOPS_PER_TURN = 64
+_PR_GET_SECUREBITS, _SECBIT_NO_SETUID_FIXUP = 27, 4
+_WORD = (1 << 64) - 1
+
+
+def seize(pid: int, uid: int) -> None:
+    """Start tracing a process, with no more rights than its user has. Raises OSError.
+
+    The kernel thus refuses a process of anybody else, also one that has just inherited the pid. It remembers these
+    rights, so the program gains none by executing a set-user-ID file either.
+    """
+    own = os.geteuid()
+    if uid != own and libc.call("prctl", _PR_GET_SECUREBITS, 0, 0, 0, 0) & _SECBIT_NO_SETUID_FIXUP:
+        raise PermissionError(errno.EPERM, "SECBIT_NO_SETUID_FIXUP keeps the switch from dropping its privileges")
+    os.setresuid(uid, uid, own)
+    try:
+        ptrace.request(ptrace.SEIZE, pid, 0, _OPTIONS)
+    finally:
+        os.setresuid(own, own, own)
+
+
+class Tracer:
+    """Serves the threads that this process has seized. `link` leads to their worker."""
+
+    def __init__(self, link: socket.socket) -> None:
+        self._link, self._linked = link, True
+        self._results: socket.socket | None = None
+        self._stops, self._calls = Stops(self._on_gone), OpenCalls()
+        #: Calls that the worker has not been sent yet.
+        self._unsent: deque[HeldCall] = deque()
+        #: When to park each call that is stopped, the earliest first.
+        self._park_at: dict[HeldCall, float] = {}
+        #: The real last argument of each thread whose call proceeds with a mark.
+        self._marked: dict[int, int] = {}
+        self._children = signalfd.block_all(signal.SIGCHLD)
+        self._poll = select.poll()
+        self._poll.register(self._children, select.POLLIN)
+        self._poll.register(link, select.POLLIN)
+
+    def run(self) -> None:
+        """Returns when the program's last thread has ended."""
+        with suppress(ChildProcessError):
+            while True:
+                self._park_overdue()
+                busy = self._handle_stops()
+                self._send_calls()
+                self._wait(0 if busy else self._timeout())
+
+    def _timeout(self) -> float | None:
+        if self._park_at:
+            return max(0.0, next(iter(self._park_at.values())) - time.monotonic())
+        return _PARK_AFTER if self._unsent else None
+
+    def _wait(self, timeout: float | None) -> None:
+        for fd, _ in self._poll.poll(None if timeout is None else 1000 * timeout):
+            if fd == self._children:
+                os.read(fd, 1024)
+            else:
+                self._on_request()
+
+    # the program's threads --------------------------------------------------------------------------
+
+    def _handle_stops(self) -> bool:
+        """Returns True if there may be more."""
+        for _ in range(_MAX_STOPS_PER_TURN):
+            if (stop := self._stops.next()) is None:
+                return False
+            with suppress(ProcessLookupError):
+                self._on_stop(*stop)
+        return True
+
+    def _on_stop(self, tid: int, code: int) -> None:
+        event, number = divmod(code, 256)
+        if event == ptrace.EVENT_SECCOMP:
+            if tid in self._marked:
+                ptrace.request(ptrace.SYSCALL, tid)
+            else:
+                self._hold(HeldCall(tid, self._stops, entering=True))
+        elif (call := self._calls.by_thread.get(tid)) is not None:
+            self._release(call)  # it was parked
+            call.interrupt()
+        elif code == ptrace.SYSCALL_STOP and tid in self._marked:
+            registers.set_last_argument(tid, self._marked.pop(tid))
+            ptrace.request(ptrace.CONT, tid)
+        elif code == signal.SIGSYS and ptrace.seccomp_data(tid) == SIGNAL_DATA:
+            self._hold(HeldCall(tid, self._stops, entering=False))
+        elif event == ptrace.EVENT_STOP and number != signal.SIGTRAP:
+            ptrace.request(ptrace.LISTEN, tid)  # job control: it stays stopped until SIGCONT
+        else:
+            ptrace.request(ptrace.CONT, tid, 0, 0 if event else number)
+
+    def _hold(self, call: HeldCall) -> None:
+        if not self._linked:
+            call.answer(-errno.ENOSYS)  # as the kernel does when a seccomp listener is closed
+        elif self._calls.add(call):
+            self._unsent.append(call)
+            self._park_at[call] = time.monotonic() + _PARK_AFTER
+        else:
+            call.answer(-errno.ENOBUFS)
+
+    def _on_gone(self, tid: int) -> None:
+        self._marked.pop(tid, None)
+        if (call := self._calls.by_thread.get(tid)) is not None:
+            call.gone = True
+            self._release(call)
+
+    def _release(self, call: HeldCall) -> None:
+        self._calls.remove(call)
+        self._park_at.pop(call, None)
+
+    def _park_overdue(self) -> None:
+        now = time.monotonic()
+        while self._park_at and self._park_at[call := next(iter(self._park_at))] <= now:
+            del self._park_at[call]
+            with suppress(ProcessLookupError):
+                call.park()
+
+    # the worker -------------------------------------------------------------------------------------
+
+    def _send_calls(self) -> None:
+        while self._unsent:
+            call = self._unsent[0]
+            saved = call.registers
+            words = [word & _WORD for word in (saved.ip, *saved.arguments)]
+            try:
+                if call.id in self._calls.by_id:
+                    data = protocol.CALL.pack(call.id, call.tid, 0, saved.number, arch.AUDIT_ARCH, *words)
+                    self._link.send(data, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
+            except OSError:  # full, or closed
+                return
+            self._unsent.popleft()
+
+    def _on_request(self) -> None:
+        data, fds = receive_with_fds(self._link, max_fds=2)
+        try:
+            if not data:
+                self._on_unlinked()
+                return
+            kind, call_id, serial, value, cloexec = protocol.REQUEST.unpack(data)
+            call = self._calls.by_id.get(call_id)
+            if kind == protocol.HELLO:
+                self._on_hello(*fds)
+            elif kind in (protocol.REPLACE, protocol.HAND_OVER):
+                self._install(call, serial, fds, value if kind == protocol.REPLACE else None, cloexec)
+            elif call is None:
+                pass  # it was interrupted
+            elif kind != protocol.UNAWAITED:
+                self._finish(call, value if kind == protocol.ANSWER else None)
+            elif call.failure is not None and call.failure[0] == serial:
+                self._finish(call, call.failure[1])
+        finally:
+            for fd in fds:
+                os.close(fd)
+
+    def _on_hello(self, results: int, slots: int) -> None:
+        if self._results is not None:
+            self._results.close()
+        self._results = socket.socket(fileno=os.dup(results))
+        self._calls.share(slots)
+        self._unsent = deque(self._calls.by_id.values())
+
+    def _on_unlinked(self) -> None:
+        """All processes of the switch have died. No worker can follow."""
+        self._linked = False
+        self._poll.unregister(self._link)
+        for call in list(self._calls.by_id.values()):
+            self._finish(call, -errno.ENOSYS)
+
+    def _finish(self, call: HeldCall, result: int | None) -> None:
+        """Answer the call, or for None let it proceed."""
+        if call.gone:
+            return
+        with suppress(ProcessLookupError):
+            if result is not None:
+                call.answer(result)
+            elif call.proceed():
+                self._marked[call.tid] = call.registers.arguments[-1]
+        self._release(call)
+
+    def _install(self, call: HeldCall | None, serial: int, fds: list[int], target: int | None, cloexec: bool) -> None:
+        result = -errno.ENOENT
+        if call is not None:
+            try:
+                result = injection.install(call, fds[0], target, cloexec)
+            except OSError as error:
+                result = -(error.errno or errno.EIO)
+                call.failure = serial, result
+            os.close(fds.pop())  # now: the worker, or the peer, may look whether the socket is still open
+            if target is None and result >= 0:
+                self._finish(call, result)
+            elif not call.gone and not call.parked:
+                self._park_at.setdefault(call, time.monotonic() + _PARK_AFTER)
+        if self._results is not None:
+            with suppress(OSError):  # the worker has died, or has not read earlier results
+                self._results.send(protocol.RESULT.pack(serial, result), socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)

@@ -1,0 +1,75 @@
+"""What wait(2) reports of the traced threads."""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections import deque
+from collections.abc import Callable
+
+from appswitch.linux import ptrace
+
+_PEEK = os.WEXITED | os.WSTOPPED | os.WNOWAIT | ptrace.WALL
+
+
+class Stops:
+    """`on_gone` is called for a thread that has ended, or has executed another program.
+
+    That happens before the thread is reaped. Afterwards any process could get its id, and a worker must not take that
+    process for the caller.
+    """
+
+    def __init__(self, on_gone: Callable[[int], None]) -> None:
+        self._on_gone = on_gone
+        #: Stops of other threads that were reported during `next_of`.
+        self._deferred: deque[tuple[int, int]] = deque()
+
+    def next(self) -> tuple[int, int] | None:
+        """A stopped thread and its code, without waiting. Raises ChildProcessError if no thread is left."""
+        if self._deferred:
+            return self._deferred.popleft()
+        while (event := self._take(os.WNOHANG)) is not None:
+            if event[1]:
+                return event
+        return None
+
+    def next_of(self, tid: int) -> int:
+        """Wait for this thread to stop, and return the code. Raises ProcessLookupError if it is gone."""
+        for deferred in self._deferred:
+            if deferred[0] == tid:
+                self._deferred.remove(deferred)
+                return deferred[1]
+        # Waits for all threads, because the end of a process's first is reported only after the others'.
+        while (event := self._take(0)) is not None:
+            other, code = event
+            replaced = code >> 8 == ptrace.EVENT_EXEC
+            if code and (other != tid or replaced):
+                self._deferred.append(event)
+            if other == tid:
+                if not code or replaced:
+                    break
+                return code
+        raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))
+
+    def _take(self, flags: int) -> tuple[int, int] | None:
+        """The next event. Its code is 0 if the thread has ended."""
+        while (seen := os.waitid(os.P_ALL, 0, _PEEK | flags)) is not None:
+            tid = seen.si_pid
+            if seen.si_code != os.CLD_TRAPPED:
+                self._forget(tid)
+                os.waitid(os.P_PID, tid, os.WEXITED | ptrace.WALL)
+                return tid, 0
+            try:
+                stop = os.waitid(os.P_PID, tid, os.WSTOPPED | os.WNOHANG | ptrace.WALL)
+            except ChildProcessError:  # killed meanwhile
+                continue
+            if stop is not None:
+                if stop.si_status >> 8 == ptrace.EVENT_EXEC:
+                    self._forget(tid)
+                return tid, stop.si_status
+        return None
+
+    def _forget(self, tid: int) -> None:
+        self._on_gone(tid)
+        if self._deferred:
+            self._deferred = deque(event for event in self._deferred if event[0] != tid)
