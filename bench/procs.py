@@ -148,10 +148,10 @@ def _wait(proc: subprocess.Popen[bytes], seconds: float) -> int:
     """Like `proc.wait`, but returns at once: that polls every 50 ms, which would count as idle time."""
     pidfd = os.pidfd_open(proc.pid)
     try:
-        select.select([pidfd], [], [], seconds)
+        ended = select.select([pidfd], [], [], seconds)[0]
     finally:
         os.close(pidfd)
-    return proc.wait(0)
+    return proc.wait(seconds if ended else 0)  # a tracer reaps it first
 
 
 def _ending(code: int) -> str:

@@ -146,7 +146,8 @@ class Program:
             pidfd = os.pidfd_open(self.pid)
             poll = select.poll()
             poll.register(pidfd, select.POLLIN)
-            poll.poll(1000 * timeout)
+            if poll.poll(1000 * timeout):
+                self.process.wait(DEADLINE)  # its tracer, if it has one, reaps it first
             os.close(pidfd)
 
     def _signal_group(self, number: int) -> None:

@@ -30,8 +30,13 @@ socket.create_server(("", 7000)).accept()
 
 
 def await_call(pid: int, calls: tuple[str, ...]) -> None:
-    """Return once the process is in one of these system calls (proc_pid_syscall(5))."""
-    wait_until(lambda: Path(f"/proc/{pid}/syscall").read_text().split()[0] in calls, lambda: f"{pid} in {calls}")
+    """Return once the process is in one of these system calls (proc_pid_syscall(5)), or a tracer has parked it."""
+
+    def is_in_call() -> bool:
+        words = Path(f"/proc/{pid}/syscall").read_text().split()
+        return words[0] in calls or (words[0] in ("271", "73") and words[1:4] == ["0x0"] * 3)
+
+    wait_until(is_in_call, lambda: f"{pid} in {calls}")
 
 
 def test_ctrl_c_ends_a_program_in_accept(switch: Switch, python: str) -> None:

@@ -1,7 +1,7 @@
 """What a worker and a tracer exchange. Tracers outlive upgrades, so all of this is stable.
 
-Their link is a SOCK_SEQPACKET socket pair that stands where a seccomp listener would. The tracer sends a `CALL` for each
-trapped call, and a worker sends `REQUEST`s, which are carried out in order.
+Their link is a SOCK_SEQPACKET socket pair that stands where a seccomp listener would. The tracer sends a `CALL` for
+each trapped call, and a worker sends `REQUEST`s, which are carried out in order.
 """
 
 import struct

@@ -33,11 +33,12 @@ _LAYOUT = (
     if arch.MACHINE == "aarch64"
     else _Layout(27, (14, 13, 12, 7, 9, 8), result=10, ip=16, sp=19, number=10, current=15, instruction_size=2)
 )
-_Words = ctypes.c_int64 * _LAYOUT.words
 # A tracer has one thread, so one buffer of each kind is enough.
-_words, _current = _Words(), ctypes.c_int()
+_buffer, _current = ctypes.create_string_buffer(8 * _LAYOUT.words), ctypes.c_int()
+_bytes = memoryview(_buffer).cast("B")
+_words = _bytes.cast("q")
 _words_vector, _current_vector = (
-    (ctypes.c_size_t * 2)(ctypes.addressof(buffer), ctypes.sizeof(buffer)) for buffer in (_words, _current)
+    (ctypes.c_size_t * 2)(ctypes.addressof(buffer), ctypes.sizeof(buffer)) for buffer in (_buffer, _current)
 )
 _WORDS, _CURRENT = ctypes.addressof(_words_vector), ctypes.addressof(_current_vector)
 
@@ -66,7 +67,7 @@ class Registers:
 
     def __init__(self, tid: int) -> None:
         ptrace.request(ptrace.GETREGSET, tid, _NT_PRSTATUS, _WORDS)
-        self._tid, self._saved = tid, bytes(_words)
+        self._tid, self._saved = tid, _buffer.raw
         self.number: int = _words[_LAYOUT.number if _LAYOUT.current is None else _LAYOUT.current]
         self.arguments: list[int] = [_words[index] for index in _LAYOUT.arguments]
         self.ip: int = _words[_LAYOUT.ip]
@@ -91,7 +92,7 @@ class Registers:
         self._store(self.number if restartable else NO_CALL)
 
     def _load(self, arguments: Sequence[int]) -> None:
-        ctypes.memmove(_words, self._saved, len(self._saved))
+        _bytes[:] = self._saved
         for index, value in zip(_LAYOUT.arguments, arguments, strict=False):
             _words[index] = value
 

@@ -16,6 +16,7 @@ from scene import (
     Child,
     await_call,
     await_turn,
+    is_in_call,
     listening,
     main,
     poll,
@@ -188,11 +189,9 @@ def accept_in_a_thread_that_is_signalled() -> object:
 def await_call_of_another_thread() -> None:
     while True:
         for tid in os.listdir("/proc/self/task"):
-            if int(tid) != os.getpid():
-                with open(f"/proc/self/task/{tid}/syscall") as file:
-                    if file.read().split()[0] in ("43", "288", "202", "242"):
-                        await_turn()
-                        return
+            if int(tid) != os.getpid() and is_in_call(f"/proc/self/task/{tid}"):
+                await_turn()
+                return
         select.select([], [], [], 0.002)
 
 

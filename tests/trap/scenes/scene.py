@@ -158,13 +158,17 @@ def blocked(tid: int) -> bool:
         return file.read().rpartition(")")[2].split()[0] == "S"
 
 
+def is_in_call(task: str) -> bool:
+    """Whether the thread with this directory in /proc is in accept(), accept4() or connect()."""
+    with open(f"{task}/syscall") as file:
+        words = file.read().split()
+    parked = words[:4] in (["271", "0x0", "0x0", "0x0"], ["73", "0x0", "0x0", "0x0"])  # in ppoll(), by a tracer
+    return parked or bool(_CALLS.intersection(words[:1]))
+
+
 def await_call(pid: int) -> None:
     """Return once a process sleeps in accept(), accept4() or connect() (proc_pid_syscall(5)), and that has begun."""
-    while True:
-        with open(f"/proc/{pid}/syscall") as file:
-            words = file.read().split()
-        if words and words[0] in _CALLS:
-            break
+    while not is_in_call(f"/proc/{pid}"):
         select.select([], [], [], 0.002)
     await_turn()
 

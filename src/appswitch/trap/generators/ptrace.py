@@ -30,7 +30,7 @@ _RETRY_INTERVAL = 0.02
 
 
 class PtraceGenerator:
-    """A `Generator` that owns a link. It trusts the thread ids that come from there: only the supervisor makes links."""
+    """A `Generator` that owns a link. It trusts its thread ids, because only the supervisor makes links."""
 
     def __init__(self, link: int, timers: Timers, budget: WaitBudget) -> None:
         self.fd, self._budget = link, budget
@@ -114,6 +114,8 @@ class PtraceGenerator:
         if result is None:
             self._request(protocol.UNAWAITED, call.id, serial)
             return UNKNOWN_NUMBER
+        if result == -errno.EMFILE and kind == protocol.REPLACE:  # the worker would take EMFILE for its own
+            raise OSError(errno.ENOBUFS, "the program has reached its hard limit of open files")
         if result < 0:
             raise OSError(-result, os.strerror(-result))
         return result

@@ -45,7 +45,7 @@ class HeldCall:
         self._resume(ptrace.CONT)
 
     def proceed(self) -> bool:
-        """Let the kernel execute the call. Returns True if it is repeated with a mark, which must be removed after it."""
+        """Let the kernel execute the call. Returns True if it is repeated with a mark, to be removed afterwards."""
         if self._entering:
             self._resume(ptrace.CONT)
             return False
@@ -71,7 +71,8 @@ class HeldCall:
     def execute(self, number: int, *arguments: int) -> int:
         """Make the thread execute another system call, and return its result. Raises OSError."""
         self._enter(number, arguments)
-        self._step()
+        ptrace.request(ptrace.SYSCALL, self.tid)
+        self._await_syscall_stop(passing=False)
         self._entering = False
         if (result := registers.result_of(self.tid)) < 0:
             raise OSError(-result, os.strerror(-result))
@@ -89,20 +90,17 @@ class HeldCall:
             self.registers.substitute(number, arguments)
         else:
             self.registers.rewind(number, arguments)
-            self._step()
+            ptrace.request(ptrace.SYSCALL, self.tid)
+            self._await_syscall_stop(passing=True)
 
     def _wake(self) -> None:
         if self.parked:
             self.parked = False
             ptrace.request(ptrace.INTERRUPT, self.tid)
-            self._await_syscall_stop()
+            self._await_syscall_stop(passing=True)
 
-    def _step(self) -> None:
-        ptrace.request(ptrace.SYSCALL, self.tid)
-        self._await_syscall_stop()
-
-    def _await_syscall_stop(self) -> None:
-        while (code := self._stops.next_of(self.tid)) != ptrace.SYSCALL_STOP:
+    def _await_syscall_stop(self, *, passing: bool) -> None:
+        while (code := self._stops.next_of(self.tid, passing=passing)) != ptrace.SYSCALL_STOP:
             # SIGSTOP cannot be blocked. Its process stops now, and this thread follows when it is let go.
             event, number = divmod(code, 256)
             self._missed_stop |= number != signal.SIGTRAP

@@ -12,12 +12,13 @@ from contextlib import contextmanager, suppress
 
 from appswitch.linux import pidfd, procmem
 from appswitch.linux.arch import NR
-from appswitch.linux.fd_passing import send_with_fds
+from appswitch.linux.view import view
 from appswitch.trap.tracer.held_call import HeldCall
 
 # The thread's calls use this much of its stack: a struct msghdr, room for one SCM_RIGHTS message, and int[2].
 _HEADER, _RIGHTS, _PAIR = struct.Struct("=32xQQ8x"), struct.Struct("=Q8xi4x"), struct.Struct("=ii")
 _SCRATCH_SIZE = _HEADER.size + _RIGHTS.size + _PAIR.size
+_INT, _LIMIT = struct.Struct("=i"), struct.Struct("=QQ")
 #: Free descriptor numbers that an injection needs.
 _SPARE_FDS = 3
 _EMFILE = errno.EMFILE, os.strerror(errno.EMFILE)
@@ -70,14 +71,13 @@ def _send(tid: int, number: int, ours: int) -> None:
     if (copy := pidfd.copy_of(tid, number)) < 0:
         raise OSError(errno.EBADF, os.strerror(errno.EBADF))
     try:
-        sock = socket.socket(fileno=copy)
-    except OSError:
-        os.close(copy)
-        raise
-    with sock:
+        sock = view(copy)
         if sock.getsockopt(socket.SOL_SOCKET, socket.SO_DOMAIN) != socket.AF_UNIX:
             raise OSError(errno.EBADF, os.strerror(errno.EBADF))
-        send_with_fds(sock, b"", [ours], socket.MSG_DONTWAIT)
+        rights = socket.SOL_SOCKET, socket.SCM_RIGHTS, _INT.pack(ours)
+        sock.sendmsg([b""], [rights], socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
+    finally:
+        os.close(copy)
 
 
 def _close(call: HeldCall, numbers: list[int]) -> None:
@@ -108,13 +108,21 @@ def _scratch(call: HeldCall) -> Iterator[int]:
 @contextmanager
 def _raised_limit(call: HeldCall) -> Iterator[int]:
     """Make room for the temporary descriptors. Yields the program's own limit."""
-    soft, hard = resource.prlimit(call.tid, resource.RLIMIT_NOFILE)
+    soft, hard = _exchange_limit(call, None)
     try:
-        resource.prlimit(call.tid, resource.RLIMIT_NOFILE, (soft + _SPARE_FDS, max(hard, soft + _SPARE_FDS)))
-    except (PermissionError, ValueError):
+        _exchange_limit(call, (soft + _SPARE_FDS, max(hard, soft + _SPARE_FDS)))
+    except PermissionError:  # its hard limit has no room
         raise OSError(*_EMFILE) from None
     try:
         yield soft
     finally:
-        if not call.gone:
-            resource.prlimit(call.tid, resource.RLIMIT_NOFILE, (soft, hard))
+        _exchange_limit(call, (soft, hard))
+
+
+def _exchange_limit(call: HeldCall, new: tuple[int, int] | None) -> tuple[int, int]:
+    """Have the thread set its RLIMIT_NOFILE, unless `new` is None. Returns the previous one."""
+    with _scratch(call) as address:
+        procmem.write_unchecked(call.tid, address, _LIMIT.pack(*new or (0, 0)))
+        call.execute(NR.prlimit64, 0, resource.RLIMIT_NOFILE, address if new else 0, address)
+        soft, hard = _LIMIT.unpack(procmem.read(call.tid, address, _LIMIT.size))
+    return soft, hard

@@ -33,14 +33,17 @@ class Stops:
                 return event
         return None
 
-    def next_of(self, tid: int) -> int:
-        """Wait for this thread to stop, and return the code. Raises ProcessLookupError if it is gone."""
+    def next_of(self, tid: int, *, passing: bool) -> int:
+        """Wait for this thread to stop, and return the code. Raises ProcessLookupError if it is gone.
+
+        `passing`: the caller resumes the thread before the next wait, which saves consuming the report.
+        """
         for deferred in self._deferred:
             if deferred[0] == tid:
                 self._deferred.remove(deferred)
                 return deferred[1]
         # Waits for all threads, because the end of a process's first is reported only after the others'.
-        while (event := self._take(0)) is not None:
+        while (event := self._take(0, tid if passing else 0)) is not None:
             other, code = event
             replaced = code >> 8 == ptrace.EVENT_EXEC
             if code and (other != tid or replaced):
@@ -51,7 +54,7 @@ class Stops:
                 return code
         raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))
 
-    def _take(self, flags: int) -> tuple[int, int] | None:
+    def _take(self, flags: int, passing: int = 0) -> tuple[int, int] | None:
         """The next event. Its code is 0 if the thread has ended."""
         while (seen := os.waitid(os.P_ALL, 0, _PEEK | flags)) is not None:
             tid = seen.si_pid
@@ -59,6 +62,8 @@ class Stops:
                 self._forget(tid)
                 os.waitid(os.P_PID, tid, os.WEXITED | ptrace.WALL)
                 return tid, 0
+            if tid == passing and seen.si_status == ptrace.SYSCALL_STOP:
+                return tid, seen.si_status
             try:
                 stop = os.waitid(os.P_PID, tid, os.WSTOPPED | os.WNOHANG | ptrace.WALL)
             except ChildProcessError:  # killed meanwhile
