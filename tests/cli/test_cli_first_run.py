@@ -57,7 +57,7 @@ def test_under_a_foreign_listener(machine: Machine) -> None:
     (machine.folder / "listener.py").write_text(LISTENER)
     machine.sh("appswitch up --workers 1")
     assert "running switch" in trial(machine)["text"]
-    assert "networkingMode=nat" in trial(machine, f"{sys.executable} listener.py", 1)["mend"]
+    assert "running switch" in trial(machine, f"{sys.executable} listener.py")["text"]
 
 
 def test_the_demo_prints_the_diagnosis(machine: Machine) -> None:

@@ -188,13 +188,13 @@ def test_inside_itself_it_says_why_not(switch: Switch) -> None:
 
 @one_mode
 def test_other_seccomp_supervisors_are_named_too(switch: Switch, python: str) -> None:
-    """Where the early look finds nothing the kernel says EBUSY."""
+    """The kernel says EBUSY."""
     script = (
         "import os, sys\nfrom appswitch.linux import seccomp\nfrom appswitch.linux.bpf import ALLOW, Assembler\n"
         "asm = Assembler()\nasm.ret(ALLOW)\n"
         "os.set_inheritable(seccomp.install(asm.assemble()), True)\nos.execv(sys.argv[1], sys.argv[1:])"
     )
-    command = switch.command_line(["true"])
+    command = switch.command_line(["true"], options=["--generator", "seccomp"])
     interpreter = str(Path(command[0]).with_name("python"))
     program = switch.start([interpreter, "-c", script, *command], "run", switch.mode.program_owner)
     assert program.wait() == 125

@@ -9,9 +9,11 @@ from typing import Any
 
 import pytest
 
+from appswitch.launch.ptrace_filter import PROCEED_MARK
+from appswitch.linux import pidfd
 from appswitch.linux.arch import NUMBERS
 from appswitch.switch import wire
-from generators.under import Actors, GeneratorSwitch, tracer_of
+from generators.under import UNDER_LISTENER, Actors, GeneratorSwitch, tracer_of
 from support import modes
 from support.program import DEADLINE
 
@@ -103,6 +105,30 @@ def test_no_client_can_supply_a_tracers_link(switch: GeneratorSwitch, attach: tu
         for generator in ("ptrace", "seccomp"):
             assert "descriptors are malformed" in attempt(switch, {"options": {"generator": generator}}, *with_link)
     assert "descriptors are malformed" in attempt(switch, {}, message, fds)
+
+
+def test_a_program_cannot_take_another_identity(
+    switch: GeneratorSwitch, own_actor: Actors, attach: tuple[dict[str, Any], list[int]]
+) -> None:
+    """Not even from namespaces of its own, where `run` would not notice that it is under AppSwitch."""
+    program = own_actor(options=["--generator", "seccomp", "--egress", "deny"])
+    program(f"control = socket(AF_UNIX); control.connect({str(switch.run_dir / 'control.sock')!r})")
+    assert program("result_of(libc.unshare(0x10000000 | 0x40000000))") == "ok"  # CLONE_NEWUSER, CLONE_NEWNET
+    with socket.socket(fileno=pidfd.copy_of(program.pid, program("control.fileno()"))) as sock:
+        sock.settimeout(DEADLINE)
+        wire.send(sock, {"op": "register", "options": {"generator": "ptrace"}})
+        assert wire.receive(sock)["ok"]
+        wire.send(sock, *attach)
+        assert "already under AppSwitch" in str(wire.receive(sock).get("error"))
+    assert tracer_of(program.pid) == 0
+
+
+@pytest.mark.parametrize("generator", [UNDER_LISTENER], ids=str)
+def test_the_tracers_mark_does_not_take_listen_past_the_switch(switch: GeneratorSwitch, own_actor: Actors) -> None:
+    program = own_actor("web")
+    program("sock = socket(); sock.bind(('', 80))")
+    assert program(f"libc.syscall({NUMBERS['listen']}, sock.fileno(), 1, 0, 0, 0, {PROCEED_MARK})") == 0
+    assert switch.services("web", 80)
 
 
 def test_containers_cannot_use_ptrace(switch: GeneratorSwitch) -> None:

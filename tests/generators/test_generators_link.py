@@ -13,7 +13,7 @@ import pytest
 from appswitch.channel import tracer_protocol as protocol
 from appswitch.linux.seccomp import Call
 from appswitch.linux.timers import Timers
-from appswitch.model.wait_budget import MAX_CREDIT, MIN_WAIT, REFILL_RATE, WaitBudget
+from appswitch.model.wait_budget import GUEST_SHARE, MAX_CREDIT, MIN_WAIT, WaitBudget
 from appswitch.trap.generators.ptrace import PtraceGenerator
 from appswitch.trap.tracer.stops import Stops
 
@@ -22,7 +22,7 @@ class Link:
     def __init__(self) -> None:
         self.tracer, ours = socket.socketpair(type=socket.SOCK_SEQPACKET)
         self.timers = Timers()
-        self.generator = PtraceGenerator(ours.detach(), self.timers, WaitBudget())
+        self.generator = PtraceGenerator(ours.detach(), self.timers, WaitBudget(is_owner=False))
         _, [results, file], _, _ = socket.recv_fds(self.tracer, 64, 2)
         self.slots = memoryview(mmap.mmap(file, 0)).cast("Q")
         os.close(results)
@@ -90,10 +90,10 @@ def test_a_thread_counts_as_gone_while_its_id_is_still_taken() -> None:
 
 
 def test_long_waits_get_a_bounded_share_of_the_time() -> None:
-    budget, now, excess = WaitBudget(), 1000.0, 0.0
+    budget, now, excess = WaitBudget(is_owner=False), 1000.0, 0.0
     while now < 1100:
         waited = budget.timeout(now)
         budget.charge(waited)
         now, excess = now + waited, excess + waited - MIN_WAIT
-    assert excess <= MAX_CREDIT + 100 * REFILL_RATE
+    assert excess <= MAX_CREDIT + 100 * GUEST_SHARE
     assert budget.timeout(now + 60) == MIN_WAIT + MAX_CREDIT

@@ -32,7 +32,7 @@ def build(outranked: Collection[str]) -> bytes:
     asm.load_nr()
     for name in ("clone", "clone3", "seccomp"):
         asm.jump_equal(NUMBERS[name], yes=name)
-    for name in sorted(outranked):
+    for name in sorted({*outranked} - {"listen"}):  # listen() never proceeds: it could open a port of the host
         asm.jump_equal(NUMBERS[name], yes="ioctl" if name == "ioctl" else "mark")
     asm.jump("usual")
 

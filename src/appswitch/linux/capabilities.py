@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import fcntl
 import os
+from collections.abc import Iterable
+from contextlib import suppress
 
 NET_BIND_SERVICE, NET_ADMIN = 10, 12
 SIOCGSKNS = 0x894C  # a descriptor of the socket's network namespace
@@ -28,6 +30,24 @@ def has(tid: int, capability: int, sock: int) -> bool:
         return False  # the thread's is none of those around the socket's
     os.close(place)
     return made_by == uid or bool(int(status[b"CapEff"], 16) >> capability & 1)
+
+
+def is_inside(pid: int, sockets: Iterable[int]) -> bool:
+    """Is the process in or below the user namespace that owns one of these sockets' networks? Raises OSError."""
+    owners = set()
+    for sock in sockets:
+        with suppress(PermissionError):  # a network that is not ours to look at
+            place = _related(fcntl.ioctl(sock, SIOCGSKNS), _NS_GET_USERNS)
+            owners.add(os.fstat(place).st_ino)
+            os.close(place)
+    place = os.open(f"/proc/{pid}/ns/user", os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        while os.fstat(place).st_ino not in owners:
+            place = _related(place, _NS_GET_PARENT)
+    except PermissionError:  # it has no parent
+        return False
+    os.close(place)
+    return True
 
 
 def _related(namespace: int, request: int) -> int:

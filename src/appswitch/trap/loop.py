@@ -14,7 +14,7 @@ import select
 import signal
 import socket
 import time
-from collections import defaultdict, deque
+from collections import deque
 from dataclasses import replace
 from functools import partial
 from typing import NoReturn
@@ -85,7 +85,7 @@ class Loop:
         self._ended: deque[Program] = deque()
         self._kept: dict[int, dict[str, list[int]]] = {}
         #: By user.
-        self._wait_budgets: defaultdict[int, WaitBudget] = defaultdict(WaitBudget)
+        self._wait_budgets: dict[int, WaitBudget] = {}
         self._placeholders = reconnect.left_over(self._worker)
         #: The cookies of local TCP connections that a predecessor accepted, by program.
         self._accepted_before: dict[int, list[int]] = {}
@@ -209,7 +209,9 @@ class Loop:
 
     def _generator(self, options: ProgramOptions, message: messages.AttachProgram) -> Generator:
         if options.generator == PTRACE:
-            return PtraceGenerator(message.listener, self._events, self._wait_budgets[message.identity.uid])
+            uid = message.identity.uid
+            budget = self._wait_budgets.setdefault(uid, WaitBudget(is_owner=uid == os.geteuid()))
+            return PtraceGenerator(message.listener, self._events, budget)
         return SeccompGenerator(message.listener)
 
     def _offer(self, program: Program, message: messages.AttachProgram) -> None:

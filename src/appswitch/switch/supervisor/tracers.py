@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from functools import partial
 
-from appswitch.linux import priority
+from appswitch.linux import capabilities, priority
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.registry import Entry
 from appswitch.switch.supervisor.context import Context
@@ -33,15 +33,16 @@ class Tracers:
 
     def __init__(self, context: Context, on_started: Callable[[int, str | None], None]) -> None:
         self._loop, self._forks, self._log_path = context.loop, context.forks, context.run_dir.log
-        self._on_started = on_started
+        self._registry, self._on_started = context.registry, on_started
         #: The last programs that were killed with their tracer.
         self.killed: deque[str] = deque(maxlen=_MAX_REMEMBERED)
 
     def start(self, entry: Entry) -> dict[str, list[int]]:
         """Returns descriptors for `entry.fds`: the link, and an eventfd that is set when the tracer's work is done.
 
-        Raises SwitchError if there can be no process.
+        Raises SwitchError.
         """
+        self._check_not_nested(entry)
         try:
             with ExitStack() as on_failure, ExitStack() as always:
                 ours, theirs = (end.detach() for end in socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET))
@@ -62,14 +63,26 @@ class Tracers:
         self._loop.watch(read, select.EPOLLIN, partial(self._on_report, entry.number, read))
         return {"listener": [ours], "tracer_done": [done]}
 
+    def _check_not_nested(self, entry: Entry) -> None:
+        """With a tracer, a program could outrank its own listener and take another identity.
+
+        A user's program cannot leave its user namespace. Root's programs are not confined against their will.
+        """
+        uid = entry.identity.uid
+        others = [
+            one.diags.queries for one in self._registry.attached() if one.identity.uid == uid and not one.container
+        ]
+        try:
+            nested = uid != 0 and capabilities.is_inside(entry.pid, others)
+        except OSError as error:
+            raise SwitchError(_refusal(str(error.strerror))) from None
+        if nested:
+            raise SwitchError("this process is already under AppSwitch: start the program from outside")
+
     def _on_report(self, number: int, read: int, _events: int) -> None:
         report = os.read(read, 256)
         self._loop.close_later([read])
-        refusal = (
-            f"the switch cannot trace the program ({report.decode() or 'its tracer has died'}): run it without a "
-            "debugger or strace, and have a container around the switch allow ptrace(2)"
-        )
-        self._on_started(number, None if report == _SEIZED else refusal)
+        self._on_started(number, None if report == _SEIZED else _refusal(report.decode() or "its tracer has died"))
 
     def ended(self, entry: Entry) -> None:
         """A program has ended. Report it if the death of its tracer was the reason."""
@@ -82,6 +95,13 @@ class Tracers:
                     "the tracer of program %d (%s, pid %d) has died, so the kernel killed the program: restart it",
                     entry.number, entry.identity.label, entry.pid,
                 )  # fmt: skip
+
+
+def _refusal(reason: str) -> str:
+    return (
+        f"the switch cannot trace the program ({reason}): run it without a debugger or strace, and have a container "
+        "around the switch allow ptrace(2)"
+    )
 
 
 def _trace(pid: int, uid: int, link: int, report: int, done: int, log_path: str) -> None:
