@@ -30,7 +30,7 @@ class Link:
 
     def call(self, slot: int) -> Call:
         self.slots[slot] = protocol.SLOTS + slot
-        self.tracer.send(protocol.CALL.pack(self.slots[slot], threading.get_native_id(), *[0] * 10))
+        self.tracer.send(protocol.CALL.pack(self.slots[slot], threading.get_native_id(), *[0] * 11))
         call = self.generator.receive()
         assert call is not None
         return call
@@ -73,6 +73,16 @@ def test_answers_keep_their_order_when_the_link_is_full(link: Link) -> None:
             assert link.timers.next_timeout() is not None
             link.timers.run_timers(time.monotonic() + 0.025)
     assert heard == [call.id for call in calls]
+
+
+def test_no_call_is_handled_before_an_installation_that_timed_out(link: Link) -> None:
+    link.generator.replace(link.call(0), link.tracer.fileno(), 3, cloexec=False)
+    link.slots[1] = 1
+    for installed, is_handled in ((0, False), (1, True)):
+        link.tracer.send(protocol.CALL.pack(1, *[0] * 11, installed))
+        assert (link.generator.receive() is not None) == is_handled
+    kinds = [protocol.REQUEST.unpack(link.tracer.recv(64))[0] for _ in range(3)]
+    assert kinds == [protocol.REPLACE, protocol.UNAWAITED, protocol.RESEND]
 
 
 def test_a_thread_counts_as_gone_while_its_id_is_still_taken() -> None:

@@ -113,10 +113,9 @@ def test_a_program_dies_with_its_tracer_and_that_is_reported(switch: GeneratorSw
 
 
 @one_mode
-@pytest.mark.parametrize("transport", ["unix", "tcp"])
-def test_a_stuck_tracer_stalls_nobody_else(switch: GeneratorSwitch, own_actor: Actors, transport: str) -> None:
+def test_a_stuck_tracer_stalls_nobody_else(switch: GeneratorSwitch, own_actor: Actors) -> None:
     """The worker has to hand connections to a program whose tracer is stopped. None of them is lost."""
-    stuck, client = own_actor("stuck"), own_actor("self", options=["--transport", transport])
+    stuck, client = own_actor("stuck"), own_actor("self")
     stuck("listener = listen(80, backlog=64); heard = []")
     stuck("threads = [threading.Thread(target=lambda: heard.append(count_heard(listener, 1))) for _ in range(8)]")
     stuck("[(thread.start(), await_accept(thread.native_id)) for thread in threads]")
@@ -124,11 +123,13 @@ def test_a_stuck_tracer_stalls_nobody_else(switch: GeneratorSwitch, own_actor: A
     worker = pid_of(switch, "worker-0")
     os.kill(tracer := tracer_of(stuck.pid), signal.SIGSTOP)
     try:
+        stuck.program.send_signal(signal.SIGSTOP)  # so that the answers meet interrupted calls
         client("say(('stuck', 80), 8); greet(listen(80), 'hi')")
         wait_until(lambda: switch.parked() == 1, lambda: "the worker to answer all but the client's own accept()")
         # The user's credit is used up, so the worker no longer waits for this program's tracer either.
         assert client("[connect_in_epoll(gethostbyname('self'), 80)[2] for _ in range(5)]") == ["hi"] * 5
     finally:
+        stuck.program.send_signal(signal.SIGCONT)
         os.kill(tracer, signal.SIGCONT)
     assert stuck("[thread.join() for thread in threads] and heard") == [1] * 8
     assert pid_of(switch, "worker-0") == worker

@@ -6,8 +6,8 @@ each trapped call, and a worker sends `REQUEST`s, which are carried out in order
 
 import struct
 
-#: The fields of `linux.seccomp.Call`.
-CALL = struct.Struct("=QIIiIQ6Q")
+#: The fields of `linux.seccomp.Call`, and the serial number of the last request that has got its `RESULT`.
+CALL = struct.Struct("=QIIiIQ6QQ")
 #: Kind, call id, serial number, value, close-on-exec.
 REQUEST = struct.Struct("=IQQq?")
 #: The request's serial number, and a descriptor number or a negative errno.
@@ -21,6 +21,8 @@ ANSWER, PROCEED = 1, 2
 REPLACE, HAND_OVER = 3, 4
 #: The worker has not waited for the result of the request with this serial number. If it has failed, so must the call.
 UNAWAITED = 5
+#: Send this call again.
+RESEND = 6
 
 #: 64-bit words of shared memory. The word at `id % SLOTS` holds a call's id for as long as its thread waits.
 SLOTS = 1 << 16

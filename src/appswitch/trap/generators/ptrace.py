@@ -38,6 +38,8 @@ class PtraceGenerator:
         self._hang_up = select.poll()
         self._hang_up.register(link, 0)
         self._serials = itertools.count(1)
+        #: The serial number of the last installation that timed out.
+        self._unawaited = 0
         #: Requests that did not fit into the link, with duplicates of their descriptors.
         self._backlog: deque[tuple[bytes, list[int]]] = deque()
         self._retry = Timer(timers, self._flush)
@@ -55,8 +57,14 @@ class PtraceGenerator:
         data = self._link.recv(protocol.CALL.size, socket.MSG_DONTWAIT)
         if not data:
             return None
-        call = Call._make(protocol.CALL.unpack(data))
-        return call if self.valid(call) else None
+        *fields, installed = protocol.CALL.unpack(data)
+        call = Call._make(fields)
+        if not self.valid(call):
+            return None
+        if installed < self._unawaited:  # its handler might find the socket that is about to be replaced
+            self._request(protocol.RESEND, call.id)
+            return None
+        return call
 
     def has_unanswered(self) -> bool:
         return False  # the tracer sends them again
@@ -112,6 +120,7 @@ class PtraceGenerator:
         self._request(kind, call.id, serial, number, cloexec, [ours])
         result = None if self._backlog else self._await_result(serial)
         if result is None:
+            self._unawaited = serial
             self._request(protocol.UNAWAITED, call.id, serial)
             return UNKNOWN_NUMBER
         if result == -errno.EMFILE and kind == protocol.REPLACE:  # the worker would take EMFILE for its own

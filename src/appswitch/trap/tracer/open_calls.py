@@ -26,10 +26,14 @@ class OpenCalls:
         self.by_thread[call.tid] = self.by_id[call.id] = call
         return True
 
+    def withdraw(self, call: HeldCall) -> None:
+        """From now on a worker sees it as gone."""
+        self._slots[call.id % SLOTS] = 0
+
     def remove(self, call: HeldCall) -> None:
         if self.by_id.pop(call.id, None) is not None:
             del self.by_thread[call.tid]
-            self._slots[call.id % SLOTS] = 0
+            self.withdraw(call)
             self._free.append(call.id % SLOTS)
 
     def share(self, file: int) -> None:

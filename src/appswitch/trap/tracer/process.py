@@ -60,6 +60,8 @@ class Tracer:
     def __init__(self, link: socket.socket) -> None:
         self._link, self._linked = link, True
         self._results: socket.socket | None = None
+        #: The serial number of the last installation.
+        self._installed = 0
         self._stops, self._calls = Stops(self._on_gone), OpenCalls()
         #: Calls that the worker has not been sent yet.
         self._unsent: deque[HeldCall] = deque()
@@ -71,6 +73,8 @@ class Tracer:
         self._poll = select.poll()
         self._poll.register(self._children, select.POLLIN)
         self._poll.register(link, select.POLLIN)
+        self._requests = select.poll()
+        self._requests.register(link, select.POLLIN)
 
     def run(self) -> None:
         """Returns when the program's last thread has ended."""
@@ -112,8 +116,7 @@ class Tracer:
             else:
                 self._hold(HeldCall(tid, self._stops, entering=True))
         elif (call := self._calls.by_thread.get(tid)) is not None:
-            self._release(call)  # it was parked
-            call.interrupt()
+            self._on_interruption(call)
         elif code == ptrace.SYSCALL_STOP and tid in self._marked:
             registers.set_last_argument(tid, self._marked.pop(tid))
             ptrace.request(ptrace.CONT, tid)
@@ -132,6 +135,16 @@ class Tracer:
             self._park_at[call] = time.monotonic() + _PARK_AFTER
         else:
             call.answer(-errno.ENOBUFS)
+
+    def _on_interruption(self, call: HeldCall) -> None:
+        """A signal has woken a parked call. An answer that is already on its way still wins."""
+        call.parked = False
+        self._calls.withdraw(call)
+        while self._linked and self._requests.poll(0):
+            self._on_request()
+        if call.id in self._calls.by_id:
+            self._release(call)
+            call.interrupt()
 
     def _on_gone(self, tid: int) -> None:
         self._marked.pop(tid, None)
@@ -156,7 +169,7 @@ class Tracer:
         while self._unsent:
             call = self._unsent[0]
             saved = call.registers
-            words = [word & _WORD for word in (saved.ip, *saved.arguments)]
+            words = [word & _WORD for word in (saved.ip, *saved.arguments, self._installed)]
             try:
                 if call.id in self._calls.by_id:
                     data = protocol.CALL.pack(call.id, call.tid, 0, saved.number, arch.AUDIT_ARCH, *words)
@@ -179,6 +192,8 @@ class Tracer:
                 self._install(call, serial, fds, value if kind == protocol.REPLACE else None, cloexec)
             elif call is None:
                 pass  # it was interrupted
+            elif kind == protocol.RESEND:
+                self._unsent.append(call)
             elif kind != protocol.UNAWAITED:
                 self._finish(call, value if kind == protocol.ANSWER else None)
             elif call.failure is not None and call.failure[0] == serial:
@@ -191,6 +206,7 @@ class Tracer:
         if self._results is not None:
             self._results.close()
         self._results = socket.socket(fileno=os.dup(results))
+        self._installed = 0
         self._calls.share(slots)
         self._unsent = deque(self._calls.by_id.values())
 
@@ -213,7 +229,7 @@ class Tracer:
         self._release(call)
 
     def _install(self, call: HeldCall | None, serial: int, fds: list[int], target: int | None, cloexec: bool) -> None:
-        result = -errno.ENOENT
+        self._installed, result = serial, -errno.ENOENT
         if call is not None:
             try:
                 result = injection.install(call, fds[0], target, cloexec)
