@@ -34,7 +34,7 @@ def await_call(pid: int, calls: tuple[str, ...]) -> None:
 
     def is_in_call() -> bool:
         words = Path(f"/proc/{pid}/syscall").read_text().split()
-        return words[0] in calls or (words[0] in ("271", "73") and words[1:4] == ["0x0"] * 3)
+        return words[0] in calls or (words[0] in ("271", "73") and words[2:5] == ["0x0"] * 3)
 
     wait_until(is_in_call, lambda: f"{pid} in {calls}")
 

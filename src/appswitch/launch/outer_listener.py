@@ -17,7 +17,7 @@ from appswitch.linux import bpf, libc, seccomp
 from appswitch.linux.arch import NUMBERS
 
 _PR_GET_SECCOMP = 21
-#: Seconds that the listener has to answer the trial's calls.
+#: Seconds that the listener has to answer each call.
 _TIMEOUT = 5
 #: Socket options have smaller numbers than this.
 _MAX_OPTION = 128
@@ -39,7 +39,6 @@ def find() -> frozenset[str] | None:
                 try:
                     signal.signal(signal.SIGALRM, signal.SIG_DFL)
                     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGALRM])
-                    signal.alarm(_TIMEOUT)
                     os.write(write, f"{' '.join(_taken()) if _exists() else _NONE}\n".encode())
                 finally:
                     os._exit(0)
@@ -100,6 +99,7 @@ def _samples(name: str) -> Iterator[tuple[int, int]]:
 
 def _is_ours(name: str, arguments: tuple[int, int]) -> bool:
     """Whether our verdict decides the call. With -1 as its first argument it has no effect."""
+    signal.alarm(_TIMEOUT)
     try:
         libc.syscall(NUMBERS[name], -1, *arguments, 0, 0, 0)
     except OSError as error:

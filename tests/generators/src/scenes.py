@@ -27,12 +27,13 @@ def state_of(task):
 
 
 def await_accept(task):
-    """Until a thread sleeps in accept(), or in the ppoll() without arguments that a tracer puts in its place."""
+    """Until a thread sleeps in accept(), or in the ppoll() without descriptors that a tracer puts in its place."""
     deadline = time.monotonic() + TIMEOUT
     while time.monotonic() < deadline:
         with open(f"/proc/{task}/syscall") as file:
             words = file.read().split()
-        if (words[0] in _ACCEPTS or words[1:4] == ["0x0"] * 3) and state_of(task) == "S":
+        parked = words[0] in ("271", "73") and words[2:5] == ["0x0"] * 3
+        if (words[0] in _ACCEPTS or parked) and state_of(task) == "S":
             return
         time.sleep(0.002)
     raise TimeoutError(errno.ETIME, "it does not wait in accept()")

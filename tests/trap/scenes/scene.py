@@ -162,7 +162,7 @@ def is_in_call(task: str) -> bool:
     """Whether the thread with this directory in /proc is in accept(), accept4() or connect()."""
     with open(f"{task}/syscall") as file:
         words = file.read().split()
-    parked = words[:4] in (["271", "0x0", "0x0", "0x0"], ["73", "0x0", "0x0", "0x0"])  # in ppoll(), by a tracer
+    parked = words[:1] in (["271"], ["73"]) and words[2:5] == ["0x0"] * 3  # in ppoll(), by a tracer
     return parked or bool(_CALLS.intersection(words[:1]))
 
 

@@ -15,8 +15,6 @@ from appswitch.trap.tracer.stops import Stops
 
 _ERESTARTSYS = 512
 _ALL_SIGNALS = (1 << 64) - 1
-#: ppoll(2) with these waits for a signal, and for nothing else.
-_FOREVER = (0, 0, 0, 0, 0)
 
 
 class HeldCall:
@@ -55,10 +53,8 @@ class HeldCall:
 
     def park(self) -> None:
         """Let the thread sleep in the kernel, because a stopped one receives no signals. A signal stops it again."""
-        if not self._entering:
-            # When aarch64 restarts a call, it takes the first argument from the last entry.
-            self._enter(NR.ppoll, self.registers.arguments)
-        self.registers.substitute(NR.ppoll, _FOREVER)
+        # No descriptors and no timeout. The first argument stays, because aarch64 restarts a call with that of ours.
+        self._enter(NR.ppoll, (self.registers.arguments[0], 0, 0, 0, 0))
         self._entering, self.parked = False, True
         self._resume(ptrace.SYSCALL)
 
