@@ -23,9 +23,8 @@ class Link:
         self.tracer, ours = socket.socketpair(type=socket.SOCK_SEQPACKET)
         self.timers = Timers()
         self.generator = PtraceGenerator(ours.detach(), self.timers, WaitBudget(is_owner=False))
-        _, [results, file], _, _ = socket.recv_fds(self.tracer, 64, 2)
+        _, [self.results, file], _, _ = socket.recv_fds(self.tracer, 64, 2)
         self.slots = memoryview(mmap.mmap(file, 0)).cast("Q")
-        os.close(results)
         os.close(file)
 
     def call(self, slot: int) -> Call:
@@ -42,6 +41,7 @@ def link() -> Iterator[Link]:
     yield made
     made.generator.close()
     made.tracer.close()
+    os.close(made.results)
 
 
 @pytest.mark.parametrize("ending", ["interrupted", "answered", "tracer killed"])
