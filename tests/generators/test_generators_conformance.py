@@ -32,9 +32,9 @@ def test_both_sides_see_names_and_virtual_addresses(shared: GeneratorSwitch, act
 def test_policy_and_balancing(actor: Actors) -> None:
     for text in "ab":
         actor("pool", tags=["group=one"])(f"greet(listen(80), {text!r})")
-    assert sorted(actor(tags=["group=one"])("[hear('pool', 80) for _ in range(4)]")) == ["a", "a", "b", "b"]
-    stranger = actor(tags=["group=two"])
-    vip = actor(tags=["group=one"])("gethostbyname('pool')")
+    member, stranger = actor(tags=["group=one"]), actor(tags=["group=two"])
+    assert sorted(member("[hear('pool', 80) for _ in range(4)]")) == ["a", "a", "b", "b"]
+    vip = member("gethostbyname('pool')")
     assert stranger(f"outcome({vip!r}, 80)") == "EACCES"
 
 

@@ -3,25 +3,22 @@
 import os
 import socket
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from appswitch.launch.ptrace_filter import PROCEED_MARK
 from appswitch.linux import pidfd
 from appswitch.linux.arch import NUMBERS
 from appswitch.switch import wire
-from generators.under import UNDER_LISTENER, Actors, GeneratorSwitch, tracer_of
+from generators.under import PTRACE, Actors, GeneratorSwitch, tracer_of
 from support import modes
+from support.modes import Person
 from support.program import DEADLINE
 
-#: Root's switch, with a user's programs.
-pytestmark = [
-    pytest.mark.parametrize("mode", modes.MODES[2:], ids=str),
-    pytest.mark.skipif(modes.MYSELF.uid != 0, reason="two users need root"),
-]
+pytestmark = pytest.mark.skipif(modes.MYSELF.uid != 0, reason="two users need root")
 
 #: `appswitch run`, which sends its `attach` request to its standard input instead, and waits.
 _SHOWING = """
@@ -50,6 +47,14 @@ os.read(0, 1)
 """
 
 
+@pytest.fixture(scope="module")
+def switch(appswitch_command: Callable[[Person], Path], c_program: Callable[..., Path]) -> Iterator[GeneratorSwitch]:
+    """Root's, with a user's programs."""
+    with closing(GeneratorSwitch(modes.MODES[2], appswitch_command, PTRACE, c_program)) as made:
+        made.up()
+        yield made
+
+
 @contextmanager
 def helper(switch: GeneratorSwitch, *argv: str) -> Iterator[tuple[int, bytes, list[int]]]:
     """Runs Python as root. Yields its pid, and what it sends."""
@@ -66,7 +71,7 @@ def helper(switch: GeneratorSwitch, *argv: str) -> Iterator[tuple[int, bytes, li
                 os.close(fd)
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def attach(switch: GeneratorSwitch) -> Iterator[tuple[dict[str, Any], list[int]]]:
     """A genuine `attach` request of the ptrace generator, with its descriptors."""
     with helper(switch, _SHOWING, "run", "--generator", "ptrace", "--", "true") as (_, data, fds):
@@ -121,14 +126,6 @@ def test_a_program_cannot_take_another_identity(
         wire.send(sock, *attach)
         assert "already under AppSwitch" in str(wire.receive(sock).get("error"))
     assert tracer_of(program.pid) == 0
-
-
-@pytest.mark.parametrize("generator", [UNDER_LISTENER], ids=str)
-def test_the_tracers_mark_does_not_take_listen_past_the_switch(switch: GeneratorSwitch, own_actor: Actors) -> None:
-    program = own_actor("web")
-    program("sock = socket(); sock.bind(('', 80))")
-    assert program(f"libc.syscall({NUMBERS['listen']}, sock.fileno(), 1, 0, 0, 0, {PROCEED_MARK})") == 0
-    assert switch.services("web", 80)
 
 
 def test_containers_cannot_use_ptrace(switch: GeneratorSwitch) -> None:

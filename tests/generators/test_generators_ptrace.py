@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.launch.ptrace_filter import PROCEED_MARK
 from appswitch.linux.arch import NUMBERS
 from generators.under import UNDER_LISTENER, Actors, GeneratorSwitch, tracer_of
 from service.test_service_upgrade import install, up
@@ -45,12 +46,17 @@ def test_under_a_listener_only_ptrace_works(switch: GeneratorSwitch) -> None:
 @under_listener
 def test_the_listeners_calls_are_found_by_trial(switch: GeneratorSwitch, own_actor: Actors) -> None:
     """It takes connect() here. A call that we let proceed still reaches it, and with its own arguments."""
-    own_actor("web")("greet(listen(80), 'hi')")
+    server = own_actor("web")
+    server("greet(listen(80), 'hi')")
     log = switch.work / "outer.log"
     client = own_actor(env={"OUTER_ALSO": str(NUMBERS["connect"]), "OUTER_LOG": str(log)})
     assert client("hear('web', 80)") == "hi"
     assert client("(unix := socket(AF_UNIX, fileno=os.dup2(socket(AF_UNIX).detach(), 77))).bind('\\0x')") is None
     assert f"{NUMBERS['bind']} 77" in log.read_text().splitlines()
+    # The tracer's mark for such calls must not take a listen() past the switch.
+    server("sock = socket(); sock.bind(('', 81))")
+    assert server(f"libc.syscall({NUMBERS['listen']}, sock.fileno(), 1, 0, 0, 0, {PROCEED_MARK})") == 0
+    assert switch.services("web", 81)
 
 
 @one_mode

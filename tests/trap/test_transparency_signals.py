@@ -139,7 +139,7 @@ def test_stopped_in_accept_goes_on(switch: Switch, python: str) -> None:
     for _ in range(3):
         await_call(program.pid, ACCEPT)
         program.send_signal(signal.SIGSTOP)
-        wait_until(lambda: state(program.pid) == "T", lambda: "a stopped program")
+        wait_until(lambda: state(program.pid) in ("T", "t"), lambda: "a stopped program")
         program.send_signal(signal.SIGCONT)
     await_call(program.pid, ACCEPT)
     calling = "import socket; socket.create_connection(('server', 7000)).sendall(b'hello')"

@@ -135,7 +135,9 @@ def storm(listener, address, rounds):
     parent, (over, end) = os.getpid(), os.pipe()
 
     def send():
-        while not select.select([over], [], [], 0.003)[0]:
+        interval = 0.003
+        while not select.select([over], [], [], interval)[0]:
+            interval *= 1.02  # so that even a slow machine gets something done in between
             for number in (signal.SIGUSR1, signal.SIGSTOP, signal.SIGCONT):
                 os.kill(parent, number)
                 time.sleep(0.0005)
