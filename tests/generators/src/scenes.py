@@ -85,6 +85,7 @@ def signal_in_accept(listener, address, restart):
     signal.signal(signal.SIGUSR1, lambda *_: None)
     signal.siginterrupt(signal.SIGUSR1, not restart)
     signal.set_wakeup_fd(wake)
+    libc.prctl(0x59616D61, ctypes.c_long(-1), 0, 0, 0)  # PR_SET_PTRACER_ANY: Yama hides a parent's system call
 
     def interrupt():
         os.read(ready, 1)
