@@ -30,8 +30,13 @@ socket.create_server(("", 7000)).accept()
 
 
 def await_call(pid: int, calls: tuple[str, ...]) -> None:
-    """Return once the process is in one of these system calls (proc_pid_syscall(5))."""
-    wait_until(lambda: Path(f"/proc/{pid}/syscall").read_text().split()[0] in calls, lambda: f"{pid} in {calls}")
+    """Return once the process is in one of these system calls (proc_pid_syscall(5)), or a tracer has parked it."""
+
+    def is_in_call() -> bool:
+        words = Path(f"/proc/{pid}/syscall").read_text().split()
+        return words[0] in calls or (words[0] in ("271", "73") and words[2:5] == ["0x0"] * 3)
+
+    wait_until(is_in_call, lambda: f"{pid} in {calls}")
 
 
 def test_ctrl_c_ends_a_program_in_accept(switch: Switch, python: str) -> None:
@@ -134,7 +139,7 @@ def test_stopped_in_accept_goes_on(switch: Switch, python: str) -> None:
     for _ in range(3):
         await_call(program.pid, ACCEPT)
         program.send_signal(signal.SIGSTOP)
-        wait_until(lambda: state(program.pid) == "T", lambda: "a stopped program")
+        wait_until(lambda: state(program.pid) in ("T", "t"), lambda: "a stopped program")
         program.send_signal(signal.SIGCONT)
     await_call(program.pid, ACCEPT)
     calling = "import socket; socket.create_connection(('server', 7000)).sendall(b'hello')"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING
@@ -43,6 +43,9 @@ def main(values: Values) -> int:
         path = confine.find_program(argv[0], os.environ)
         confine.check_nested()
         spec = run_arguments.spec_of(values)
+        ptrace_filter = confine.ptrace_filter_for(str(spec.given.get(ProgramSpec.generator, "auto")))
+        if ptrace_filter is not None:
+            spec.given[ProgramSpec.generator] = "ptrace"
         request = run_arguments.request(spec, argv) | ({"user": user.uid} if user else {})
         if values.flag("--trace") and values.one("--generator") == _KERNEL:
             raise UsageError("--trace cannot show calls that the kernel generator answers: use `appswitch flows`")
@@ -52,17 +55,15 @@ def main(values: Values) -> int:
             warn(sentence)
         with switch, ExitStack() as stack:
             environment = confine.inherited_environment()
-            enter = partial(
-                _enter, switch, ours, spec, user, values.one("--trace"), [runner.fd] if runner else [], stack
-            )
+            enter = partial(_enter, switch, ours, spec, values.one("--trace"), [runner.fd] if runner else [])
             if spec.generator == _KERNEL:
-                enter()  # it takes root
+                enter(partial(_confine_for_kernel, stack, user))  # it takes root
             if user is not None:
                 environment = _become(user, environment)
                 path = confine.find_program(argv[0], os.environ)  # by this user's rights
             _check_readable(path, switch)
             if spec.generator != _KERNEL:
-                enter()
+                enter(lambda plan: confine.confine(plan, ptrace_filter))
             if runner is not None:
                 runner.start(environment)
             confine.become(path, argv, environment)
@@ -141,12 +142,11 @@ def _enter(
     switch: Connection,
     ours: wire.Message,
     spec: ProgramSpec,
-    user: User | None,
     trace_to: str | None,
     runner: list[int],
-    stack: ExitStack,
+    confined: Callable[[Plan], confine.Handover],
 ) -> None:
-    """Become trapped, and wait until a worker has taken this program over. `stack` cleans up after a failed start."""
+    """Become trapped, and wait until a worker has taken this program over."""
     plan = Plan(
         user=os.geteuid() != 0,
         addresses=ours["addresses"],
@@ -157,14 +157,16 @@ def _enter(
         hostname=spec.hostname or "",
     )
     trace = _trace(trace_to, switch.uid)
-    if spec.generator == _KERNEL:
-        from appswitch.launch import kernel_generator  # here, for few programs use it
-
-        handover = stack.enter_context(kernel_generator.confined(plan, user.uid if user else 0))
-    else:
-        handover = confine.confine(plan)
+    handover = confined(plan)
     counts = handover.counts | {"trace": len(trace), "runner": len(runner)}
     switch.request({"op": "attach", "device": handover.device, "fds": counts}, handover.fds + trace + runner)
+
+
+def _confine_for_kernel(stack: ExitStack, user: User | None, plan: Plan) -> confine.Handover:
+    """`stack` cleans up after a failed start."""
+    from appswitch.launch import kernel_generator  # here, for few programs use it
+
+    return stack.enter_context(kernel_generator.confined(plan, user.uid if user else 0))
 
 
 def _trace(wanted: str | None, uid: int) -> list[int]:

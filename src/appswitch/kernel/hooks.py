@@ -18,7 +18,7 @@ from appswitch.linux.sockopt import NO_DEVICE, SO_BINDTOIFINDEX, SO_NETNS_COOKIE
 from appswitch.model.identity import Identity
 
 OBJECTS = Path(__file__).with_name("bin")
-NOT_BUILT = "its BPF programs are not built: install a package of AppSwitch, or install clang and run `make venv`"
+NOT_BUILT = "its BPF programs are not built: install a package of AppSwitch, or run `make bpf`"
 
 _SOCK_OPS, _SOCK_ADDR, _REUSEPORT, _SOCKOPT = 13, 18, 21, 25
 _ATTACH_REUSEPORT_EBPF = 52

@@ -40,7 +40,7 @@ class StartingPrograms:
         return number in self._relay_timeouts
 
     def taken(self, number: int, by: str) -> None:
-        """Its worker or the relay has taken a program, which begins when all have."""
+        """Its worker, its tracer or the relay has taken a program, which begins when all have."""
         awaited = self._awaited.get(number)
         if awaited is None:
             return  # a process that was started again has told of one that runs
