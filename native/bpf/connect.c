@@ -1,7 +1,7 @@
 /* connect(): look up the switch's decision, pick a backend, and replace the address with a real one. */
 #include "shared.h"
 
-enum { STREAM = 1, DNS_PORT = 53 };
+enum { STREAM = 1, DNS_PORT = 53, FIRST_EPHEMERAL_PORT = 32768 };
 /* The key for the addresses of 127/8 that no listener is bound to (OTHER_LOOPBACK in kernel/routes.py). */
 #define OTHER_LOOPBACK 0x0000007f
 
@@ -130,6 +130,9 @@ INLINE int decide(struct end *end, __u32 *real)
             return ENOBUFS;
         if (route->action == REFUSE)
             return route->error ?: EPERM;
+        /* Another host's program may have announced such a port before its row has come. The worker waits for it. */
+        if (route->action == REFUSE_UNLESS_NEW && end->peer.port < FIRST_EPHEMERAL_PORT)
+            return ECONNREFUSED;
         if (route->action == TO_OUTSIDE) {
             end->path = EGRESS;
             return 0;

@@ -46,7 +46,8 @@ INLINE void begin(struct bpf_sock_ops *event, struct end *end)
 
 INLINE void write_option(struct bpf_sock_ops *event, struct end *end)
 {
-    struct settings *found = valid_settings();
+    __u32 zero = 0;
+    struct settings *found = map_lookup_elem(&settings, &zero); /* the first probes precede the lease */
     __u32 *header = event->skb_data;
 
     if (!found || !found->key_count || (void *)(header + 2) > event->skb_data_end)

@@ -57,7 +57,7 @@ struct end {
     __u32 scratch;
 };
 
-enum action { BALANCE, TO_WORKER, TO_OUTSIDE, REFUSE };
+enum action { BALANCE, TO_WORKER, TO_OUTSIDE, REFUSE, REFUSE_UNLESS_NEW };
 
 /* With `is_range`, `port` is the range's index. Otherwise port 0 stands for all other ports of the address. */
 struct route_key {

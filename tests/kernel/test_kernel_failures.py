@@ -37,7 +37,7 @@ def test_programs_survive_the_switchs_processes(hosts, kernel_on, udp_on):
     host.cli("down", "--force")
     assert client(f"outcome('{address}', 80, AF_INET)") == "ECONNREFUSED"
     assert client("held.send(b'on') and held.recv(9).decode()") == "on"
-    host.up("--workers", "1")
+    assert "adopted programs of an earlier switch (3)" in host.cli("up", "--workers", "1")
     wait_until(lambda: client("outcome('web', 80)") == "hello", lambda: "the adoption")
     everything_works(server, client, other)
 
@@ -66,6 +66,9 @@ def test_a_full_map_and_a_dead_switch_fail_closed(hosts, kernel_on, public):
     group = group_of(client.pid)
     host.kill()
     wait_until(lambda: client(tries)[0] == "ECONNREFUSED", lambda: "the end of the lease")
+    host.revive()
+    assert "run without network (2)" in host.cli("up")
+    assert {row["pid"] for row in host.ask("ps") if row["problem"]} == {server.pid, client.pid}
     for actor in (server, client):
         directory = group_of(actor.pid)
         actor.close()

@@ -1,5 +1,7 @@
 """The kernel generator between hosts: the TCP option, and the fallback wherever that does not get through."""
 
+import os
+import signal
 import socket
 import struct
 import time
@@ -128,6 +130,36 @@ def test_the_gate_checks_the_proof(pair, kernel_on):
             assert answer(late, 301) == _RESET | _ACK
         finally:
             two.namespace.pass_all()
+
+
+def test_a_port_that_was_just_announced(pair, kernel_on):
+    """As FTP does. The row is held back until the client has connected."""
+    one, two = pair
+    server, client = kernel_on(two, "web", ip="10.9.0.1"), kernel_on(one)
+    server("greet(listen(80), 'hello')")
+    wait_until(lambda: client("outcome('10.9.0.1', 80)") == "hello", lambda: str(one.services()))
+    assert client("outcome('10.9.0.1', 81)") == "ECONNREFUSED"
+    ports = iter(range(40000, 50000))
+
+    def reaches():
+        os.kill(router := one.role("router"), signal.SIGSTOP)
+        try:
+            server(f"greet(listen({(port := next(ports))}), 'new')")
+            client(f"sock = call('10.9.0.1', {port})")
+        finally:
+            os.kill(router, signal.SIGCONT)
+        return client("outcome_of(lambda: read_all(sock))") == "new"
+
+    wait_until(reaches, lambda: "an answer of the other host in time")
+
+
+def test_a_full_port_range(hosts, kernel_on):
+    [host] = hosts(1)
+    host.up("--node-interface", "eth0", "--port-range", "40000-40005")
+    program = kernel_on(host, "many")
+    program("[greet(listen(port), 'hello') for port in range(1000, 1008)]")
+    assert program("[hear('many', port) for port in range(1000, 1008)]") == ["hello"] * 8
+    assert "--port-range is full" in host.cli("logs")
 
 
 def test_a_silent_backend_fails_once(pair, kernel_on):

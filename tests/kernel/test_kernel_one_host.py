@@ -108,7 +108,7 @@ def test_the_hosts_loopback_and_names_are_hidden(host, kernel_on):
     assert program.errno("socket(AF_INET, SOCK_RAW, 1)") == "EPERM"
     program("first = listen(80)")
     assert program.errno("listen(80)") == "EADDRINUSE"
-    script = "from socket import *; s = create_server(('', 80)); print(create_connection(('', 80)).getpeername())"
+    script = "from socket import *; s = create_server(('', 80)); print(create_connection(('0', 80)).getpeername())"
     nested = ["unshare", "-n", "sh", "-c", 'ip link set lo up; "$0" -c "$1"', program("sys.executable"), script]
     assert program(f"subprocess.check_output({nested}, text=True)") == "('127.0.0.1', 80)\n"
 

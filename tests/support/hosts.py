@@ -192,6 +192,10 @@ class Host(Switch):
             _await_end(pidfd)
         self._killed = True
 
+    def revive(self) -> None:
+        """A switch will be started again after `kill`, so `close` must take it down."""
+        self._killed = False
+
     def _down(self) -> list[str]:
         if not self._killed:
             return super()._down()

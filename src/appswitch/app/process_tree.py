@@ -10,7 +10,7 @@ import signal
 from collections.abc import Iterable
 from contextlib import suppress
 
-from appswitch.linux import program_processes
+from appswitch.linux import program_cgroup, program_processes
 from appswitch.linux.program_processes import Process
 from appswitch.switch.supervisor.stop_order import next_targets
 
@@ -38,8 +38,10 @@ class ProcessTree:
         """Hold the namespace open, by way of one of these processes. Returns whether one is in it."""
         for pid in pids:
             with suppress(OSError):
-                fd = os.open(f"/proc/{pid}/ns/net", os.O_RDONLY)
-                if os.fstat(fd).st_ino == namespace:
+                # Under the kernel generator the program's mount namespace holds it.
+                by_group = program_cgroup.of_group(pid) == namespace
+                fd = os.open(f"/proc/{pid}/ns/{'mnt' if by_group else 'net'}", os.O_RDONLY)
+                if (program_cgroup.namespace_of(pid) if by_group else os.fstat(fd).st_ino) == namespace:
                     self.close()
                     self.namespace, self._namespace_fd = namespace, fd
                     return True

@@ -130,7 +130,8 @@ class Clients:
                 return replace(decision, instances=own or decision.instances)
             return decision
 
-        return routes.of_address(client.identity, vip, rows, decide, direct, claimed=claimed)
+        is_remote = not self._table.own_claims(vip)
+        return routes.of_address(client.identity, vip, rows, decide, direct, claimed=claimed, is_remote=is_remote)
 
     def _write(self, client: Client, map_: bpf_maps.SharedMap, vip: bytes, wanted: routes.Routes) -> None:
         """New entries come first, so that a service's address never looks like one outside."""

@@ -70,6 +70,7 @@ class Compiler:
         self._watch(self._bell.fd, self._on_bell)
         for kind in (changes.SERVICES, compiled.REQUEST, compiled.GATES):
             self._follow(changes.Watcher(self._table.directory, kind))
+        self._set_lease(self._progress.valid_until)  # for its keys
         self._probes.join(self._node)
         self._clients.read_host_routes()
         self._compile()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import _socket
 import errno
+import logging
 import os
 import socket
 from collections.abc import Sequence
@@ -16,6 +17,8 @@ from appswitch.linux import bpf_loader, bpf_maps
 from appswitch.linux.ports import bind_in
 from appswitch.linux.sockopt import NO_DEVICE, SO_BINDTOIFINDEX, SO_NETNS_COOKIE
 from appswitch.model.identity import Identity
+
+log = logging.getLogger("appswitch.worker")
 
 OBJECTS = Path(__file__).with_name("bin")
 NOT_BUILT = "its BPF programs are not built: install a package of AppSwitch, or run `make bpf`"
@@ -149,7 +152,10 @@ def _bind(sock: _socket.socket, address: str, ports: tuple[int, int] | None) -> 
         try:
             bind_in(typed, address, ports)
         except OSError as error:
-            if error.errno != errno.EINVAL:
+            if error.errno == errno.EADDRINUSE and ports is not None:
+                log.warning("--port-range is full, so other hosts reach a listener by the fallback at best: widen it")
+                bind_in(typed, address, None)
+            elif error.errno != errno.EINVAL:
                 raise
 
 

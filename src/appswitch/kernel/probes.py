@@ -30,6 +30,8 @@ log = logging.getLogger("appswitch.compiler")
 
 #: Seconds for an answer; between the probes of a path that works; and at most between those of one that does not.
 TIMEOUT, INTERVAL, MAX_BACKOFF = 2.5, 60.0, 60.0
+#: Seconds. The other host lists its port a moment before its gates open.
+_FIRST_RETRY = 0.1
 _AT_ONCE = 8
 #: A new offset replaces the old one only if it differs by more nanoseconds.
 _DRIFT = 200_000_000
@@ -68,7 +70,7 @@ class Probes:
 
     @property
     def has_untried(self) -> bool:
-        return any(result.offset is None and not result.failures for result in self._results.values())
+        return any(result.offset is None and result.failures < 2 for result in self._results.values())
 
     def join(self, node: Node) -> None:
         """Answer other hosts' probes while this one is a member."""
@@ -150,10 +152,10 @@ class Probes:
         self._running.discard(path)
         if (result := self._results.get(path)) is not None:
             if offset is None:
-                if result.failures == 2:
+                if result.failures == 3:
                     log.warning("SYNs to %s lose their TCP option or are blocked: using the fallback", path.address)
                 result.offset, result.failures = None, result.failures + 1
-                result.due = time.monotonic() + min(MAX_BACKOFF, 2.0 ** min(result.failures - 1, 6))
+                result.due = time.monotonic() + min(MAX_BACKOFF, _FIRST_RETRY * 4 ** min(result.failures - 1, 6))
             else:
                 if result.offset is None or abs(offset - result.offset) > _DRIFT:
                     result.offset = offset

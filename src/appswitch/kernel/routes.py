@@ -51,10 +51,15 @@ def of_address(
     direct: Direct,
     *,
     claimed: bool,
+    is_remote: bool,
 ) -> Routes:
-    """The routes to one virtual IP. `rows`: its TCP instances. `claimed`: a program has the address."""
+    """The routes to one virtual IP. `rows`: its TCP instances. `claimed`: a program has the address.
+
+    `is_remote`: none on this host does.
+    """
     forms = [vip, ULA + vip[len(MAPPED) :]] if is_v4(vip) else [vip]
-    found = {key(form): _REFUSED for form in forms if claimed}
+    other_ports = layout.plain_route(layout.REFUSE_UNLESS_NEW) if is_remote else _REFUSED
+    found = {key(form): other_ports for form in forms if claimed}
     for port in {row.port for row in rows}:
         loopbacks: set[bytes] = set()
         if vip == client.vip:

@@ -37,6 +37,7 @@ def confined(plan: Plan, uid: int) -> Iterator[Handover]:
                 around = namespace_setup.build(plan)
                 diags = [sock_diag.open_socket().detach() for _ in range(3)]
                 private = procfs.network_namespace(os.getpid())
+                _pin_namespace(plan.aside)
                 libc.call("setns", host.fileno(), filter.CLONE_NEWNET)
             with suppress(FileNotFoundError):
                 host_files.give(plan.aside, uid)
@@ -49,7 +50,7 @@ def confined(plan: Plan, uid: int) -> Iterator[Handover]:
             remedy = namespace_setup.remedy(error, "run it as the host's root")
             raise LaunchError(f"the program cannot be confined ({error.strerror}): {remedy}") from None
         try:
-            group = stack.enter_context(program_cgroup.entered(private))
+            group = stack.enter_context(program_cgroup.entered(private, plan.addresses[0]))
             fallback = socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK).detach()
         except OSError as error:
             raise LaunchError(
@@ -65,6 +66,12 @@ def confined(plan: Plan, uid: int) -> Iterator[Handover]:
         handover = confine.handover(listener, around, diags)
         counts = handover.counts | {"cgroup": 1, "fallback": 1}
         yield handover._replace(fds=[*handover.fds, group, fallback], counts=counts)
+
+
+def _pin_namespace(aside: str) -> None:
+    """Make it last as long as the program, even without a switch: its number must not pass to another program."""
+    os.close(os.open(f"{aside}/net", os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
+    namespace.cover(f"{aside}/net", "/proc/self/ns/net")
 
 
 def build_filter() -> bytes:

@@ -1,7 +1,8 @@
 """The control group of a program that stays in the host's network namespace (`run --generator kernel`).
 
 It lies below the group in which the program was started, so the program stays in its systemd unit. Its name holds the
-inode of the program's private network namespace, which identifies the processes of every other program.
+inode of the program's private network namespace, which identifies the processes of every other program, and its
+virtual IP.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from contextlib import contextmanager, suppress
 from appswitch.linux import control_groups, procfs
 
 _PREFIX = "appswitch-net-"
-_MEMBER = re.compile(rf"^0::(.*?/{_PREFIX}(\d+))(/|$)".encode(), re.MULTILINE)
+_MEMBER = re.compile(rf"^0::(.*?/{_PREFIX}(\d+)-([^/\n]*))(/|$)".encode(), re.MULTILINE)
 _RETRIES = 5
 
 
@@ -39,6 +40,12 @@ def of_group(pid: int) -> int:
     return int(match[2]) if match else 0
 
 
+def address_of(pid: int) -> str | None:
+    """The virtual IP that a process's group is named after."""
+    match = _match(pid)
+    return match[3].decode(errors="replace") if match else None
+
+
 def _match(pid: int) -> re.Match[bytes] | None:
     with suppress(OSError), open(f"/proc/{pid}/cgroup", "rb", buffering=0) as file:
         return _MEMBER.search(file.read())
@@ -46,7 +53,7 @@ def _match(pid: int) -> re.Match[bytes] | None:
 
 
 @contextmanager
-def entered(namespace: int) -> Iterator[int]:
+def entered(namespace: int, address: str = "") -> Iterator[int]:
     """Move this process into a new group, and yield its descriptor. Afterwards it leaves and removes the group.
 
     Raises OSError.
@@ -55,7 +62,7 @@ def entered(namespace: int) -> Iterator[int]:
     if own is None:
         raise OSError(errno.ENOENT, "no cgroup2 file system is mounted")
     parent = own.mount + own.path.rstrip("/")
-    group = _enter(parent, f"{_PREFIX}{namespace}")
+    group = _enter(parent, f"{_PREFIX}{namespace}-{address}")
     try:
         yield group
     finally:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
-from appswitch.linux import procfs, storage
+from appswitch.linux import procfs, program_cgroup, storage
 from appswitch.switch.paths import RunDir
 
 Row = dict[str, Any]
@@ -128,7 +128,7 @@ def _namespaces() -> dict[int, dict[int, int]]:
     ours = procfs.network_namespace(os.getpid())
     found: dict[int, dict[int, int]] = {}
     for pid in procfs.processes():
-        net, of = procfs.network_namespace(pid), f"/proc/{pid}"
+        net, of = program_cgroup.namespace_of(pid, ours), f"/proc/{pid}"
         if net not in (0, ours):
             with suppress(OSError), open(f"{of}/stat", "rb") as stat, open(f"{of}/status", "rb") as status:
                 if b"\nSeccomp:\t2" in status.read():
@@ -138,6 +138,8 @@ def _namespaces() -> dict[int, dict[int, int]]:
 
 def _has(pid: int, address: str) -> bool:
     """Is the address one of those of the process's network namespace?"""
+    if (of_group := program_cgroup.address_of(pid)) is not None:
+        return of_group == address
     try:
         if ":" in address:
             with open(f"/proc/{pid}/net/if_inet6", encoding="ascii") as addresses:

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from functools import partial
 
-from appswitch.linux import capabilities, priority
+from appswitch.linux import capabilities, priority, program_cgroup
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.registry import Entry
 from appswitch.switch.supervisor.context import Context
@@ -66,14 +66,15 @@ class Tracers:
     def _check_not_nested(self, entry: Entry) -> None:
         """With a tracer, a program could outrank its own listener and take another identity.
 
-        A user's program cannot leave its user namespace. Root's programs are not confined against their will.
+        A user's program cannot leave its user namespace, or its control group under the kernel generator. Root's
+        programs are not confined against their will.
         """
         uid = entry.identity.uid
         others = [
             one.diags.queries for one in self._registry.attached() if one.identity.uid == uid and not one.container
         ]
         try:
-            nested = uid != 0 and capabilities.is_inside(entry.pid, others)
+            nested = uid != 0 and (program_cgroup.of_group(entry.pid) or capabilities.is_inside(entry.pid, others))
         except OSError as error:
             raise SwitchError(_refusal(str(error.strerror))) from None
         if nested:

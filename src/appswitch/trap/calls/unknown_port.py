@@ -14,7 +14,7 @@ from appswitch.linux.timers import Timer
 from appswitch.model.flow import Flow
 from appswitch.model.resolve import Egress, Refuse, where
 from appswitch.trap.program import Program
-from appswitch.trap.transports.background import BackgroundConnect
+from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.worker import Worker
 
 #: Seconds for the hosts' answers, or the row. It covers one lost update, which is requested again after 0.2 s.
@@ -33,7 +33,7 @@ def deadline(worker: Worker, program: Program, destination: bytes, port: int) ->
     return until if until > now else None
 
 
-def wait(connect: BackgroundConnect, until: float, flow: Flow, began: int, found: Callable[[], object]) -> None:
+def wait(connect: DetachedConnect, until: float, flow: Flow, began: int, found: Callable[[], object]) -> None:
     """Call `found` when the table has the port, or refuse the connect."""
     worker, (destination, port) = connect.worker, connect.end.peer
     waiters, waiting = worker.table_waiters, True

@@ -28,6 +28,7 @@ from appswitch.peer.gateway_dialer import DESTINATION_TIMEOUT
 from appswitch.peer.handoff import Note
 from appswitch.table.ends import REMOTE, End
 from appswitch.trap import ingress_delivery, options
+from appswitch.trap.calls import unknown_port
 from appswitch.trap.calls.connect import dns_delivery
 from appswitch.trap.kernel.inbound import splice
 from appswitch.trap.program import Failure, Program
@@ -114,7 +115,10 @@ class _Connect(DetachedConnect):
         elif isinstance(decision, Deny):
             self._deny(decision, flow())
         elif isinstance(decision, Refuse):
-            self._refuse(flow().refused())
+            if until := unknown_port.deadline(worker, program, destination, port):
+                unknown_port.wait(self, until, flow(), self._began, self.start)
+            else:
+                self._refuse(flow().refused())
         else:
             self._leave(flow())
 

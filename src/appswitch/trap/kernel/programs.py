@@ -194,8 +194,9 @@ class KernelPrograms:
         state = hooks.state(sock)._replace(local=address, local_port=port, bound=True, program=program.number)
         gate = Gate(new_id(), instance, layout.SERVICE_GATE, program.number, who.source4, who.source6)
         everywhere = "0.0.0.0" if twin.family == AF_INET else "::"
+        ports = worker.hosts.node.port_range if who.named else None  # other hosts never call an unnamed program
         try:
-            real_port = hooks.listen(sock, state, gate, backlog, everywhere, worker.hosts.node.port_range)
+            real_port = hooks.listen(sock, state, gate, backlog, everywhere, ports)
         except OSError as error:
             raise Failure(errno.EADDRINUSE) if error.errno == errno.EADDRINUSE else error from None
         with ExitStack() as on_failure:
