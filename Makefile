@@ -1,7 +1,7 @@
 # Every target works from a bare clone: it does its own set-up first.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help venv dev core bpf lock another demo demo-cluster test test-slow test-all test-no-core oldest compat differential soak cli-reference pictures suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway bench-approaches bench-policy bench-app bench-health bench-flows test-new-docker test-compose test-nomad image kubernetes-lab test-kubernetes bench-kubernetes sim packages test-packages kernels pythons clean
+.PHONY: help venv dev core bpf lock another demo demo-cluster test test-slow test-all test-no-core oldest compat differential soak cli-reference pictures suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway bench-approaches bench-kernel bench-policy bench-app bench-health bench-flows test-new-docker test-compose test-nomad image kubernetes-lab test-kubernetes bench-kubernetes sim packages test-packages kernels pythons clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -235,6 +235,10 @@ bench-gateway: core ## Measure a gateway beside HAProxy (as root); writes docs/g
 bench-approaches: bpf ## Measure one service with routes, ports, VXLAN, NAT, DNS, a proxy and AppSwitch (as root); writes docs/approaches.md
 	@tools/debian-packages.sh conntrack dnsmasq-base haproxy iproute2 iputils-arping nftables nginx-light socat wrk >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.approaches $(BENCH_ARGS)
+
+bench-kernel: bpf ## Measure the kernel generator beside native TCP and a bridge (as root); writes a section of docs/kernel-generator.md
+	@tools/debian-packages.sh iproute2 nftables nginx-light redis-server redis-tools wrk >/dev/null
+	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.kernel $(BENCH_ARGS)
 
 bench-policy: core ## Measure what the number of rules costs a connect
 	@$(VENV_PYTHON) -m bench.policy $(BENCH_ARGS)

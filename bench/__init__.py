@@ -8,6 +8,7 @@ Each runs from the root of the sources; `--help` lists the options. A map:
     delay       its case over a link with delay, which is link.c
     health      how soon a failing instance is passed over; a service with a slow or hanging one
     approaches  `make bench-approaches`: one service with routes, ports, VXLAN, NAT, DNS, a proxy and AppSwitch
+    kernel      `make bench-kernel`: new connections under the kernel generator, on the testbed of approaches
     udp         `make bench-udp`, with sockperf
     scale       `make sim`: simulated clusters; scale_scenes: what happens in them
     page        the command line of the first three, and where figures and pages go

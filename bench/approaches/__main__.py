@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 
@@ -23,7 +22,7 @@ from .ports import Ports
 from .proxy import Proxy
 from .routed import Routed
 from .switched import Switched, SwitchedInKernel
-from .testbed import Testbed
+from .testbed import Testbed, as_unavailable
 from .vxlan import Vxlan
 
 APPROACHES: dict[str, type[Approach]] = {
@@ -38,24 +37,15 @@ APPROACHES: dict[str, type[Approach]] = {
 }
 
 
-@contextmanager
-def _as_unavailable() -> Iterator[None]:
-    """The tests' hosts report a failure by an assertion."""
-    try:
-        yield
-    except (AssertionError, OSError, subprocess.TimeoutExpired) as error:
-        raise Unavailable(" ".join(str(error).split())[:500]) from None
-
-
 def _deploy(kind: type[Approach], root: Path, stack: ExitStack) -> Deployment:
     need(*kind.tools)
-    with _as_unavailable():
+    with as_unavailable():
         return Deployment(kind(stack.enter_context(closing(Testbed()))), root)
 
 
 def _run_case(lab: Lab, case: str, deployments: dict[str, Deployment]) -> None:
     if case == report.SPEED:
-        speed = _as_unavailable()(experiments.speed)
+        speed = as_unavailable()(experiments.speed)
         variants: dict[str, Callable[[str], float]] = {
             name: partial(speed, lab, deployment) for name, deployment in deployments.items()
         }
@@ -69,7 +59,7 @@ def _run_case(lab: Lab, case: str, deployments: dict[str, Deployment]) -> None:
     lab.say(f"{case} …")
     for name, deployment in deployments.items():
         try:
-            with _as_unavailable():
+            with as_unavailable():
                 for cell, samples in others[case](deployment).items():
                     lab.results.put(case, cell, name, samples)
         except Unavailable as error:
@@ -82,7 +72,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
     need("ip", "nsenter", "nginx", "wrk")
     chosen = [case for case in report.CASES if case in cases]
     root = write_files(lab.folder / "www")
-    with _as_unavailable(), ExitStack() as stack:
+    with as_unavailable(), ExitStack() as stack:
         deployments = {}
         for name, kind in APPROACHES.items():
             lab.say(f"setting up: {name}")

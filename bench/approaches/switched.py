@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from typing import ClassVar
 
 from support.hosts import Host
@@ -18,9 +17,7 @@ class Switched(Approach):
 
     def __init__(self, bed: Testbed) -> None:
         super().__init__(bed)
-        # In a thread, which Ctrl-C waits for: a switch that is still starting cannot be taken down.
-        with ThreadPoolExecutor(1) as pool:
-            pool.submit(bed.hosts.up).result()
+        bed.start_switches()
 
     def endpoint(self, service: Application) -> str:
         return f"{service.name}.appswitch.:{self.port}"

@@ -2,27 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import subprocess
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 from support.hosts import Host, Hosts, Namespace
 from support.modes import MYSELF
 from support.program import Program
 
+from ..procs import Unavailable
 from ..switch import command
 
 
 class Testbed:
-    """Three hosts on a bridge, with no route out: one for the clients and two for the service."""
+    """Hosts on a bridge, with no route out: one for the clients and the others for the service."""
 
-    def __init__(self) -> None:
-        self.hosts = Hosts(3, lambda person: Path(command()), family=4)
+    def __init__(self, count: int = 3) -> None:
+        self.hosts = Hosts(count, lambda person: Path(command()), family=4)
         self.client, *self.servers = self.hosts
         self.steps: list[Host] = []
         """The host of each command so far."""
         self._namespaces: list[Namespace] = []
         for host in self.hosts:
             _disable_time_wait(host.namespace)
+
+    def start_switches(self) -> None:
+        """Start root's switch on every host, as one cluster."""
+        # In a thread, which Ctrl-C waits for: a switch that is still starting cannot be taken down.
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(self.hosts.up).result()
 
     def run(self, host: Host, *argv: str, inside: Namespace | None = None) -> None:
         """Run a command on a host, or in a namespace on it. It must succeed."""
@@ -62,6 +72,15 @@ class Testbed:
         finally:
             for namespace in self._namespaces:
                 namespace.close()
+
+
+@contextmanager
+def as_unavailable() -> Iterator[None]:
+    """The tests' hosts report a failure by an assertion."""
+    try:
+        yield
+    except (AssertionError, OSError, subprocess.TimeoutExpired) as error:
+        raise Unavailable(" ".join(str(error).split())[:500]) from None
 
 
 def _disable_time_wait(namespace: Namespace) -> None:

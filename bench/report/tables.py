@@ -81,11 +81,11 @@ def made(run: Run, command: str, name: str) -> str:
 `{command}` measures this{minutes}, and writes this page; it keeps every run in `build/bench/{name}.json`.
 
 Measured on {run.date}, as {run.machine.get("User", "unknown")}: {machine(run.machine)}. What is compared was measured
-in turn, {run.settings.rounds} times; figures are medians{brackets}. {_load_before(run.machine)}
+in turn, {run.settings.rounds} times; figures are medians{brackets}. {load_before(run.machine)}
 """
 
 
-def _load_before(about: Mapping[str, str]) -> str:
+def load_before(about: Mapping[str, str]) -> str:
     if IDLE not in about:
         return ""
     idle, cores = map(float, about[IDLE].split(" of "))

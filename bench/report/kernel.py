@@ -1,0 +1,51 @@
+"""The section on speed in docs/kernel-generator.md. Pure."""
+
+from __future__ import annotations
+
+from ..record import Run
+from ..stats import Figure, Results
+from .tables import load_before, machine, reflow, spread, table
+
+NAME = "kernel-generator"
+NATIVE, BRIDGE, DEFAULT, KERNEL, FALLBACK = "native", "bridge", "default", "kernel", "fallback"
+ONE_HOST, TWO_HOSTS = "one-host", "two-hosts"
+NGINX, REDIS, KEPT = "nginx", "Redis", "nginx, kept connections"
+CASES = {ONE_HOST: (NGINX, REDIS, KEPT), TWO_HOSTS: (NGINX, REDIS)}
+
+_HEADING, _NEXT_HEADING = "\n## Speed\n", "\n## What a program can notice\n"
+_RATIOS = {
+    BRIDGE: (BRIDGE, NATIVE),
+    DEFAULT: (DEFAULT, NATIVE),
+    KERNEL: (KERNEL, NATIVE),
+    f"{KERNEL} ÷ {BRIDGE}": (KERNEL, BRIDGE),
+    FALLBACK: (FALLBACK, NATIVE),
+}
+
+
+def _row(results: Results, case: str, cell: str) -> list[str]:
+    """Runs are divided by those of the same round, so that drift cancels out."""
+
+    def ratios(above: str, below: str) -> Figure:
+        rounds = zip(results.get(case, cell, above).samples, results.get(case, cell, below).samples, strict=False)
+        return Figure(tuple(one / other for one, other in rounds))
+
+    native = spread(results.get(case, cell, NATIVE), 0)
+    return [f"{case.replace('-', ' ')}: {cell}", native, *(spread(ratios(*pair), 2) for pair in _RATIOS.values())]
+
+
+def with_section(page: str, run: Run) -> str:
+    """The page with this run's section in place of the previous one."""
+    rows = [_row(run.results, case, cell) for case, cells in CASES.items() for cell in cells]
+    section = f"""
+`make bench-kernel` runs wrk and redis-benchmark with a new connection for each request, on hosts that are network
+namespaces with TIME_WAIT turned off. *{BRIDGE}* is a Linux bridge, between hosts with NAT as for Docker's published
+ports; *{DEFAULT}* and *{KERNEL}* use that generator on both sides, and *{FALLBACK}* is a default client with a kernel
+server. The columns take turns, and each rate is divided by the native one of its round; cells are medians, with the
+lowest and the highest round in brackets.
+
+Measured on {run.date}, in {run.settings.rounds} rounds: {machine(run.machine)}. {load_before(run.machine)}
+
+{table(["", f"{NATIVE}, requests a second", *_RATIOS], rows)}
+"""
+    before, after = page.split(_NEXT_HEADING)
+    return f"{before.partition(_HEADING)[0]}{_HEADING}{reflow(section)}\n{_NEXT_HEADING}{after}"
