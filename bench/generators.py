@@ -2,6 +2,7 @@
 
 The client uses the row's generator. The server is the same in all rows but the native one: it uses seccomp, and polls.
 Rows take turns, so that a change in the machine's load affects all of them.
+On one core the server may accept before the client's connect() returns: there, compare whole connections.
 """
 
 from __future__ import annotations
@@ -70,20 +71,21 @@ def measure(procs: Procs, transact: str, cpu: int | None) -> dict[Row, list[Take
 
 def main() -> None:
     print(", ".join(machine.describe().values()))
-    print("| placement | client | connect | ÷ seccomp without the core | one byte each way | whole connection |")
-    print("|---|---|---|---|---|---|")
+    print("| placement | client | connect | ÷ seccomp without the core | one byte each way | whole connection | ÷ |")
+    print("|---|---|---|---|---|---|---|")
     with tempfile.TemporaryDirectory() as place, Procs() as procs:
         transact = f"{place}/transact"
         procs.run(["cc", "-O2", "-o", transact, str(Path(__file__).with_name("transact.c"))])
         for placement, cpu in PLACEMENTS:
             results = measure(procs, transact, cpu)
             reference = median(taken.connect for taken in results[REFERENCE])
+            whole_reference = median(taken.median for taken in results[REFERENCE])
             for row, runs in results.items():
                 connect, exchange, whole = (
                     median(getattr(taken, part) for taken in runs) for part in ("connect", "exchange", "median")
                 )
                 cells = f"{connect:.0f} µs | {connect / reference:.2f} | {exchange:.0f} µs | {whole:.0f} µs"
-                print(f"| {placement} | {row.label} | {cells} |")
+                print(f"| {placement} | {row.label} | {cells} | {whole / whole_reference:.2f} |")
             sys.stdout.flush()
 
 

@@ -81,7 +81,7 @@ def test_signals_and_job_control(actor: Actors) -> None:
         *("SIGTSTP", "stays stopped", [True, "1"]),
         -signal.SIGTERM,
     ]
-    assert program("storm(listener, address, 40)") == [40, True]
+    assert (seen := program("storm(listener, address, 40)")) == [40, True], seen
 
 
 def test_pid_and_exit_code(shared: GeneratorSwitch) -> None:

@@ -6,6 +6,7 @@ import errno
 import os
 import signal
 from collections.abc import Sequence
+from contextlib import suppress
 
 from appswitch.launch.ptrace_filter import PROCEED_MARK
 from appswitch.linux import ptrace, registers
@@ -15,6 +16,8 @@ from appswitch.trap.tracer.stops import Stops
 
 _ERESTARTSYS = 512
 _ALL_SIGNALS = (1 << 64) - 1
+#: With this count of descriptors, ppoll(2) fails at once.
+_TOO_MANY = -1
 
 
 class HeldCall:
@@ -60,6 +63,9 @@ class HeldCall:
 
     def interrupt(self) -> None:
         """A signal has ended `park`. The kernel chooses between EINTR and a restart, as it does natively."""
+        if self._mask is not None:  # other calls were executed since, so the first argument must be set again
+            with suppress(OSError):
+                self.execute(NR.ppoll, self.registers.arguments[0], _TOO_MANY, 0, 0, 0)
         self.registers.finish(-_ERESTARTSYS, restartable=True)
         self._missed_stop = True  # the kernel must look at that code even if another thread has taken the signal
         self._resume(ptrace.CONT)
