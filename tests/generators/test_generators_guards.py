@@ -13,7 +13,7 @@ import pytest
 from appswitch.linux import pidfd
 from appswitch.linux.arch import NUMBERS
 from appswitch.switch import wire
-from generators.under import PTRACE, Actors, GeneratorSwitch, tracer_of
+from generators.under import KERNEL, PTRACE, Actors, GeneratorSwitch, actors_of, tracer_of
 from support import modes
 from support.modes import Person
 from support.program import DEADLINE
@@ -128,8 +128,28 @@ def test_a_program_cannot_take_another_identity(
     assert tracer_of(program.pid) == 0
 
 
-def test_containers_cannot_use_ptrace(switch: GeneratorSwitch) -> None:
-    request = {"op": "register", "options": {"generator": "ptrace"}, "pid": 1, "container": ["id", "s", "e", None, []]}
+def test_a_program_of_the_kernel_generator_cannot_either(
+    appswitch_command: Callable[[Person], Path],
+    c_program: Callable[..., Path],
+    actor_file: Path,
+    python: str,
+    attach: tuple[dict[str, Any], list[int]],
+) -> None:
+    with closing(GeneratorSwitch(modes.MODES[2], appswitch_command, KERNEL, c_program)) as switch:
+        switch.up("--socket-mode", "0666")
+        with actors_of(switch, actor_file, python) as start:
+            program = start()
+            program(f"control = socket(AF_UNIX); control.connect({str(switch.run_dir / 'control.sock')!r})")
+            with socket.socket(fileno=pidfd.copy_of(program.pid, program("control.fileno()"))) as sock:
+                wire.send(sock, {"op": "register", "options": {"generator": "ptrace"}})
+                assert wire.receive(sock)["ok"]
+                wire.send(sock, *attach)
+                assert "already under AppSwitch" in str(wire.receive(sock).get("error"))
+
+
+@pytest.mark.parametrize("kind", ["ptrace", "kernel"])
+def test_containers_use_only_seccomp(switch: GeneratorSwitch, kind: str) -> None:
+    request = {"op": "register", "options": {"generator": kind}, "pid": 1, "container": ["id", "s", "e", None, []]}
     with socket.socket(socket.AF_UNIX) as sock:
         sock.connect(str(switch.run_dir / "control.sock"))
         wire.send(sock, request)

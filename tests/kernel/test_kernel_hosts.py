@@ -3,14 +3,13 @@
 import os
 import signal
 import socket
-import struct
 import time
 from contextlib import closing
 
 import pytest
 
 from gateway.edge import GATEWAY, OUTSIDE4, Edge
-from kernel.using import await_flow, await_transport, need_hooks, real_port, transport
+from kernel.using import await_flow, await_transport, need_hooks, real_port, transport, with_checksum
 from support.delay import slow_link
 from support.hosts import Hosts
 from support.program import DEADLINE, wait_until
@@ -105,11 +104,7 @@ def test_the_gate_checks_the_proof(pair, kernel_on):
                 yield bytearray(packet[20:])
 
     def answer(segment, source_port):
-        segment = bytearray(segment)
-        segment[:2], segment[16:18] = source_port.to_bytes(2), bytes(2)
-        pseudo = socket.inet_aton(one.address) + socket.inet_aton(two.address) + struct.pack("!HH", 6, len(segment))
-        segment[16:18] = (-int.from_bytes(pseudo + segment) % 0xFFFF).to_bytes(2)
-        raw.sendto(segment, (two.address, 0))
+        raw.sendto(with_checksum(source_port.to_bytes(2) + segment[2:], one.address, two.address), (two.address, 0))
         return next(segments(raw, 2, source_port))[13]
 
     with raw, wire:

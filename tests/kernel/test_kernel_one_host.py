@@ -2,18 +2,29 @@
 
 import os
 import socket
+import struct
 import sys
 from collections import Counter
 from contextlib import closing
 
 import pytest
 
-from appswitch.linux import program_cgroup
-from kernel.using import KERNEL, await_flow, connect_from, flows, group_of, need_hooks, real_port, transport
+from appswitch.linux import pidfd, program_cgroup
+from kernel.using import (
+    KERNEL,
+    await_flow,
+    connect_from,
+    flows,
+    group_of,
+    need_hooks,
+    real_port,
+    transport,
+    with_checksum,
+)
 from policy.applying import apply, rule
 from support import modes
 from support.hosts import Hosts
-from support.program import wait_until
+from support.program import DEADLINE, wait_until
 
 OUTSIDE = "10.77.0.2"
 _IS_MEMBER = (
@@ -95,6 +106,18 @@ def test_strangers_are_refused_at_the_real_port(lab, host, kernel_on):
                 found.recv(1)
 
 
+def test_an_announcement_admits_only_its_own_syn(host, kernel_on):
+    program = kernel_on(host)
+    program("web = listen(80, backlog=0); first = call('127.0.0.1', 80); waiting, _ = begin_call('127.0.0.1', 80)")
+    source, port = program("waiting.getsockname()[1]"), real_port(host, program, "web")
+    other = struct.pack("!HHIIBBH4x", source, port, 12345, 0, 5 << 4, 2, 1000)
+    with host.namespace.call(lambda: socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_TCP)) as raw:
+        raw.settimeout(DEADLINE)
+        raw.sendto(with_checksum(other, "127.0.0.1", "127.0.0.1"), ("127.0.0.1", 0))
+        answers = (packet[20:] for packet in iter(lambda: raw.recv(999), b""))
+        assert next(each[13] for each in answers if int.from_bytes(each[8:12]) == 12346) == 0x14  # RST, ACK
+
+
 def test_the_hosts_loopback_and_names_are_hidden(host, kernel_on):
     program = kernel_on(host, "me", ip="10.9.0.5")
     with host.namespace.call(lambda: socket.create_server(("127.0.0.1", 0))) as secret:
@@ -106,6 +129,9 @@ def test_the_hosts_loopback_and_names_are_hidden(host, kernel_on):
     assert program("sorted(name for _, name in if_nameindex())") == ["as0", "lo"]
     assert program.errno(f"listen(80, '{host.address}')") == "EADDRNOTAVAIL"
     assert program.errno("socket(AF_INET, SOCK_RAW, 1)") == "EPERM"
+    untrapped = socket.socket(fileno=pidfd.copy_of(program.pid, program("(new := socket()).fileno()")))
+    with untrapped, pytest.raises(OSError, match="Invalid argument"):
+        untrapped.bind(("127.0.0.1", 0))
     program("first = listen(80)")
     assert program.errno("listen(80)") == "EADDRINUSE"
     script = "from socket import *; s = create_server(('', 80)); print(create_connection(('0', 80)).getpeername())"
@@ -242,6 +268,8 @@ def test_who_may_use_it(host, kernel_on, python):
         *[user.uid] * 2,
         80,
     ]
+    pinned = os.stat(f"/proc/{program.pid}/root{host.run_dir}/stats/net").st_ino
+    assert pinned == program_cgroup.of_group(program.pid), "no other program can get its namespace's number"
     assert group_of(program.pid).parent == group_of(os.getpid()), "it stays in its unit"
     elsewhere = host.start(["unshare", "-n", *host.command_line(["true"], options=KERNEL)], "run", modes.MYSELF)
     assert (elsewhere.wait(), "needs the switch's network namespace" in elsewhere.errors()) == (125, True)

@@ -2,6 +2,7 @@
 
 import os
 import socket
+import struct
 from pathlib import Path
 
 import pytest
@@ -51,6 +52,15 @@ def real_port(host, actor, listener):
     inode = actor(f"os.fstat({listener}.fileno()).st_ino")
     lines = host.namespace.do("ss", "-Hltne").splitlines()
     return int(next(line for line in lines if f" ino:{inode} " in line).split()[3].rpartition(":")[2])
+
+
+def with_checksum(segment, source, destination):
+    """A TCP segment between these IPv4 addresses."""
+    segment = bytearray(segment)
+    segment[16:18] = bytes(2)
+    pseudo = socket.inet_aton(source) + socket.inet_aton(destination) + struct.pack("!HH", 6, len(segment))
+    segment[16:18] = (-int.from_bytes(pseudo + segment) % 0xFFFF).to_bytes(2)
+    return segment
 
 
 def connect_from(namespace, address, port):

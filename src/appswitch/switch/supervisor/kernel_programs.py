@@ -33,8 +33,6 @@ def check(entry: Entry, client_uid: int) -> None:
     """Raises Refusal if this program cannot use the kernel generator. `program_request` has checked its options."""
     if entry.options.generator != KERNEL:
         return
-    if entry.container is not None:
-        raise Refusal("a container cannot use the kernel generator, which needs the host's network: remove that label")
     if os.geteuid() != 0:
         raise Refusal("--generator kernel needs root's switch: run it with sudo, or leave the option out")
     if client_uid != 0:

@@ -38,7 +38,7 @@ from appswitch.switch.supervisor.worker_memory import WorkerMemory
 from appswitch.switch.supervisor.worker_pool import WorkerPool
 from appswitch.table import changes
 from appswitch.table.store import Table
-from appswitch.trap.options import PTRACE
+from appswitch.trap.options import PTRACE, SECCOMP
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -125,7 +125,7 @@ class Programs:
             request = check_request(message)
             uid = self._user(request, client)
             pid, container = containers.registered(client, message)
-            if container and request.options.generator == PTRACE:
+            if container and request.options.generator != SECCOMP:
                 raise Refusal("containers can only use the seccomp generator: leave --generator out")
             entry = self._claim(request, uid, pid)
             entry.container = container
