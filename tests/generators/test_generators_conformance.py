@@ -64,6 +64,14 @@ def test_unix_sockets_and_descriptors_are_native(actor: Actors) -> None:
     assert program("at_the_limit(listener, address)") == [0, "EMFILE", "ok", 64]
 
 
+def test_a_unix_server_has_its_own_user_and_groups(actor: Actors) -> None:
+    program = actor()
+    program("unix = socket(AF_UNIX); unix.bind('\\0here'); unix.listen(); other = socket(AF_UNIX)")
+    program("other.connect('\\0here'); pair = socketpair()")
+    asked = "[{0}.getsockopt(SOL_SOCKET, SO_PEERCRED, 12)[4:].hex(), {0}.getsockopt(SOL_SOCKET, 59, 256).hex()]"
+    assert program(asked.format("other")) == program(asked.format("pair[0]"))  # 59 is SO_PEERGROUPS
+
+
 def test_threads_fork_and_exec(actor: Actors) -> None:
     program = actor("self")
     program(SELF)

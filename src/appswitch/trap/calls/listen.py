@@ -16,7 +16,7 @@ import struct
 import time
 from socket import AF_INET, AF_INET6, SO_DOMAIN, SO_TYPE, SOCK_STREAM, SOL_SOCKET
 
-from appswitch.linux import pidfd, sockaddr
+from appswitch.linux import credentials, pidfd, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_PRIORITY
 from appswitch.linux.view import release, view
@@ -73,7 +73,10 @@ def listen(worker: Worker, program: Program, call: Call) -> None:
                 _begin_again(worker, program, call, sock, known, backlog)
                 return
             # done here, never continued: the descriptor could be exchanged for a host's socket meanwhile
-            listen_natively(sock, backlog)
+            if family == socket.AF_UNIX and known is None and os.geteuid() == 0:
+                _listen_as_caller(program, call, sock, backlog)
+            else:
+                listen_natively(sock, backlog)
             program.reply(call)
         elif replacing is not None:
             try:
@@ -219,6 +222,17 @@ def listen_natively(sock: Borrowed, backlog: int) -> None:
     """Natively; its error is the program's."""
     try:
         sock.listen(backlog)
+    except OSError as error:
+        raise Failure(error.errno or errno.EINVAL) from None
+
+
+def _listen_as_caller(program: Program, call: Call, sock: Borrowed, backlog: int) -> None:
+    """Clients of a Unix socket see the credentials of whoever called listen() (SO_PEERCRED): not root's, therefore."""
+    caller = credentials.of_thread(call.tid)
+    if not program.generator.valid(call):
+        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
+    try:
+        credentials.call_as(caller, lambda: sock.listen(backlog))
     except OSError as error:
         raise Failure(error.errno or errno.EINVAL) from None
 
