@@ -145,6 +145,7 @@ def test_a_program_of_the_kernel_generator_cannot_either(
                 assert wire.receive(sock)["ok"]
                 wire.send(sock, *attach)
                 assert "already under AppSwitch" in str(wire.receive(sock).get("error"))
+            assert start(options=["--generator", "ptrace"])("1") == 1  # the same user, from outside
 
 
 @pytest.mark.parametrize("kind", ["ptrace", "kernel"])

@@ -6,6 +6,7 @@ import re
 import secrets
 import signal
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
@@ -233,6 +234,14 @@ def test_only_the_switch_s_user_and_root_may_have_the_token(hosts: Make) -> None
         assert done.returncode == 1
         assert "as1-" not in done.stdout
     assert len(members(one)) == 1
+
+
+def test_the_token_does_not_stay_on_the_command_line(hosts: Make) -> None:
+    token = cluster(lab := hosts(2))
+    for process in lab[1].ask("status")["processes"]:
+        line = Path(f"/proc/{process['pid']}/cmdline").read_text()
+        assert "--join" in line
+        assert token not in line
 
 
 def test_a_router_that_is_killed_comes_back_and_cuts_nothing(hosts: Make) -> None:

@@ -1,6 +1,9 @@
 """Real connects under random policies and tags, compared with the model."""
 
+import os
+import signal
 import socket
+import threading
 from contextlib import ExitStack
 from ipaddress import ip_address
 from random import Random
@@ -60,3 +63,18 @@ def test_connects_agree_with_the_model(hosts, kernel_on):
                 }
     assert len(seen) == 6, "programs and the outside were each allowed, audited and denied"
     assert any(row["rule"].startswith("audit") for row in host.cli("denials", "-o", "json"))
+
+
+def test_apply_returns_only_when_the_hooks_enforce_the_policy(hosts, kernel_on):
+    [host] = hosts(1)
+    host.up()
+    program = kernel_on(host, "web")
+    program("listener = listen(80)")
+    compiler = host.role("compiler")
+    os.kill(compiler, signal.SIGSTOP)
+    resume = threading.Timer(1.5, os.kill, (compiler, signal.SIGCONT))
+    resume.start()
+    apply(host, "default = 'deny'\n")
+    outcome = program("outcome_of(lambda: socket().connect(('192.0.2.1', 80)))")
+    resume.join()
+    assert outcome == "EACCES"

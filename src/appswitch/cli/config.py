@@ -86,6 +86,13 @@ def _parts(word: object) -> list[object]:
     return [part for part in word.split(",") if part.strip()] or [word] if isinstance(word, str) else [word]
 
 
+def secrets(settings: Settings) -> list[str]:
+    """The values that other users must not see."""
+    return [
+        value for name, setting in settings.found.items() for value in setting.values if meaning_of(name).secret(value)
+    ]
+
+
 def _is_secret(name: str, setting: Setting) -> bool:
     return any(map(meaning_of(name).secret, setting.values))
 

@@ -12,7 +12,7 @@ from appswitch.cli.main import leave_out_features, tell
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.settings import JOIN, NODE_OPTIONS, SETTINGS, SWITCH_OPTIONS
 from appswitch.launch import confine
-from appswitch.linux import features, probe
+from appswitch.linux import features, own_arguments, probe
 from appswitch.linux.features import FEATURES
 from appswitch.switch import address_range, client, daemon, membership, unserved_programs
 from appswitch.switch.cleanup import remove_run_dir
@@ -35,6 +35,7 @@ def main(values: Values) -> int:
     leave_out_features()
     run_dir = client.home(values.one("--run-dir"), os.environ, uid)
     settings = config.collect(values, os.environ, uid)
+    own_arguments.hide(config.secrets(settings))  # the switch's processes inherit the command line
     _check_usage(values)
     lock = _lock_or_none(run_dir, uid)
     if lock is None:

@@ -153,7 +153,7 @@ class ProgramSpec:
     )
     generator = Choice(
         "KIND",
-        "how its calls are trapped: auto, seccomp, ptrace or kernel (auto: seccomp, or ptrace where that is taken)",
+        "how its calls are trapped: auto, seccomp, ptrace or kernel (auto: ptrace only if seccomp is unavailable)",
         ("auto", "seccomp", "ptrace", "kernel"),
     )
 

@@ -15,10 +15,11 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from functools import partial
 
-from appswitch.linux import capabilities, priority, program_cgroup
+from appswitch.linux import capabilities, own_arguments, priority, program_cgroup
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.registry import Entry
 from appswitch.switch.supervisor.context import Context
+from appswitch.trap.options import KERNEL
 from appswitch.trap.tracer import process
 
 log = logging.getLogger("appswitch.supervisor")
@@ -71,7 +72,9 @@ class Tracers:
         """
         uid = entry.identity.uid
         others = [
-            one.diags.queries for one in self._registry.attached() if one.identity.uid == uid and not one.container
+            one.diags.queries
+            for one in self._registry.attached()
+            if one.identity.uid == uid and not one.container and one.options.generator != KERNEL
         ]
         try:
             nested = uid != 0 and (program_cgroup.of_group(entry.pid) or capabilities.is_inside(entry.pid, others))
@@ -107,6 +110,7 @@ def _refusal(reason: str) -> str:
 
 def _trace(pid: int, uid: int, link: int, report: int, done: int, log_path: str) -> None:
     """The body of a tracer's process."""
+    own_arguments.replace(f"{NAME} {pid}")
     os.chdir("/")
     with open(os.devnull, "r+b") as nothing:  # whoever reads the output of `up --foreground` must see its end
         for number in range(3):
