@@ -11,6 +11,12 @@ static Object address_object(const union address *address)
     return TUPLE(keep(PyUnicode_FromString(text)), integer(ntohs(address->v4.sin_port)));
 }
 
+/* In a secure cluster a real port is IPv4, mapped or not. */
+static uint32_t last_word(const union address *address)
+{
+    return ntohl(address->any.sa_family == AF_INET ? address->v4.sin_addr.s_addr : address->v6.sin6_addr.s6_addr32[3]);
+}
+
 /* One at a time: the loop comes back while more are there. */
 void take_arrival(Object arrivals, Object listener)
 {
@@ -25,7 +31,7 @@ void take_arrival(Object arrivals, Object listener)
     uint8_t data[HEADER_LARGEST];
     struct note note;
     ssize_t there = recv(own(sock), data, sizeof data, MSG_PEEK | MSG_DONTWAIT);
-    size_t size = there > 0 ? header_check(data, (size_t)there, listener, &note) : 0;
+    size_t size = there > 0 ? header_check(data, (size_t)there, listener, last_word(&from), &note) : 0;
     if (!size) {
         METHOD(arrivals, admit, core.worker, listener, PYTHON(arrival, integer(disown(sock))), address_object(&from));
         return;

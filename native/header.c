@@ -71,7 +71,7 @@ static bool still_holds(Object admitted)
 /* Does `data` begin with a fresh header under today's first key, of a pattern that Python has let in to this row?
  * Then it counts as seen, and its size is returned. Else 0: Python finds out what is wrong, if anything is.
  */
-size_t header_check(const uint8_t *data, size_t size, Object listener, struct note *note)
+size_t header_check(const uint8_t *data, size_t size, Object listener, uint32_t source, struct note *note)
 {
     uint64_t counter;
     if (size < FIXED)
@@ -86,7 +86,8 @@ size_t header_check(const uint8_t *data, size_t size, Object listener, struct no
     Object known = lookup(GET(listener, admitted), bytes_of(pattern, whole - MAC_SIZE)), ring = GET(core.hosts, ring);
     if (!known || GET(known, row) != GET(listener, row) || ring == Py_None || !still_holds(known))
         return 0;
-    if (!is_authentic(ring, data, whole - MAC_SIZE))
+    uint32_t required = (uint32_t)as_int(item(known, Admitted_source));
+    if ((required && required != source) || !is_authentic(ring, data, whole - MAC_SIZE))
         return 0;
     Object first = GET(known, header), party = item(first, Header_party);
     memcpy(&counter, data + counter_at, sizeof counter);

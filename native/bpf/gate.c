@@ -93,6 +93,9 @@ SECTION("gate") int admit(struct sk_reuseport_md *packet)
     if (gate->kind == FALLBACK_GATE || !read_option(packet, &tcp, &option))
         return SK_DROP;
 
+    if (found->tunnel_octet && (caller.address & 0xff) != found->tunnel_octet)
+        return SK_DROP;
+
     /* A probe is sent to learn our clock. */
     __u64 tick = gate->kind == PROBE_GATE ? 0 : claimed_tick(&option);
 

@@ -232,6 +232,8 @@ class StartRouter(Message, op="start_router"):
     must_join: bool
     starting: bool
     rejoin: bool
+    #: The file that keeps the membership.
+    memory: str
 
 
 class Join(Message, op="join"):
@@ -254,7 +256,22 @@ class KeyRequest(Message, op="key_request"):
     force: bool
 
 
+class TrustRequest(Message, op="trust_request"):
+    """A client's request about tokens, members or the authority. Answered by `KeyReply`."""
+
+    number: int
+    request: dict[str, Any]
+
+
 # Router to supervisor
+
+
+class Secured(Message, op="secured"):
+    """This host has a certificate, and its programs' traffic uses the tunnel."""
+
+
+class RestartRouter(Message, op="restart_router"):
+    """Trust is enforced now, so the gossip must move into the tunnel."""
 
 
 class Joined(Message, op="joined"):

@@ -43,7 +43,7 @@ def _steps(values: Values, run_dir: RunDir, given: Settings) -> Iterator[str]:
     if not keep:
         comparison = _check(values, running, given)
         if running.cluster and (node := replace(given.wish(), token=None)):
-            client.request(run_dir, {"op": "join", "cluster": asdict(node)})  # a member only compares them
+            client.request(run_dir, {"op": "join", "cluster": node.document()})  # a member only compares them
     if values.flag("--upgrade"):
         yield _upgrade(run_dir)
         running = running_settings.read(run_dir, given)
@@ -111,7 +111,7 @@ def _join(running: Running, given: Settings) -> str:
     is_member = found is not None and (wish.token is None or token.decode(wish.token).label == found["label"])
     # Old switches fail if no member answers, which a token in the settings file must not cause.
     if found is None or not is_member or (wish.token and not (running.old_release and given.is_from_file("join"))):
-        found = client.request(running.run_dir, {"op": "join", "cluster": asdict(wish), "rejoin": True})["result"]
+        found = client.request(running.run_dir, {"op": "join", "cluster": wish.document(), "rejoin": True})["result"]
         warn_if_isolated(running.run_dir)
     return f"This host is {found['name']} in the cluster {found['label']}. {found.get('remark', '')}".rstrip()
 

@@ -30,7 +30,8 @@ from appswitch.switch.paths import SwitchError
 
 _CHECKS = (
     *(host.kernel, generators.generators, host.permissions, host.switch, trial.run, host.disk, policy.policy),
-    *(containers.containers, network.resolver, network.addresses, network.ports, network.firewall),
+    *(containers.containers, network.resolver, network.addresses, network.ports, network.tunnel),
+    network.firewall,
 )
 
 

@@ -17,7 +17,7 @@ def main(values: Values) -> int:
         raise UsageError("give one token, as printed by `appswitch token`")
     wish = replace(collect(values, os.environ, os.geteuid()).wish(), token=values.words[0])
     with switch(values, own=True) as connection:
-        found = connection.request({"op": "join", "cluster": asdict(wish)})["result"]
+        found = connection.request({"op": "join", "cluster": wish.document()})["result"]
     line = f"This host is {found['name']} in the cluster {found['label']}."
     return tell(" ".join([line, *filter(None, [found.get("remark")])]))
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 
 from appswitch.cli.main import tell
-from appswitch.cli.options import RUN_DIR, Command, Values
-from appswitch.switch import client, membership
+from appswitch.cli.options import RUN_DIR, Command, Option, Values
+from appswitch.switch import client, membership, trust_file
 from appswitch.switch.paths import SwitchError
+
+_FORCE = Option("--force", help="leave even if this host is an admin, and so delete its copy of the authority")
 
 
 def main(values: Values) -> int:
@@ -16,9 +18,12 @@ def main(values: Values) -> int:
     connection = client.connect(home, uid=uid)
     if connection is not None:
         with connection:
-            connection.request({"op": "leave"})
+            connection.request({"op": "leave", "force": values.flag("--force")})
         return tell("The switch has left its cluster.")
-    if membership.forget(membership.memory_path(home, os.environ, uid)):
+    memory = membership.memory_path(home, os.environ, uid)
+    if not values.flag("--force"):
+        trust_file.check_dispensable(memory)
+    if membership.forget(memory) | trust_file.forget(memory):
         return tell("The saved membership was removed: the next switch will not join a cluster.")
     raise SwitchError(f"no switch is up in {home}, and no cluster membership is saved there")
 
@@ -28,8 +33,11 @@ COMMAND = Command(
     "[OPTIONS]",
     "Leave the cluster, and remove the saved membership. Programs keep running, but cannot reach other hosts' "
     "programs.",
-    (RUN_DIR,),
+    (_FORCE, RUN_DIR),
     main,
     """
-`appswitch down` also leaves the cluster, but the next `appswitch up` rejoins it.""",
+`appswitch down` also leaves the cluster, but the next `appswitch up` rejoins it.
+
+In a secure cluster the host gives up its certificate. If its switch is down, the others do not hear of that: also
+run `appswitch members remove NAME` on an admin host.""",
 )

@@ -176,6 +176,7 @@ MEANINGS = {
     "share": Meaning("a pattern of programs' names such as 'db-*'", _names),
     "resolver": Meaning("a DNS server's address such as 192.0.2.1 or 192.0.2.1:53", _server),
     "egress-gateway": YES_OR_NO,
+    "secure": YES_OR_NO,
     "gateway": Meaning("an interface or one of this host's addresses", _way_in),
     "gateway-allow": Meaning("a user, or a user and a pattern of names such as 'www:shop-*'", _publisher),
     "gateway-connections": number(1, 1_000_000),

@@ -5,21 +5,40 @@ from __future__ import annotations
 from typing import Any
 
 from appswitch.cli.ask import ask
-from appswitch.cli.main import show, warn
-from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Values
-from appswitch.cli.output import age_since, report
+from appswitch.cli import secure
+from appswitch.cli.main import show, tell, warn
+from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
+from appswitch.cli.output import age_since, printable, report
 
 _HEADER = ("NAME", "ADDRESS", "STATE", "SINCE", "SERVICES", "PROGRAMS", "VERSION", "KIND", "TAGS", "POLICY", "GATEWAY")
+_FORCE = Option("--force", help="remove a host even if it is an admin")
 
 
 def main(values: Values) -> int:
+    match values.words:
+        case [] | ["list"]:
+            return _list(values)
+        case ["remove", name]:
+            return _remove(values, name)
+    raise UsageError("unknown subcommand: give none, or remove NAME")
+
+
+def _remove(values: Values, name: str) -> int:
+    done = secure.request(values, "remove", name=name, force=values.flag("--force"))
+    revoked = " The token that it joined with is revoked." if done["revoked"] else ""
+    tell(printable(f"Removed {done['name']}.{revoked}"))
+    secure.replace_keys(values, f"appswitch members remove {done['name']}")
+    return secure.report_unconfirmed(done["unconfirmed"], "may still talk to it")
+
+
+def _list(values: Values) -> int:
     found = ask(values, {"op": "members"})
     if not found and values.one("--output") != "json":
         return show("This switch is not in a cluster.")
     rows = [
         (
             row["name"],
-            row["address"],
+            (row.get("tunnel") or {}).get("endpoint") or row["address"],
             row["state"] + (",drained" if row.get("drained") else ""),
             age_since(row["since"]),
             row["services"],
@@ -34,7 +53,14 @@ def main(values: Values) -> int:
     ]
     if any(row.get("policy") for row in found) and any(row.get("groups_only") for row in found):
         warn("a host supports only groups: between it and the others, the policy and the groups must both allow")
-    return report(values, found, _HEADER, rows)
+    if not any(row.get("tunnel") for row in found):
+        return report(values, found, _HEADER, rows)
+    return report(values, found, (*_HEADER, "TUNNEL"), [(*cells, _tunnel(row)) for cells, row in zip(rows, found, strict=True)])
+
+
+def _tunnel(row: dict[str, Any]) -> str | None:
+    found = row["tunnel"]
+    return f"{found['state']}{',admin' if found['admin'] else ''}" if found else None
 
 
 def _policy(row: dict[str, Any]) -> str | None:
@@ -43,16 +69,22 @@ def _policy(row: dict[str, Any]) -> str | None:
 
 COMMAND = Command(
     "members",
-    "[OPTIONS]",
+    "[remove NAME] [OPTIONS]",
     "List the cluster's hosts as this one sees them: alive, suspect (not answering), failed or left.",
-    (OUTPUT, RUN_DIR),
+    (_FORCE, OUTPUT, RUN_DIR),
     main,
     """
+`remove` expels a host from a secure cluster, and needs an admin host. It revokes the token that the host joined with,
+and replaces the cluster's key. Exit code 3: done, but the hosts that it names have not confirmed.
+
 JSON: [{name, address, port (of its gossip), state, since (ISO 8601: of the state), services, programs (counts),
 own (is it this host?), version (of AppSwitch), kind (switch or serf), tags (Serf's, by name), policy (the id of the
 one in force there, or null), policy_error: {id, text} or null, policy_cut: {id, ended, unjudged} or null,
 drained (by `drain --host`), standby (its switch is down, but programs wait for the next),
-groups_only (its version has no policies), gateway: [ingress, egress]}]; empty when the
+groups_only (its version has no policies), gateway: [ingress, egress], tunnel: {state: up | down | unknown, endpoint,
+port, admin} or null; in a secure cluster, address is the one in the tunnel}]; empty when the
 switch is in no cluster. Of kind serf are members of the Serf cluster of `up --serf` that are not switches of this
 cluster; they have neither services nor programs (null).""",
+    words=True,
+    mixed=True,
 )

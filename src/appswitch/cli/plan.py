@@ -102,7 +102,7 @@ def _gateway(given: Given) -> GatewaySettings:
 
 
 def is_for_a_cluster(wish: Wish) -> bool:
-    return any(value is not None for value in (wish.token, wish.interface, wish.advertise)) or (
+    return any(value is not None for value in (wish.token, wish.interface, wish.advertise, wish.secure)) or (
         wish.serf is not None and wish.serf != OFF
     )
 

@@ -23,6 +23,7 @@ NODE_OPTIONS = (
         "IF|ADDR",
         "create or rejoin a cluster; other hosts reach this one at this interface or address",
     ),
+    Option("--secure", "", "certify each host, and encrypt all traffic between hosts with WireGuard (needs root)"),
     Option("--advertise", "ADDR", "advertise this address instead, as behind NAT"),
     Option("--port-range", "LO-HI", "ports for incoming connections from other hosts (default: any)"),
     Option("--node-name", "NAME", "this host's name in the cluster (default: the hostname and 4 digits)"),
@@ -155,6 +156,7 @@ class Settings:
             self._set("serf"),
             self._set("serf-port"),
             self._set("serf-join"),
+            "true" if self.one("secure") == "true" else None,
         )
 
 

@@ -2,26 +2,103 @@
 
 from __future__ import annotations
 
+import datetime
+import hashlib
+import re
+
+from appswitch.cli import secure
 from appswitch.cli.ask import ask
-from appswitch.cli.main import show
-from appswitch.cli.options import RUN_DIR, Command, Values
+from appswitch.cli.main import show, tell, warn
+from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
+from appswitch.cli.output import report
+from appswitch.cluster import token
+from appswitch.model import duration
+from appswitch.model.number import whole
+
+_LIMITS = (
+    Option("--ttl", "TIME", "how long it is valid, at most 10 years (default: 24h)"),
+    Option("--uses", "N", "how many hosts it admits (default: any number)"),
+    Option("--host", "PATTERN", "the names that those hosts may have, such as 'web-*' (default: any)"),
+)
+_MAX_TTL, _MAX_USES = 3650 * 86400.0, 1_000_000
+_PATTERN = re.compile(r"[a-z0-9._*?-]{1,63}")
 
 
 def main(values: Values) -> int:
-    return show(ask(values, {"op": "token"}))
+    limits = _limits(values)
+    match values.words:
+        case [] | ["create"]:
+            text = secure.request(values, "token", **limits) if limits else ask(values, {"op": "token"})
+            if text.startswith(token.SECURE_PREFIX) and "hosts" not in limits:
+                warn("this token admits a host under any free name, with that name's rights: limit it with --host")
+            return show(text)
+        case ["list"] if not limits:
+            return _list(values)
+        case ["revoke", given] if not limits:
+            id_ = _id_of(given)
+            secure.request(values, "revoke", id=id_)
+            return tell(f"Token {id_} is revoked. Hosts that have joined with it stay members.")
+    raise UsageError("give only options to create a token; or list; or revoke ID")
+
+
+def _limits(values: Values) -> dict[str, object]:
+    found: dict[str, object] = {}
+    if (ttl := values.one("--ttl")) is not None:
+        try:
+            found["ttl"] = float(duration.parse(ttl, 1, _MAX_TTL))
+        except ValueError as error:
+            raise UsageError(f"--ttl {error}") from None
+    if (uses := values.one("--uses")) is not None:
+        found["uses"] = whole(uses, 1, _MAX_USES)
+        if found["uses"] is None:
+            raise UsageError(f"--uses takes a number from 1 to {_MAX_USES}, not {uses[:80]!r}")
+    if (hosts := values.one("--host")) is not None:
+        if not _PATTERN.fullmatch(hosts.lower()):
+            raise UsageError(f"--host takes a host's name, or a pattern with * and ?, not {hosts[:80]!r}")
+        found["hosts"] = hosts.lower()
+    return found
+
+
+def _id_of(given: str) -> str:
+    if not given.strip().lower().startswith(token.SECURE_PREFIX):
+        return given.strip().lower()
+    try:
+        return hashlib.sha256(token.decode(given).secret).hexdigest()[:12]
+    except token.TokenError as error:
+        raise UsageError(str(error)) from None
+
+
+def _list(values: Values) -> int:
+    found = secure.request(values, "tokens")
+    for row in found:
+        row["expires"] = datetime.datetime.fromtimestamp(row["expires"], datetime.UTC).isoformat(timespec="seconds")
+    rows = [
+        (row["id"], row["state"], row["expires"], f"{row['uses']}/{row['max_uses'] or 'any'}", row["hosts"])
+        for row in found
+    ]
+    return report(values, found, ("ID", "STATE", "EXPIRES", "USES", "HOSTS"), rows)
 
 
 COMMAND = Command(
     "token",
-    "[OPTIONS]",
-    "Print the token that a new host needs to join this switch's cluster.",
-    (RUN_DIR,),
+    "[list | revoke ID] [OPTIONS]",
+    "Print a token that a new host needs to join this switch's cluster.",
+    (*_LIMITS, OUTPUT, RUN_DIR),
     main,
     """
-    A$ appswitch up --node-interface eth0
-    A$ appswitch token
-    B$ appswitch up --join TOKEN
+    A$ appswitch up --node-interface eth0 --secure
+    A$ appswitch token --ttl 1h --host 'web-*'
+    B$ appswitch up --join TOKEN --node-name web-1
 
-The token contains the cluster's key, so anyone who has it can do all that a member can. Keep it secret, and keep
-files that contain it at mode 0600. Only root and the switch's user can print it.""",
+A token is a secret: keep files that contain it at mode 0600. Only root and the switch's user can print one.
+
+In a secure cluster each call creates a new token, on an admin host. That host must be up when the token is used, and
+only there can it be listed and revoked, by its ID or its text.
+
+Without --secure there is one token, and it has no limits. It contains the cluster's key, so anyone who has it can do
+all that a member can.
+
+JSON of list: [{id, state: valid | expired | used up | revoked, expires (ISO 8601), uses, max_uses, hosts}].""",
+    words=True,
+    mixed=True,
 )

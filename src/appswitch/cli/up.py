@@ -54,6 +54,8 @@ def main(values: Values) -> int:
         raise
     if switch.cluster is not None:
         line += f" This host is {switch.cluster.name} in the cluster {switch.cluster.label}."
+        if switch.cluster.secure or switch.cluster.enrollment:
+            line += " Its traffic to other hosts is encrypted."
     else:
         already_up.warn_of_cluster_flags(values)
     line = " ".join([line, *saved_settings.summary(merged, saved)])

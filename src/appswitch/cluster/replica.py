@@ -6,6 +6,8 @@ waits, and what is missing is fetched (repair.py); one that was seen is ignored.
 Since only the author makes states and each has a number of its own, two states of a host are merged by taking the
 later: in any order, and as often as one likes.
 
+In a secure cluster each change and each state carries its author's signature of all its rows at that number.
+
 Rows are bytes under keys of bytes here; what they mean is the shell's affair. How hosts say it is in wire.py.
 """
 
@@ -13,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, TypeAlias
+from typing import Any, Protocol, TypeAlias
 
 from appswitch.cluster import wire
 from appswitch.cluster.wire import CHANGE, HEAD, Part, pack, pack_version
@@ -31,11 +33,19 @@ HOSTS, WAITING, WAITING_ALL = 16384, 1024, 8192
 ROWS, BYTES = 1 << 18, 256 << 20
 #: Bytes of rows in one part; a host that has more is told alone.
 PART = 8 << 20
+#: The key under which a signature travels with the rows. It is not one of them.
+SIGNATURE = b"!"
 _RANDOM_BITS = 32
 _CHANCE = (1 << _RANDOM_BITS) - 1
 
 Changes = Mapping[bytes, bytes | None]
 """New values by key; None: the row goes."""
+
+
+class Signatures(Protocol):
+    def sign(self, version: tuple[int, int], rows: Mapping[bytes, bytes]) -> bytes: ...
+
+    def verify(self, host: str, version: tuple[int, int], rows: Mapping[bytes, bytes], signature: bytes) -> bool: ...
 
 
 def first_epoch(before: int, chance: int) -> int:
@@ -72,6 +82,7 @@ class _State:
     waiting: dict[int, Part] = field(default_factory=dict)
     heard: tuple[int, int] = (0, 0)
     doubted: bool = False
+    signature: bytes = b""
 
     @property
     def version(self) -> tuple[int, int]:
@@ -87,6 +98,8 @@ class Replica:
         self._behind: dict[str, None] = {}  # asked for after each message: not to be sought among all hosts
         self._waiting = 0
         self._rows = self._bytes = 0  # of all hosts
+        #: Set it before the first change.
+        self.signatures: Signatures | None = None
 
     @property
     def epoch(self) -> int:
@@ -132,13 +145,26 @@ class Replica:
         for part in parts:
             self._apply(state, part)
             state.seq += 1
+            self._sign(state)
             effects.broadcasts.append(self._packed(part) if _size(part) <= DATAGRAM else self.head())
         state.heard = state.version
         return effects
 
     def _packed(self, part: Iterable[tuple[bytes, bytes | None]]) -> bytes:
         state = self._states[self._me]
-        return pack([CHANGE, self._me, state.epoch, state.seq, [list(item) for item in part]])
+        return pack([CHANGE, self._me, state.epoch, state.seq, _with_signature(part, state)])
+
+    def _sign(self, state: _State) -> None:
+        if self.signatures is not None:
+            state.signature = self.signatures.sign(state.version, state.rows)
+
+    def _signature_of(self, host: str, version: tuple[int, int], before: Rows, changes: Changes) -> bytes | None:
+        """The signature among the changes; None unless it is right for the rows after them."""
+        if self.signatures is None:
+            return b""
+        rows = {key: value for key, value in {**before, **changes}.items() if value is not None}
+        signature = rows.pop(SIGNATURE, b"")
+        return signature if self.signatures.verify(host, version, rows, signature) else None
 
     def head(self) -> bytes:
         """How far this host has got, for everybody who may have missed something."""
@@ -161,16 +187,23 @@ class Replica:
             state.doubted = state.doubted or epoch < state.epoch
             self._compare(host, state)
             return effects
+        is_next = kind == CHANGE and seq == state.seq + 1 and state.epoch in (0, epoch)
+        signature = self._signature_of(host, (epoch, seq), state.rows, dict(part)) if is_next else b""
+        if signature is None:
+            return effects
         news = (epoch, seq) > state.heard
         state.heard = max(state.heard, (epoch, seq))
         if kind == CHANGE and not state.epoch and seq == 1:
             state.epoch = epoch  # a host that is new: this is all it had
-        if kind == CHANGE and epoch == state.epoch and seq not in state.waiting:
+        if is_next:
+            self._advance(host, state, part, signature, effects)
+            self._catch_up(host, state, effects)
+            news = True
+        elif kind == CHANGE and epoch == state.epoch and seq not in state.waiting:
             if len(state.waiting) < WAITING and self._waiting < WAITING_ALL:
                 state.waiting[seq] = part
                 self._waiting += 1
                 news = True
-            self._catch_up(host, state, effects)
         self._compare(host, state)
         if news:
             effects.broadcasts.append(payload)
@@ -244,7 +277,9 @@ class Replica:
                 state.doubted = False
             if (epoch, seq) > state.version:
                 state.heard = max(state.heard, (epoch, seq))
-                if rows is not None:
+                if rows is not None and (signature := self._signature_of(host, (epoch, seq), {}, rows)) is not None:
+                    rows.pop(SIGNATURE, None)
+                    state.signature = signature
                     self._replace(host, state, (epoch, seq), rows, effects)
             self._compare(host, state)
         return effects
@@ -313,6 +348,7 @@ class Replica:
         if (epoch, seq) > state.version:
             state.epoch, state.seq = first_epoch(epoch, state.epoch), 1
             state.heard = state.version
+            self._sign(state)
             effects.broadcasts.append(self.head())
 
     def _compare(self, host: str, state: _State) -> None:
@@ -334,21 +370,31 @@ class Replica:
         state.epoch, state.seq, state.rows, state.size = *version, rows, size
         self._catch_up(host, state, effects)
 
+    def _advance(self, host: str, state: _State, part: Part, signature: bytes, effects: Effects) -> None:
+        part = [item for item in part if item[0] != SIGNATURE]
+        self._apply(state, part)
+        state.seq, state.signature = state.seq + 1, signature
+        if state.alive:
+            effects._write(host, dict(part))
+
     def _catch_up(self, host: str, state: _State, effects: Effects) -> None:
         """Apply the changes that are next."""
         while (part := state.waiting.pop(state.seq + 1, None)) is not None:
             self._waiting -= 1
-            self._apply(state, part)
-            state.seq += 1
-            if state.alive:
-                effects._write(host, dict(part))
+            signature = self._signature_of(host, (state.epoch, state.seq + 1), state.rows, dict(part))
+            if signature is not None:
+                self._advance(host, state, part, signature, effects)
         for seq in [seq for seq in state.waiting if seq <= state.seq]:
             self._waiting -= 1
             del state.waiting[seq]
 
 
 def _entry(host: str, state: _State) -> list[Any]:
-    return [host, state.epoch, state.seq, [list(item) for item in state.rows.items()]]
+    return [host, state.epoch, state.seq, _with_signature(state.rows.items(), state)]
+
+
+def _with_signature(items: Iterable[tuple[bytes, bytes | None]], state: _State) -> list[list[bytes | None]]:
+    return [[key, value] for key, value in (*items, *([(SIGNATURE, state.signature)] if state.signature else []))]
 
 
 def _bytes(rows: Rows) -> int:

@@ -4,6 +4,9 @@
 bytes, 128 for one of 24), the label, the secret (32 bytes otherwise), the number of addresses, each as 4 or 6 (the IP
 version), the address and its port (big endian), and the first 4 bytes of the SHA-256 of all that, by which a slip of
 the hand is told from another key.
+
+A secure cluster's token begins with `as2-`. Its secret is only good for joining at one admin, whose address it has. The
+SHA-256 of the authority's certificate follows the addresses.
 """
 
 from __future__ import annotations
@@ -19,7 +22,8 @@ from dataclasses import dataclass, field
 from appswitch.cluster.keys import SIZES
 from appswitch.model.identity import DEFAULT_RANGE
 
-PREFIX = "as1-"
+PREFIX, SECURE_PREFIX = "as1-", "as2-"
+_PIN_SIZE = 32
 _CHECK = 4
 _PORT = struct.Struct("!H")
 _LABEL = re.compile(r"[a-z0-9-]{1,32}")
@@ -38,11 +42,15 @@ class TokenError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """`label` tells clusters apart, in clear text; `addresses`: where members listen for gossip."""
+    """`label` tells clusters apart, in clear text; `addresses`: where members listen for gossip.
+
+    `pin`: the hash of the authority's certificate, if the cluster is secure.
+    """
 
     label: str
     secret: bytes = field(repr=False)
     addresses: tuple[tuple[str, int], ...]
+    pin: bytes = b""
 
 
 def new_label(network: ipaddress.IPv4Network | None = None) -> str:
@@ -72,8 +80,8 @@ def encode(token: Token) -> str:
     for text, port in token.addresses:
         address = ipaddress.ip_address(text)
         parts += [bytes([address.version]), address.packed, _PORT.pack(port)]
-    data = b"".join(parts)
-    return PREFIX + base64.b32encode(data + _check(data)).decode().rstrip("=").lower()
+    data = b"".join(parts) + token.pin
+    return (SECURE_PREFIX if token.pin else PREFIX) + base64.b32encode(data + _check(data)).decode().rstrip("=").lower()
 
 
 def decode(text: str) -> Token:
@@ -81,11 +89,11 @@ def decode(text: str) -> Token:
     text = "".join(text.split()).lower()
     if not text:
         raise TokenError(f"the token is empty: {_HELP}")
-    if not text.startswith(PREFIX):
+    if not text.startswith((PREFIX, SECURE_PREFIX)):
         if re.match(r"as\d+-", text):
             raise TokenError("the token is from another version of AppSwitch: use the same on all hosts of a cluster")
-        raise TokenError(f"a token begins with {PREFIX}, this text does not: {_HELP}")
-    body = text.removeprefix(PREFIX)
+        raise TokenError(f"a token begins with {PREFIX} or {SECURE_PREFIX}, this text does not: {_HELP}")
+    body = text[len(PREFIX) :]
     if not re.fullmatch(r"[a-z2-7]*", body):
         raise TokenError(f"the token has an invalid character: {_HELP}")
     try:
@@ -116,9 +124,9 @@ def _read(data: bytes) -> Token:
         (port,) = _PORT.unpack_from(data, place + 1 + octets)
         addresses.append((str(address), port))
         place += 1 + octets + _PORT.size
-    if place != len(data):
+    if len(data) - place not in (0, _PIN_SIZE):
         raise ValueError
-    return Token(label, secret, tuple(addresses))
+    return Token(label, secret, tuple(addresses), data[place:])
 
 
 def _check(data: bytes) -> bytes:

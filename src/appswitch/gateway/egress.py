@@ -26,6 +26,7 @@ from appswitch.peer import listening
 from appswitch.peer.dialer import LAST_TIMEOUT
 from appswitch.peer.header_reader import Inbound
 from appswitch.peer.replay_memory import LastingWindows
+from appswitch.peer.source_check import check_source
 from appswitch.peer.tcp import is_established, is_under_way, reset
 
 #: Seconds for which it is remembered that a destination answered; and of how many.
@@ -53,6 +54,8 @@ class Egress:
         """Have a real port where this host is now."""
         node = self._context.hosts.node
         key = f"egress {node.local} {node.port_range}"
+        if self.place is not None and listening.enters_tunnel(node, self.place.address[0]):
+            self._move_into_tunnel(key)
         if self._listener is not None and self._windows is not None and (key != self._key or self._windows.full):
             self._stop_accepting()
             self._kept.close(self._key, self._listener)
@@ -71,11 +74,30 @@ class Egress:
             self._kept.keep(key, [self._listener.fileno(), self._windows.fd])
         else:
             return
-        self._key = key
         self._windows.let_go()
-        self._listener.listen(accepting.BACKLOG)
-        self._acceptor = accepting.Acceptor(self._context.loop, self._listener, self._admit)
+        self._accept(key, self._listener)
+
+    def _accept(self, key: str, listener: socket.socket) -> None:
+        self._key, self._listener = key, listener
+        listener.listen(accepting.BACKLOG)
+        self._acceptor = accepting.Acceptor(self._context.loop, listener, self._admit)
         self._acceptor.start()
+
+    def _move_into_tunnel(self, key: str) -> None:
+        """Both ports take the same headers for a while, so that no connect fails."""
+        old_key, old, acceptor, windows = self._key, self._listener, self._acceptor, self._windows
+        if not (old and acceptor and windows and (opened := listening.listen(self._context.hosts.node, socket.AF_INET))):
+            return
+
+        def close() -> None:
+            acceptor.stop()
+            self._kept.close(old_key, old)
+
+        self._windows = LastingWindows.begin(windows.epoch)
+        self._kept.keep(key, [opened[0].fileno(), self._windows.fd])
+        self._windows.let_go()
+        self._accept(key, opened[0])
+        self._context.loop.call_later(listening.OVERLAP, close)
 
     def _stop_accepting(self) -> None:
         if self._acceptor is not None:
@@ -87,12 +109,13 @@ class Egress:
             self._stop_accepting()
             self._listener.close()
 
-    def _admit(self, sock: _socket.socket, _host: str, _port: int) -> None:
+    def _admit(self, sock: _socket.socket, host: str, _port: int) -> None:
+        parse = partial(self._parse, host)
         self._context.egress.headers.read(
-            Inbound(self._context, sock, self._parse, lambda said: self._begin(sock, *said), accepting.log_rejection)
+            Inbound(self._context, sock, parse, lambda said: self._begin(sock, *said), accepting.log_rejection)
         )
 
-    def _parse(self, data: bytes) -> tuple[int, tuple[Header, bool]]:
+    def _parse(self, source: str, data: bytes) -> tuple[int, tuple[Header, bool]]:
         size, ring = proxy2.size(data), self._context.hosts.ring
         if len(data) <= size:
             raise Truncated(size + 1)
@@ -104,6 +127,7 @@ class Egress:
             self._moved()
         if header.party is None or header.party.outside:
             raise Malformed("a header without a program")
+        check_source(self._context.table, source, header.party)
         return size + 1, (header, data[size : size + 1] == egress.HURRIED)
 
     def _begin(self, client: _socket.socket, header: Header, hurried: bool) -> None:

@@ -43,7 +43,7 @@ class Process:
     def __init__(self, control: socket.socket, context: Context, virtual_range: str, upstreams: list[str]) -> None:
         self._control, self._context, self._loop = control, context, context.loop
         self._kept = Kept(control)
-        self._relays = PeerRelays(self._loop, context.counters, self._datagram)
+        self._relays = PeerRelays(self._loop, context.table, context.counters, self._datagram)
         self._relays.renewed = self._follow
         self._destinations = Destinations(context, virtual_range)
         self._ingress, self._datagrams_in = Ingress(context), IngressDatagrams(context, self._relays)

@@ -238,6 +238,11 @@ class Core:
         self._roster.leave(now)
         return self._finish(now)
 
+    def expel(self, name: str, now: float) -> list[Effect]:
+        """See `Roster.expel`."""
+        self._roster.expel(name, now)
+        return self._finish(now)
+
     def set_address(self, advertise: Address, now: float) -> list[Effect]:
         """Tell everybody where we are now."""
         self._roster.change_self(advertise, self._roster.local.meta)

@@ -95,6 +95,8 @@ class Roster:
             return
         record = self.records.get(message.node)
         address = message.address
+        if not self._settings.admits(message.node, address):
+            return
         if record is not None and message.incarnation <= record.incarnation:
             moved = record.to != (address, message.port)
             if not moved:
@@ -165,6 +167,11 @@ class Roster:
         self._become(record, State.LEFT if left else State.DEAD, now)
         self._alter_live(-1)
         self._outbox.effects.append(Changed(record.snapshot(), Event.LEFT if left else Event.FAILED))
+
+    def expel(self, name: str, now: float) -> None:
+        """It has left, whatever it says. `admits` must keep it out from now on."""
+        if (record := self.records.get(name)) is not None and record is not self.local:
+            self.dead(Dead(record.incarnation, name, name), now)
 
     def merge(self, members: Iterable[Known], now: float, *, urgent: bool = False) -> None:
         """A peer's view of everybody. Its dead are suspects here: they may have come back since."""

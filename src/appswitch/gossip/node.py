@@ -239,6 +239,10 @@ class Node:
         if self.local.address == address:  # else it has moved on meanwhile
             self.set_address(address)
 
+    def expel(self, name: str) -> None:
+        """See `Roster.expel`."""
+        self._apply(self._core.expel(name, self._loop.time()))
+
     def set_meta(self, meta: bytes) -> None:
         """Tell the others our new meta. ValueError over 512 octets."""
         self._apply(self._core.set_meta(meta, self._loop.time()))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 Address = tuple[str, int]  # numeric IP address, port
@@ -120,5 +121,7 @@ class NodeSettings:
     meta: bytes = b""
     #: The delegate protocol's lowest, highest and current version; members whose versions differ refuse each other.
     versions: tuple[int, int, int] = (1, 1, 1)
+    #: Whether a member of this name may be at this address. News of any other are ignored.
+    admits: Callable[[str, str], bool] = lambda name, address: True
     timings: Timings = LAN
     limits: Limits = field(default_factory=Limits)

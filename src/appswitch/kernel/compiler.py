@@ -27,6 +27,7 @@ from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.routes import is_routed
 from appswitch.linux.timers import Timer
 from appswitch.model.egress import Virtual
+from appswitch.model import tunnel
 from appswitch.model.node import Node
 from appswitch.table import changes, compiled
 from appswitch.table.counters import Counters
@@ -165,7 +166,8 @@ class Compiler:
 
     def _set_lease(self, until: float) -> None:
         keys = [hmac.digest(key, b"tcp option\1", "sha256")[:16] for key in self._node.keys[: layout.MAX_KEYS]]
-        self._hooks.settings.put(bytes(4), layout.SETTINGS.pack(int(until * 1e9), len(keys), b"".join(keys)))
+        octet = tunnel.FIRST_OCTET if self._table.trust.authority() else 0
+        self._hooks.settings.put(bytes(4), layout.SETTINGS.pack(int(until * 1e9), len(keys), octet, b"".join(keys)))
         self._progress = self._progress._replace(valid_until=until)
         with suppress(OSError):  # the disk is full
             compiled.write(self._table.directory, self._progress)

@@ -72,11 +72,10 @@ class Directory:
             match value:
                 case [int(port), int(id_), *_] if host and 0 < port < 1 << 16 and 0 < id_ < 1 << 63:
                     listed.setdefault(host, {})[key] = port, id_
-        members = self._table.members() if listed else {}
         paths = {
-            host: Path(members[host]["address"], *gates[_PROBE])
+            host: Path(relay.address[0], *gates[_PROBE])
             for host, gates in listed.items()
-            if _PROBE in gates and host in members and ":" not in members[host]["address"]
+            if _PROBE in gates and (relay := self._table.relay(host)) and ":" not in relay.address[0]
         }
         offsets = self._probes.follow(set(paths.values()))
         return {

@@ -29,7 +29,7 @@ SERVICE_GATE, FALLBACK_GATE, PROBE_GATE = range(3)
 
 U32, U64 = struct.Struct("=I"), struct.Struct("=Q")
 IDENTITY = struct.Struct("=QII16s16s")
-SETTINGS = struct.Struct(f"=QQ{16 * MAX_KEYS}s")
+SETTINGS = struct.Struct(f"=QQQ{16 * MAX_KEYS}s")
 ROUTE_KEY = struct.Struct("=16sHH")
 BACKEND = struct.Struct("=4sIqQ")
 CALLER = struct.Struct("=4sHH")

@@ -84,6 +84,12 @@ def tcp_connecting_to(netlink: socket.socket, address: bytes) -> dict[int, int]:
     return {_cookie(body, 44): struct.unpack_from("=I", body, 68)[0] for body in bodies}
 
 
+def tcp_open_to(netlink: socket.socket) -> dict[int, bytes]:
+    """The other end's address (as IPv6) of each connection that somebody has open, by inode."""
+    bodies = _tcp_sockets(netlink, _ALL & ~LISTEN)
+    return {inode: _peer(body)[0] for body in bodies if (inode := struct.unpack_from("=I", body, 68)[0])}
+
+
 def _peer(body: bytes) -> tuple[bytes, int]:
     return _MAPPED + body[24:28] if body[0] == socket.AF_INET else body[24:40], int.from_bytes(body[6:8])
 

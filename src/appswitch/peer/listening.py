@@ -8,12 +8,15 @@ import os
 import socket
 
 from appswitch.linux.ports import bind_in
+from appswitch.model import tunnel
 from appswitch.model.node import Node
 
 log = logging.getLogger("appswitch.worker")
 
 _BACKLOG = 1024
 _TRIES = 16
+#: Seconds that a port outside the tunnel stays open after the move into it, for hosts that have not heard yet.
+OVERLAP = 30.0
 
 
 def listen(node: Node, family: int) -> tuple[socket.socket, str] | None:
@@ -36,6 +39,11 @@ def listen(node: Node, family: int) -> tuple[socket.socket, str] | None:
     except OSError as error:
         log.error("no port on %s for incoming connections from other hosts: %s", own, error.strerror)
         return None
+
+
+def enters_tunnel(node: Node, before: str) -> bool:
+    """Whether a port at the address `before` is being replaced because the cluster becomes secure."""
+    return tunnel.has(node.address) and bool(before) and not tunnel.has(before)
 
 
 def _bound(family: int, address: str, port_range: tuple[int, int] | None) -> socket.socket:

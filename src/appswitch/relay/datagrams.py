@@ -84,7 +84,7 @@ class Datagrams:
             is_open=self._is_open,
         )
         self._egress = EgressConversations(poller, self._flows, stats, write, self._refuse, self._is_open)
-        self._hosts = PeerRelays(poller, stats, self._arrived)
+        self._hosts = PeerRelays(poller, table, stats, self._arrived)
         self.gateways = DatagramGateways(poller, table, self._hosts, self._gateways_changed)
         self._listening = ListenerQuestions(self._hosts, table, stats)
         self._cuts = Cuts(poller, table, self._flows)

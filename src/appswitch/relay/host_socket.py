@@ -16,7 +16,7 @@ from appswitch.header import datagram
 from appswitch.header.datagram import Datagram, Sender
 from appswitch.header.keys import KeyRing
 from appswitch.header.parts import Parts, cut, goes_whole
-from appswitch.header.refused import Refused
+from appswitch.header.refused import Refused, Unauthenticated
 from appswitch.header.window import Windows
 from appswitch.linux.ports import bind_in
 from appswitch.linux.sockopt import IP_MTU_DISCOVER, IPV6_MTU_DISCOVER, PMTUDISC_DONT, SO_RCVBUFFORCE
@@ -24,6 +24,9 @@ from appswitch.model.identity import Tags
 from appswitch.model.node import Node
 from appswitch.model.party import Party
 from appswitch.model.service import Place
+from appswitch.model import tunnel
+from appswitch.peer.source_check import check_source
+from appswitch.table.store import Table
 
 #: Datagrams taken at a time: programs of this host must have their turns.
 _AT_ONCE = 64
@@ -66,8 +69,8 @@ class OtherHost:
 class PeerRelays:
     """`arrived` is given what hosts of the cluster send, with the address that it came from."""
 
-    def __init__(self, poller: Poller, stats: Stats, arrived: Callable[[Datagram, tuple[str, int]], None]) -> None:
-        self._poller, self._stats, self._arrived = poller, stats, arrived
+    def __init__(self, poller: Poller, table: Table, stats: Stats, arrived: Callable[[Datagram, tuple[str, int]], None]) -> None:
+        self._poller, self._table, self._stats, self._arrived = poller, table, stats, arrived
         self._node = Node()
         self._ring: KeyRing | None = None
         self._socket: socket.socket | None = None
@@ -99,10 +102,16 @@ class PeerRelays:
         before, self._node = self._node, node
         moved = (node.bind, node.port_range, bool(node.host)) != (before.bind, before.port_range, bool(before.host))
         self._ring = KeyRing(node.keys) if node.host and node.keys else None
+        if not self._sender.life.startswith(tunnel.mark(node.address)):
+            self._begin_life()
         if moved or (self._socket is None and node.address):
             self.close()
             if self._ring is not None and node.local:
                 self._open()
+
+    def _begin_life(self) -> None:
+        mark = tunnel.mark(self._node.address)
+        self._sender, self._windows = Sender(lambda size: mark + os.urandom(size - len(mark))), Windows()
 
     def _open(self) -> None:
         own = self._node.local
@@ -166,6 +175,12 @@ class PeerRelays:
         """Do what is due."""
         self._parts.expire(time.monotonic())
 
+    def _check_source(self, found: Datagram, source: str) -> None:
+        """Conversations are found by their sender's life, so no host may use another's. Raises Unauthenticated."""
+        if not found.sender.startswith(tunnel.mark(source)):
+            raise Unauthenticated("it has the life of another host's relay")
+        check_source(self._table, source, found.party, opens=found.kind & ~datagram.FIRST == datagram.DATA)
+
     def _ready(self, _events: int) -> None:
         for _ in range(_AT_ONCE):
             if self._socket is None:
@@ -180,11 +195,12 @@ class PeerRelays:
                 continue
             try:
                 found = datagram.verify(data, self._ring, self._sender.life, self._windows)
+                self._check_source(found, address[0])
             except Refused as refused:
                 self._stats.add(f"udp_{refused.reason}")
                 continue
             if self._windows.full:  # of no sender may it be forgotten what came: begin anew, and tell others so
-                self._sender, self._windows = Sender(os.urandom), Windows()
+                self._begin_life()
                 self.renewed()
             whole: Datagram | None = found
             if found.kind & (datagram.FIRST | datagram.REST):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from appswitch.gossip import tags
@@ -37,6 +37,8 @@ class MemberList:
 
     def __init__(self, table: Table, own: str, directory: str) -> None:
         self._table, self._own, self._directory = table, own, directory
+        #: Describes the tunnel to a member.
+        self.tunnel_of: Callable[[str], dict[str, Any] | None] = lambda name: None
         #: Since when each is in its state: by the wall clock, and by linux.clock.
         self._since: dict[tuple[str, str], tuple[float, int]] = {}
         self._listed: dict[str, dict[str, Any]] = table.members()
@@ -110,4 +112,5 @@ class MemberList:
             "own": own,
             "version": tags.unpack(member.meta).get(VERSION, ""),
             "programs": self._table.program_count() if own else mirror.programs.get(member.name, 0),
+            "tunnel": self.tunnel_of(member.name),
         } | ({} if member.reachable else mirror.last_seen(member.name)._asdict())

@@ -28,6 +28,8 @@ _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?")
 _STATE = "/var/lib/appswitch"
 MAX_SEEDS, MAX_PEERS = 16, 256
 FLAG, ENVIRONMENT = "flag", "environment"
+#: An enrollment: this host creates the authority.
+FOUND = "found"
 
 Address = tuple[str, int]
 #: Another member's name, address and gossip port.
@@ -48,9 +50,14 @@ class Wish:
     serf: str | None = field(default=None, repr=False)
     serf_port: str | None = None
     serf_join: str | None = None
+    secure: str | None = None
 
     def __bool__(self) -> bool:
         return any(value is not None for value in asdict(self).values())
+
+    def document(self) -> dict[str, str]:
+        """For a request. Older switches refuse keys that they do not know."""
+        return {key: value for key, value in asdict(self).items() if value is not None}
 
 
 class SavedOption(NamedTuple):
@@ -81,6 +88,8 @@ class Membership:
     `serf`: None unless this host is a member of a Serf cluster, too. `wear`: see `cluster.wear`.
     `token_key`: the name of the key in the last token used. `drained` and `options` (see `cli.saved_settings`) are
     restored when the host rejoins. `peers`: the other members, failed ones included.
+    `secure`: programs' traffic uses the tunnel, and `trust_file` has this host's identity. `enrollment`: how it gets
+    one, while it joins: FOUND, or a token.
     """
 
     name: str
@@ -98,6 +107,8 @@ class Membership:
     drained: bool = False
     options: Mapping[str, SavedOption] = field(default_factory=dict)
     peers: tuple[Peer, ...] = field(default=(), compare=False)
+    secure: bool = False
+    enrollment: str = field(default="", compare=False, repr=False)
 
     def with_seeds(self, live: Sequence[Address]) -> Membership:
         """Keep earlier members behind the live ones: the last host to shut down may be the one that never returns."""
@@ -137,6 +148,8 @@ class Membership:
             bool(document.get("drained")),
             saved_options(document.get("options", {})),
             tuple((str(name), str(address), int(port)) for name, address, port in document.get("peers", ())),
+            bool(document.get("secure")),
+            str(document.get("enrollment", "")),
         )
 
 
@@ -154,10 +167,12 @@ def resolve(
     token = _token(wish.token) if wish.token is not None else None
     if remembered is not None and token is not None and token.label != remembered.label:
         remembered = None
+    enrollment = _enrollment(wish, token, remembered)
+    has_key = token is not None and not token.pin  # else the admin sends it
     if remembered is None:
-        label, secret = (token.label, token.secret) if token is not None else (new_label(network), keys.new_secret())
-        remembered = Membership("", label, Ring.founded(secret))
-    elif token is not None and name_of(token.secret) not in (*remembered.ring.known, remembered.token_key):
+        secret = token.secret if token is not None and has_key else keys.new_secret()
+        remembered = Membership("", token.label if token else new_label(network), Ring.founded(secret))
+    elif token and has_key and not remembered.secure and name_of(token.secret) not in (*remembered.ring.known, remembered.token_key):
         # Only a key that is new to this host: a token in a settings file outlives the removal of its key.
         remembered = replace(remembered, ring=Ring.founded(token.secret))  # the key was changed meanwhile
     found = replace(
@@ -171,7 +186,10 @@ def resolve(
         seeds=tuple(dict.fromkeys([*(token.addresses if token is not None else ()), *remembered.seeds])),
         serf=_serf(wish, remembered.serf),
         token_key=name_of(token.secret) if token is not None else remembered.token_key,
+        enrollment=enrollment,
     )
+    if (enrollment or found.secure) and found.gossip_port == 65535:
+        raise SwitchError("a secure cluster also uses the port after --gossip-port: choose one below 65535")
     if wish.timings is not None and wish.timings not in TIMINGS:
         raise SwitchError(f"--timings takes {', '.join(TIMINGS[:-1])} or {TIMINGS[-1]}, not {wish.timings!r}")
     if wish.advertise is not None and wish.interface is None:
@@ -180,6 +198,25 @@ def resolve(
         found = replace(found, interface=found.advertise if own else found.interface)
     here(found)
     return found
+
+
+def _enrollment(wish: Wish, token: Token | None, remembered: Membership | None) -> str:
+    """Raises SwitchError rather than let a host that should be secure start in the clear."""
+    asked, is_secure = wish.secure == "true", remembered is not None and remembered.secure
+    if (asked or is_secure or (token is not None and token.pin)) and os.geteuid() != 0:
+        raise SwitchError("a secure cluster needs root, to set up its WireGuard tunnel: run this with sudo")
+    if is_secure:
+        return ""
+    if token is not None and token.pin:
+        return encode(token)
+    if asked and remembered is not None:
+        raise SwitchError(
+            "this host's cluster is not secure: leave --secure out, and convert the cluster with `appswitch trust "
+            "init` and `appswitch trust enforce`; or run `appswitch leave` to create a new one"
+        )
+    if asked and token is not None:
+        raise SwitchError("the token is from a cluster that is not secure: leave --secure out, or convert that cluster")
+    return FOUND if asked else ""
 
 
 class Here(NamedTuple):

@@ -15,6 +15,8 @@ from appswitch.table.store import Table
 
 #: All that one host may ask of another.
 OPERATIONS = ("drain", "events", "flows", "ps", "services", "tag", "traffic")
+#: Those that change it. In a secure cluster they need an admin's signature.
+ADMIN_OPERATIONS = ("drain", "tag")
 #: Seconds for a host's first sign of life, and for all answers.
 GREETING, PATIENCE = 3.0, 10.0
 #: The key of a request that the router makes for a user of another host.

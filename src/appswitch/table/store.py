@@ -46,6 +46,7 @@ from appswitch.table.poke import NAME, RECORDS, Poke
 from appswitch.table.policy import PolicyTable
 from appswitch.table.records import Records
 from appswitch.table.sandboxes import Sandboxes
+from appswitch.table.trust import TrustTable
 from appswitch.table.writing import Writer, no_room
 
 MAP_SIZE = 1 << 30  # address space, not memory: LMDB touches only what is used
@@ -124,6 +125,7 @@ class Table:
         )
         self.sandboxes = Sandboxes(self._env, self._writer, self._generations, self.records, self.program, make=make)
         self.cluster_ips = ClusterIps(self._env, self._writer, self._generations, make=make)
+        self.trust = TrustTable(self._env, self._writer, self._generations, make=make)
 
     def close(self) -> None:
         self._env.close()
@@ -373,6 +375,7 @@ class Table:
             self.records.apply(host, dict.fromkeys(self.records.of_host(host)))
         self.set_members(dict.fromkeys(self.members()))
         self.set_own_name("")
+        self.trust.put(None, {})
 
     # programs and names ---------------------------------------------------------------------------
 

@@ -17,12 +17,13 @@ from appswitch.header.connection import Header, pattern, verify
 from appswitch.header.keys import KeyRing
 from appswitch.header.refused import Refused, Truncated
 from appswitch.model.access import caller
-from appswitch.model.address import show
+from appswitch.model.address import pack, show
 from appswitch.model.flow import to_instance
 from appswitch.model.party import Party
 from appswitch.model.service import TCP
 from appswitch.peer.handoff import Note
 from appswitch.peer.header_reader import MAX_WAITING, HeaderReader, Inbound
+from appswitch.peer.source_check import check_source
 from appswitch.peer.tcp import reset
 from appswitch.table.ends import INGRESS, REMOTE
 from appswitch.trap import core, memory, real_port
@@ -68,7 +69,7 @@ class Arrivals:
         if memory.own.short():
             reset(sock)
             return
-        parse, rejected = partial(_verify, worker, listener), partial(_log_rejection, listener, address)
+        parse, rejected = partial(_verify, worker, listener, address[0]), partial(_log_rejection, listener, address)
         authorize = partial(self._authorize, worker, listener, sock, address)
         self.headers.read(Inbound(worker, sock, parse, authorize, rejected, listener.cookie, received))
 
@@ -90,7 +91,7 @@ class Arrivals:
             return
         worker.flows.audit(verdict, client, 0, listener.row.label, (header.server, header.server_port))
         if core.why_not() is None and not verdict.audit:
-            _remember(listener, header, ring, version)
+            _remember(listener, header, ring, version, address[0] if worker.table.trust.authority() else None)
         if listener.row.uid != os.geteuid():
             os.fchown(sock.fileno(), listener.row.uid, -1)  # for rules that go by a socket's user
         note = Note(
@@ -125,7 +126,7 @@ class Arrivals:
         worker.backlog_waiters.hold(listener.row, sock.fileno(), note, again)
 
 
-def _verify(worker: Worker, listener: Listener, data: bytes) -> tuple[int, Header | None]:
+def _verify(worker: Worker, listener: Listener, source: str, data: bytes) -> tuple[int, Header | None]:
     """The header is None if the listener no longer takes connections from other hosts."""
     size, ring = proxy2.size(data), worker.hosts.ring
     if len(data) < size:
@@ -134,7 +135,9 @@ def _verify(worker: Worker, listener: Listener, data: bytes) -> tuple[int, Heade
         return size, None
     program = worker.programs.get(listener.row.program)
     sandbox = None if program is None or program.engine is None else worker.table.sandboxes.of(program.engine.container)
-    return size, verify(data[:size], ring, listener.row, listener.windows, sandbox)
+    header = verify(data[:size], ring, listener.row, listener.windows, sandbox)
+    check_source(worker.table, source, header.party)
+    return size, header
 
 
 def _log_rejection(listener: Listener, address: tuple[str, int], refused: Refused) -> None:
@@ -142,7 +145,7 @@ def _log_rejection(listener: Listener, address: tuple[str, int], refused: Refuse
     log.info("a connection from %s:%s to the real port of %s was closed: %s", *address, service, refused)
 
 
-def _remember(listener: Listener, header: Header, ring: KeyRing, version: int) -> None:
+def _remember(listener: Listener, header: Header, ring: KeyRing, version: int, source: str | None) -> None:
     """Let the compiled core admit the next headers of this client, until the table is written again."""
     client, _, server, port, tags, instance, epoch, sender, _, party = header
     if epoch != listener.row.epoch:
@@ -150,7 +153,7 @@ def _remember(listener: Listener, header: Header, ring: KeyRing, version: int) -
     if len(listener.admitted) >= _ADMITTED_KEPT:
         listener.admitted.clear()
     key = pattern(ring, client, server, port, tags, instance, epoch, sender, party)
-    listener.admitted[key] = Admitted(header, listener.row, version)
+    listener.admitted[key] = Admitted(header, listener.row, version, int.from_bytes(pack(source)[-4:]) if source else 0)
 
 
 def _bring(worker: Worker, listener: Listener, sock: _socket.socket, note: Note) -> bool:

@@ -21,7 +21,7 @@ from appswitch.linux.view import view
 from appswitch.model.address import pack, show
 from appswitch.model.service import Service
 from appswitch.peer.hosts import Hosts
-from appswitch.peer.listening import listen
+from appswitch.peer.listening import OVERLAP, enters_tunnel, listen
 from appswitch.peer.replay_memory import LastingWindows
 from appswitch.peer.tcp import reset, socket_of
 from appswitch.table.counters import Counters
@@ -113,6 +113,7 @@ class RealPorts:
 
     def pause(self, listener: Listener) -> None:
         """There is no room for what comes to it: it stays in the kernel's queue for a moment."""
+        self._close_former(listener)
         port, handle = listener.real, listener.real_handle
         self._events.unwatch(port, handle)
 
@@ -140,7 +141,29 @@ class RealPorts:
             except PermissionError:  # unbinding needs CAP_NET_RAW
                 self.reopen(listener)
 
+    def _close_former(self, listener: Listener) -> None:
+        if listener.former >= 0:
+            self._events.forget(listener.former_handle)
+            close(listener.former)
+            listener.former = -1
+
+    def _move_into_tunnel(self, listener: Listener) -> bool:
+        """Both ports take the same headers for a while, so that no connect fails. Returns whether that was possible."""
+        node, row = self._hosts.node, listener.row
+        if not (row.epoch and listener.real >= 0 and enters_tunnel(node, row.real[0])):
+            return False
+        if (opened := listen(node, listener.family)) is None:
+            return False
+        real, address = opened
+        listener.former, listener.former_handle = listener.real, listener.real_handle
+        listener.row = replace(row, real=(address, real.getsockname()[1]), version=row.version + 1)
+        listener.real = real.detach()
+        self._watch(listener)
+        self._events.call_later(OVERLAP, lambda: self._close_former(listener))
+        return True
+
     def close(self, listener: Listener) -> None:
+        self._close_former(listener)
         if listener.real >= 0:
             self._events.forget(listener.real_handle)
             close(listener.real)
@@ -151,9 +174,10 @@ class RealPorts:
         """Elsewhere, and told to all."""
         if not self._has_one(listener.row) and not listener.row.real[0]:
             return
-        self.close(listener)
-        listener.row = replace(listener.row, real=("", 0), epoch=b"", version=listener.row.version + 1)
-        self.open(listener)
+        if not self._move_into_tunnel(listener):
+            self.close(listener)
+            listener.row = replace(listener.row, real=("", 0), epoch=b"", version=listener.row.version + 1)
+            self.open(listener)
         self._keep(listener)
         self._table.put_service(listener.row)
 
@@ -190,13 +214,18 @@ def arrivals(listener: Listener) -> Iterator[tuple[_socket.socket, tuple[str, in
 
     OSError: there is no descriptor, or no memory, for the next one.
     """
+    ports = [listener.real, *([listener.former] if listener.former >= 0 else [])]
+    port = ports.pop()
     for _ in range(_AT_ONCE):
         if listener.real < 0:
             return  # one of them was the last that it could take
         try:
-            fd, address = view(listener.real)._accept()  # type: ignore[attr-defined]
+            fd, address = view(port)._accept()  # type: ignore[attr-defined]
         except BlockingIOError:
-            return
+            if not ports:
+                return
+            port = ports.pop()
+            continue
         except OSError as error:
             if error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM):
                 raise

@@ -53,11 +53,15 @@ def carry(options: Options, new: _socket.socket) -> None:
 
 
 class Admitted(NamedTuple):
-    """A header that has passed all checks, and what these rested on: the row, and the table's version."""
+    """A header that has passed all checks, and what these rested on: the row, and the table's version.
+
+    `source`: the IPv4 address that it must come from, as a number; 0 if any will do.
+    """
 
     header: Header
     row: Service
     version: int = 0
+    source: int = 0
 
 
 @dataclass(slots=True)
@@ -72,6 +76,7 @@ class Listener:
     `held`: while they wait, `number` is a copy of the Unix listener: as natively, a call that waits keeps it open.
     `windows`: which headers of other hosts have come to it since its epoch was chosen.
     `admitted`: by their patterns. Of a header like these the compiled core checks the MAC and the counter alone.
+    `former`: its real port outside the tunnel, for a while after the cluster has become secure.
     `accepted_by`: threads that have called accept(), and from where; `kills`: a Unix pair could kill one (sigpipe.py).
     """
 
@@ -88,6 +93,8 @@ class Listener:
     inherited: list[tuple[int, int, bytes]] = field(default_factory=list)
     waiting: dict[int, WaitingCall] = field(default_factory=dict)
     real_handle: int = 0
+    former: int = -1
+    former_handle: int = 0
     handle: int = 0
     number: int = -1
     before: int = 0

@@ -102,8 +102,27 @@ def ports(facts: Facts) -> Iterator[Finding]:
     yield Finding(OK, f"port {port} is free for a cluster")
 
 
+def tunnel(facts: Facts) -> Iterator[Finding]:
+    rows = [row for row in facts.members if row.get("tunnel") and row["state"] != "left"]
+    for row in (row for row in rows if row["tunnel"]["state"] == "down"):
+        if row["own"]:
+            yield Finding(PROBLEM, "this host's tunnel is down", "`appswitch status` says why")
+        else:
+            yield Finding(
+                PROBLEM,
+                f"the tunnel to {row['name']} ({row['tunnel']['endpoint']}) is down",
+                f"check that its switch is up, open TCP and UDP port {row['tunnel']['port']} in the firewall, and "
+                "allow all input on the tunnel devices (appswitch+)",
+            )
+    if up := [row["name"] for row in rows if row["tunnel"]["state"] == "up" and not row["own"]]:
+        more = f" and {len(up) - 8} more" if len(up) > 8 else ""
+        yield Finding(OK, f"the tunnel is up to {', '.join(up[:8])}{more}")
+
+
 def firewall(facts: Facts) -> Iterator[Finding]:
     others = [row for row in facts.members if not row["own"] and row["kind"] == "switch" and row["state"] != "left"]
+    if any((row.get("tunnel") or {}).get("state") == "down" for row in others):
+        return  # the other ports are inside the tunnel
     tried = sorted(others, key=lambda row: (row["state"] == "alive", random.random()))[:MEMBERS]
     real = {row["host"]: row["address"] for row in facts.services if row["address"] and row["protocol"] == "tcp"}
     with ThreadPoolExecutor(MEMBERS) as pool:

@@ -12,20 +12,26 @@ from appswitch.switch import member_list, published_ports
 from appswitch.switch.policy import exchange, health
 from appswitch.switch.queries.view import Row, View
 from appswitch.table.store import Table
+from appswitch.table.trust import PROBLEMS
 
 _NAMED = 3
 
 
 def problems(view: View, table: Table, rows: list[Service], status: Row) -> list[str]:
     """`rows`: this host's."""
-    others = {
-        name: one["state"] for name, one in table.members().items() if member_list.is_switch(one) and not one["own"]
-    }
+    members = table.members()
+    others = {name: one["state"] for name, one in members.items() if member_list.is_switch(one) and not one["own"]}
     alive, policy = [name for name, state in others.items() if state == "alive"], exchange.head_of(table).current
     found = [
         *health.problems(status["policy"]),
         *_some(
             "hosts that do not answer", (name for name in others if others[name] in ("suspect", "failed")), "members"
+        ),
+        *(table.records.get(PROBLEMS, "") or ()),
+        *_some(
+            "hosts whose tunnel is down",
+            (name for name in alive if (members[name].get("tunnel") or {}).get("state") == "down"),
+            "doctor",
         ),
         *_some(
             "hosts with another policy",

@@ -189,6 +189,7 @@ def members(view: View, table: Table) -> list[Row]:
             "kind": record.get("kind", member_list.SWITCH),
             "tags": record.get("tags", {}),
             "gateway": gateways.roles(name),
+            "tunnel": record.get("tunnel"),
         }
         for name, record in sorted(found.items())
     ]

@@ -16,6 +16,8 @@ from appswitch.gossip.node import Node
 from appswitch.gossip.refused import Refused
 from appswitch.switch import other_hosts, wire
 from appswitch.switch.paths import RunDir
+from appswitch.switch.router.secure.trust import Trust
+from appswitch.trust.signing import Untrusted
 
 _AT_ONCE = 128
 #: Bytes of one host's answer.
@@ -25,8 +27,8 @@ _LARGEST = 8 << 20
 class HostQueries:
     """`name`: this host's."""
 
-    def __init__(self, run_dir: RunDir, name: str) -> None:
-        self._run_dir, self._name = run_dir, name
+    def __init__(self, run_dir: RunDir, name: str, trust: Trust) -> None:
+        self._run_dir, self._name, self._trust = run_dir, name, trust
         self._places = asyncio.Semaphore(_AT_ONCE)
 
     async def open(self, node: Node) -> None:
@@ -48,7 +50,12 @@ class HostQueries:
             return _unreached("it has failed or left: see `appswitch members`")
         if not queries.understood(member.meta):
             return _refusal("its version does not answer other hosts: run the command there, or upgrade it")
-        question = json.dumps({"host": member.name, "uid": uid, "request": request}).encode()
+        try:
+            changes = request.get("op") in other_hosts.ADMIN_OPERATIONS
+            signature = self._trust.sign(member.name, uid, request) if changes else None
+        except Untrusted as error:
+            return _refusal(str(error))
+        question = json.dumps({"host": member.name, "uid": uid, "request": request, "signature": signature}).encode()
         try:
             async with (
                 asyncio.timeout(other_hosts.PATIENCE),
@@ -64,9 +71,13 @@ class HostQueries:
         """The reply to another host."""
         try:
             match wire.decode(question):
-                case {"host": self._name, "uid": int() | None as uid, "request": dict(request)}:
+                case {"host": self._name, "uid": int() | None as uid, "request": dict(request), **rest}:
                     if request.get("op") not in other_hosts.OPERATIONS:
                         reason = "it does not do this for another host: run the command there"
+                    elif request["op"] in other_hosts.ADMIN_OPERATIONS and not self._trust.is_authorized(
+                        uid, request, rest.get("signature")
+                    ):
+                        reason = "the request lacks an admin's signature"
                     elif uid is not None and not await asyncio.to_thread(admits, self._run_dir.control, uid):
                         reason = f"its switch denies access to user {uid}"
                     else:

@@ -59,7 +59,7 @@ async def join(node: Node, seeds: list[tuple[str, int]], name: str) -> bool:
     if not answered:
         raise Unreachable(
             f"no member of the cluster can be reached at {where}: check that a switch is up there, and that the "
-            "firewall allows TCP and UDP to that port"
+            "firewall allows TCP and UDP to that port; a cluster that has become secure needs a new token"
         )
     return True
 

@@ -78,6 +78,13 @@ class Replication:
         self.announce()
         self._write()
 
+    def expel(self, host: str) -> None:
+        """Forget a host's rows, and its numbers: another may join under its name."""
+        self._mirror.gone(host)
+        self._repair.gone(host)
+        self._mirror.replica.forget(host)
+        self._write()
+
     def disinherit(self) -> None:
         """The rows of hosts that have not been heard of since the start go."""
         self._mirror.disinherit()

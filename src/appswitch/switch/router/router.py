@@ -44,10 +44,16 @@ from appswitch.switch.router.key_renewal import KeyRenewal
 from appswitch.switch.router.own_address import OwnAddress
 from appswitch.switch.router.policy_gate import PolicyGate
 from appswitch.switch.router.replication import Replication
+from appswitch.switch.router.secure.member import removed
+from appswitch.switch.router.secure.trust import Trust
 from appswitch.switch.router.serf import PORT_TAG, SerfMember
 from appswitch.table import events, poke
 from appswitch.table.counters import Counters
 from appswitch.table.store import Table
+from appswitch.trust.ledger import ENCRYPTING
+from appswitch.trust.row_signatures import RowSignatures
+from appswitch.model import tunnel
+from dataclasses import replace
 
 log = logging.getLogger("appswitch.router")
 
@@ -62,6 +68,8 @@ _LOOK = 1.0
 _FORGET = 3600.0
 #: Addresses told to the supervisor, to come back by.
 _REMEMBERED = 8
+#: Seconds from the enforcement of trust to the restart, for replies to leave.
+_RESTART_DELAY = 0.3
 
 
 class Router:
@@ -82,7 +90,7 @@ class Router:
             name,
             random.getrandbits(32),
             self._refuse,
-            self._heard_ring,
+            self.heard_ring,
             lambda key, count: self._key_renewal.heard(key, count),
         )
         self._key_names = self._settings.ring.names
@@ -99,11 +107,16 @@ class Router:
         )
         self._own_address = OwnAddress(self._settings)
         self._member_list = MemberList(self._table, name, self._run_dir.table)
-        self._host_queries = HostQueries(self._run_dir, name)
+        self._memory, self._is_starting = message.memory, message.starting
+        self._trust = Trust(self._settings, message.memory, self._table, self)
+        self._member_list.tunnel_of = lambda host: one.describe(host) if (one := self._trust.member) else None
+        #: Whether the gossip has started, whether it is in the tunnel, and whether programs' traffic is.
+        self._is_gossiping = self._is_in_tunnel = self._is_encrypting = False
+        self._host_queries = HostQueries(self._run_dir, name, self._trust)
         self._serf = self._in_serf()
         self._ending = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._replication = Replication(self._mirror, self._others, self._refuse, self._start, self._member_changed)
+        self._replication = Replication(self._mirror, self._others, self._refuse, self.start, self._member_changed)
         self._gate = PolicyGate(self._table, self._mirror, self._replication, self._settings.label, message.starting)
         self._told_members: list[tuple[str, int]] = []
         self._saved_peers = list(self._settings.peers)
@@ -131,6 +144,7 @@ class Router:
         if not self._ending.is_set():
             self._told_node()
             self._serve(loop)
+            self.trust_changed([])
             await self._gate.wait()
             self._list()
             self._tell(messages.Joined())
@@ -138,19 +152,24 @@ class Router:
         log.info("leaving the cluster")
         self._replication.announce()  # whether programs stay on standby
         await asyncio.gather(*(one.leave(_FAREWELL) for one in (self._node, self._serf) if one is not None))
+        if self._trust.member is not None and not os.path.lexists(self._memory):
+            await self._trust.member.leave()
 
     async def _begin(self) -> None:
         """Find the address, start the gossip, and join if we must. Failure; SwitchError: there is no address."""
         where, settings = self._own_address, self._settings
         await where.find(wait=lambda: not self._must_join and not self._ending.is_set())
-        address = (where.here.address, settings.gossip_port)
+        await self._secure()
+        secure = self._trust.enforced
+        address = (secure.identity.host.address if secure else where.here.address, settings.gossip_port)
         self._node = Node(
             NodeSettings(
                 name=settings.name,
-                bind=(where.any, settings.gossip_port),
+                bind=address if secure else (where.any, settings.gossip_port),
                 advertise=address,
                 label=settings.label,
-                keys=_gossip_keys(settings.ring),
+                keys=_gossip_keys(self.ring),
+                admits=secure.admits if secure else lambda name, address: True,
                 meta=self._meta(),
                 timings=_TIMINGS[settings.timings],
             ),
@@ -163,20 +182,41 @@ class Router:
         self._replication.node = self._node
         self._gate.begin(has_seeds=any(seed != address for seed in self._seeds))
         self._replication.begin()
-        self._start(self._gate.run())
+        self.start(self._gate.run())
         async with contextlib.AsyncExitStack() as undo:
             with listening(address[1], "perhaps another switch on this host: choose one with --gossip-port"):
                 await self._node.start()
             undo.push_async_callback(self._node.close)
+            self._is_gossiping = True
             await self._host_queries.open(self._node)
             if self._serf is not None:
                 with listening(self._serf.port, "perhaps a Serf agent on this host: choose one with --serf-port"):
-                    await self._serf.start(address[0], where.any)
+                    await self._serf.start(where.here.address, where.any)
                 undo.push_async_callback(self._serf.close)
             if self._must_join:
                 undo.push_async_callback(self._abandon_join)
                 await self.join(self._seeds, rejoin=self._rejoining)
             undo.pop_all()
+
+    async def _secure(self) -> None:
+        """Have this host's certificate and tunnel, if its cluster is secure. Raises SwitchError."""
+        if (ring := await self._trust.obtain(starting=self._is_starting)) is not None:
+            self._key_changes.ring, self._key_names = ring, ring.names
+            self._tell(messages.RingChanged(ring.document()))
+        await self._trust.open(self._own_address.any)
+        if (secure := self._trust.enforced) is None:
+            return
+        if self._is_starting and not secure.identity.is_member:
+            raise SwitchError(removed(secure.identity))
+        self._is_in_tunnel, self._seeds = True, secure.seeds()
+        self._mirror.replica.signatures = RowSignatures(secure.identity.signer, secure.key_of, self._on_forged_rows)
+        for host in self._table.hosts():
+            if not ((relay := self._table.relay(host)) and secure.admits(host, relay.address[0])):
+                self._replication.expel(host)
+
+    def _on_forged_rows(self, host: str) -> None:
+        self._refuse()
+        log.warning("rejected rows of host %s, which it has not signed", host)
 
     async def _abandon_join(self) -> None:
         """Leave no trace of a join that failed after the cluster had accepted this host."""
@@ -204,21 +244,29 @@ class Router:
 
     def _hosts_in_serf(self) -> list[tuple[str, int]]:
         found = ((member, whole(tags.unpack(member.meta).get(PORT_TAG, ""), 1, 65535)) for member in self._others())
-        return [(member.address, port) for member, port in found if port is not None]
+        return [(place[0], port) for member, port in found if port is not None for place in self._outside([member])]
 
     async def join(self, seeds: list[tuple[str, int]], *, rejoin: bool) -> None:
         """Get into the cluster by one of these. Failure says why not. With `rejoin`, all of them may be down."""
         began = asyncio.get_running_loop().time()
+        if self._is_in_tunnel and self._trust.member is not None:
+            seeds = self._trust.member.seeds()
         try:
             if await join(self._node, seeds, self._settings.name):
                 self._replication.announce()
                 await self._gate.require(began)
         except Unreachable:
+            if not rejoin and self._is_in_tunnel:
+                port = tunnel.port_beside(self._settings.gossip_port)
+                raise Failure(
+                    f"no member answers through the tunnel: allow UDP to port {port} of the hosts, and all input on "
+                    "their tunnel devices (appswitch+), then repeat this"
+                ) from None
             if not rejoin:
                 raise
             if new := [seed for seed in seeds if seed not in self._seeds]:
                 self._seeds = [*self._seeds, *new]
-                self._start(reconnect(self._node, new, self._replication.announce))
+                self.start(reconnect(self._node, new, self._replication.announce))
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
         """Attend to the table, the host's addresses and the members from now on."""
@@ -229,14 +277,15 @@ class Router:
             pass
         pokes.bind(self._path)
         loop.add_reader(pokes, self._replication.on_poke, pokes)
-        self._own_address.watch(lambda: self._addresses() or self._seeds, self._moved)
+        self._own_address.watch(lambda: self._addresses() or list(self._settings.seeds), self._moved)
         self._replication.announce()  # what changed while nobody was there to be poked
-        self._start(self._look())
-        self._start(self._forget())
-        self._start(self._keep_trying())
-        self._start(self._key_renewal.run())
+        self.start(self._look())
+        self.start(self._forget())
+        self.start(self._keep_trying())
+        self.start(self._key_renewal.run())
+        self.start(self._trust.watch())
         if self._serf is not None:
-            self._start(self._serf.keep_joined(self._hosts_in_serf))
+            self.start(self._serf.keep_joined(self._hosts_in_serf))
         loop.call_later(_INHERITANCE, self._replication.disinherit)
         loop.call_later(_INHERITANCE, self._member_list.disinherit)
         loop.call_later(_TIMINGS[self._settings.timings].forget_dead, self._absent.forget)
@@ -258,9 +307,15 @@ class Router:
         return [member for member in self._node.members() if member.name != own and member.reachable]
 
     def _addresses(self) -> list[membership.Address]:
-        return [(member.address, member.port) for member in self._others()]
+        return self._outside(self._others())
 
-    def _start(self, work: Coroutine[Any, Any, object]) -> None:
+    def _outside(self, members: list[Member]) -> list[membership.Address]:
+        """Where they are outside the tunnel."""
+        if self._is_in_tunnel and self._trust.member is not None:
+            return self._trust.member.outside([member.name for member in members])
+        return [(member.address, member.port) for member in members]
+
+    def start(self, work: Coroutine[Any, Any, object]) -> None:
         task = asyncio.get_running_loop().create_task(self._guard(work))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -281,16 +336,22 @@ class Router:
             log.error("cannot reach the supervisor: %s", error)
 
     def _told_node(self) -> None:
-        here = self._own_address.here
+        here, member = self._own_address.here, self._trust.member
+        if member is not None and member.ledger.stage >= ENCRYPTING:
+            here, self._is_encrypting = membership.Here(member.identity.host.address, member.identity.host.address), True
+            self._tell(messages.Secured())
         self._tell(messages.AddressChanged(here.address, here.bind))
 
     def _moved(self) -> None:
         """This host's address has changed, or has gone."""
         self._told_node()
         if address := self._own_address.here.address:
-            self._node.set_address(address)
+            if not self._is_in_tunnel:
+                self._node.set_address(address)
+            if self._trust.member is not None:
+                self.start(self._trust.member.announce())
             if self._serf is not None:
-                self._start(self._serf.move(address))
+                self.start(self._serf.move(address))
             self._replication.announce()
 
     def _on_control(self) -> None:
@@ -304,11 +365,13 @@ class Router:
             return
         match message:
             case messages.Join(seeds, rejoin):
-                self._start(self._join_more(seeds, rejoin=rejoin))
+                self.start(self._join_more(seeds, rejoin=rejoin))
             case messages.RingApplied(ring):
                 self._in_use(Ring.of(ring))
             case messages.KeyRequest():
-                self._start(self._answer_about_keys(message))
+                self.start(self._answer_about_keys(message))
+            case messages.TrustRequest():
+                self.start(self._answer_about_trust(message))
 
     async def _join_more(self, seeds: list[tuple[str, int]], *, rejoin: bool) -> None:
         try:
@@ -316,6 +379,40 @@ class Router:
             self._tell(messages.Joined())
         except Failure as error:
             self._tell(messages.JoinFailed(str(error)))
+
+    # trust (`secure.member.Surroundings`) -----------------------------------------------------------------
+
+    @property
+    def here(self) -> membership.Here:
+        return self._own_address.here
+
+    @property
+    def ring(self) -> Ring:
+        return self._key_changes.ring
+
+    def live_names(self) -> list[str]:
+        return [member.name for member in self._others()] if self._is_gossiping else []
+
+    def trust_changed(self, gone: list[str]) -> None:
+        if not self._is_gossiping or (stage := self._trust.stage) is None:
+            return
+        for name in gone:
+            self._node.expel(name)
+            self._replication.expel(name)
+        if stage >= ENCRYPTING and not self._is_encrypting:
+            self._told_node()
+        if self._trust.enforced and not self._is_in_tunnel:
+            asyncio.get_running_loop().call_later(_RESTART_DELAY, self._tell, messages.RestartRouter())
+        self._list()
+
+    async def _answer_about_trust(self, message: messages.TrustRequest) -> None:
+        names = [member.name for member in self._members() if member.state != State.LEFT]
+        reply: dict[str, Any] = {"ok": False, "error": "the router has failed: see `appswitch logs`"}
+        try:
+            reply = await self._trust.answer(message.request, names)
+            self._list()
+        finally:
+            self._tell(messages.KeyReply(message.number, reply))
 
     # keys ------------------------------------------------------------------------------------------------
 
@@ -327,7 +424,7 @@ class Router:
             reply = {"ok": False, "error": str(error)}
         self._tell(messages.KeyReply(message.number, reply))
 
-    def _heard_ring(self, ring: Ring) -> None:
+    def heard_ring(self, ring: Ring) -> None:
         self._key_changes.heard(ring)
 
     def _use(self, ring: Ring) -> None:
@@ -335,7 +432,8 @@ class Router:
         log.info("the cluster's keys: %s; the first is primary", ", ".join(ring.names))
         events.add(self._run_dir.table, of_keys(self._key_names, ring.names))
         self._key_names = ring.names
-        self._node.set_keys(_gossip_keys(ring))
+        if self._is_gossiping:
+            self._node.set_keys(_gossip_keys(ring))
         self._tell(messages.RingChanged(ring.document()))
 
     def _in_use(self, ring: Ring) -> None:
@@ -355,6 +453,7 @@ class Router:
     async def _look(self) -> None:
         while not self._ending.is_set():
             self._list()
+            self._trust.publish()
             await asyncio.sleep(_LOOK)
 
     async def _forget(self) -> None:
@@ -366,7 +465,14 @@ class Router:
     def _members(self) -> list[Member]:
         """The members that gossip knows, and as failed those that it has not found since the start."""
         known = self._node.members()
-        return known + self._absent.as_failed(known, self._node.departed()) if self._lists_absent else known
+        return known + self._absent_members(known) if self._lists_absent else known
+
+    def _absent_members(self, known: list[Member]) -> list[Member]:
+        secure, absent = self._trust.enforced, self._absent.as_failed(known, self._node.departed())
+        if secure is None:
+            return absent
+        hosts = secure.ledger.members
+        return [replace(one, address=hosts[one.name].address) for one in absent if one.name in hosts]
 
     def _list(self) -> None:
         """Keep the table's list of members, and the addresses to come back by."""
@@ -376,7 +482,7 @@ class Router:
         known = self._node.members()
         standby = {one.name for one in known if one.state == State.LEFT and self._mirror.last_seen(one.name).standby}
         self._absent.report_standby(standby - {self._settings.name})
-        everybody = known + self._absent.as_failed(known, self._node.departed())
+        everybody = known + self._absent_members(known)
         peers = absent_members.to_save(everybody, self._settings.name, standby)
         if (live and set(live) != set(self._told_members)) or peers != self._saved_peers:
             self._told_members, self._saved_peers = live, peers

@@ -21,7 +21,7 @@ from appswitch.cluster.wear import worn
 from appswitch.linux.timers import Timer
 from appswitch.model import draining, states
 from appswitch.model.node import Node
-from appswitch.switch import address_range, membership, wire
+from appswitch.switch import address_range, membership, trust_file, wire
 from appswitch.switch.membership import Membership, Wish
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.supervisor.child import Child
@@ -35,7 +35,7 @@ log = logging.getLogger("appswitch.supervisor")
 
 #: Seconds for a router to say whether it has joined, and to leave.
 _PATIENCE = 20.0
-OPERATIONS = frozenset({"join", "leave", "token", "key"})
+OPERATIONS = frozenset({"join", "leave", "token", "key", "trust"})
 _FLAGS = {"name": "--node-name", "interface": "--node-interface"} | {
     key: f"--{key.replace('_', '-')}" for key in ("advertise", "port_range", "gossip_port", "timings", "serf")
 }
@@ -139,12 +139,14 @@ class Cluster:
         return (f"a restart would lose recent changes; {self._file.error}",) if self._file.error else ()
 
     def handle(self, client: Client, message: wire.Message) -> None:
-        """`join`, `leave`, `token` or `key`, of root or the switch's user. SwitchError."""
+        """One of `OPERATIONS`, of root or the switch's user. SwitchError."""
         if client.uid not in (0, os.geteuid()):
             raise SwitchError(
                 f"the switch in {self._run_dir} is user {os.geteuid()}'s: only that user and root may do this"
             )
         operation = message.get("op")
+        if operation == "token" and self.membership is not None and self.membership.secure:
+            operation, message = "trust", {"action": "token"}
         if operation == "token":
             self._control.reply(client, {"ok": True, "result": self._token()})
             self._control.drop(client)
@@ -153,11 +155,15 @@ class Cluster:
             raise SwitchError("the switch is joining or leaving a cluster: try again in a moment")
         if operation == "key":
             self._asked[self._ask_about_keys(message)] = client
+        elif operation == "trust":
+            self._require_router()
+            self._asked[number := next(self._number)] = client
+            self._children.tell(self.router, 0, messages.TrustRequest(number, message))
         else:
             if operation == "join":
                 self._join(_wish(message), rejoin=message.get("rejoin") is True)
             else:
-                self._leave()
+                self._leave(force=message.get("force") is True)
             self._waiting.append(client)
         self._control.release(client)  # it may take longer than clients are given
         client.busy = True
@@ -174,6 +180,8 @@ class Cluster:
         settings = membership.resolve(wish, self.membership, lambda: "")
         if settings.label != self.membership.label:
             raise SwitchError("this switch is in another cluster: run `appswitch leave` first")
+        if settings.enrollment:
+            raise SwitchError("this switch is a member without a certificate: run `appswitch leave`, then join again")
         if settings.ring != self.membership.ring:
             raise SwitchError(
                 "this switch does not have the token's key: if the cluster's key was rotated, run `appswitch "
@@ -190,9 +198,11 @@ class Cluster:
             self._await_router(_PATIENCE)
             self._children.tell(self.router, 0, messages.Join(list(settings.seeds), rejoin))
 
-    def _leave(self) -> None:
+    def _leave(self, *, force: bool) -> None:
+        if not force:
+            trust_file.check_dispensable(self._file.path)
         if self.membership is None:
-            if membership.forget(self._file.path):
+            if membership.forget(self._file.path) | trust_file.forget(self._file.path):
                 raise SwitchError("this switch is not in a cluster; its saved membership was removed")
             raise SwitchError("this switch is not in a cluster")
         membership.forget(self._file.path)
@@ -217,12 +227,15 @@ class Cluster:
             raise SwitchError("this host currently has no address at which others can reach it: check its network")
         return self.membership.token((self._node.address, self.membership.gossip_port), self._join_seeds)
 
-    def _ask_about_keys(self, message: wire.Message) -> int:
-        """Have the router see to it; the number of the question. SwitchError."""
+    def _require_router(self) -> None:
         if self.membership is None or not self._node.host:
             raise SwitchError(_NOT_IN_A_CLUSTER)
         if not self.router.alive:
             raise SwitchError("the router is restarting: try again in a moment")
+
+    def _ask_about_keys(self, message: wire.Message) -> int:
+        """Have the router see to it; the number of the question. SwitchError."""
+        self._require_router()
         action, key = message.get("action"), message.get("key")
         if action not in ("list", "add", "use", "remove") or not isinstance(key, str | None):
             raise SwitchError(_OTHER_VERSION)
@@ -245,9 +258,8 @@ class Cluster:
     def introduce(self) -> None:
         """A router has been started: tell it what it is for."""
         assert self.membership is not None
-        start = messages.StartRouter(
-            self.membership.document(), self._must_join and self.pending, starting=self.pending, rejoin=self._rejoining
-        )
+        must_join = self._must_join and self.pending
+        start = messages.StartRouter(self.membership.document(), must_join, self.pending, self._rejoining, self._file.path)
         self._children.tell(self.router, 0, start)
 
     def heard(self, message: Message) -> None:
@@ -260,6 +272,11 @@ class Cluster:
                 log.error("the cluster: %s", reason)
                 if self.pending:
                     self._fail(reason)
+            case messages.Secured() if member and not self._leaving:
+                self._update(replace(member, secure=True, enrollment=""))
+            case messages.RestartRouter():
+                self.router.renewed = True
+                self.router.orphan()
             case messages.AddressChanged(address, bind) if member and not self._leaving:
                 self._place(address, bind)
                 self._confirm()
@@ -349,7 +366,13 @@ class Cluster:
             self._left()
         elif self.pending and self._must_join:
             self._fail("the router exited: see the switch's log")
+        if not self.on:
+            self.remove_tunnel()
         return self.on
+
+    def remove_tunnel(self) -> None:
+        """Call it when the router has ended for good."""
+        trust_file.remove_tunnel(self._file.path)
 
     def _retry_save(self) -> None:
         self._remember()
@@ -389,6 +412,10 @@ class Cluster:
             table.close()
         self._node = Node()
         self._tell_workers()
+        try:
+            trust_file.forget(self._file.path)
+        except SwitchError as error:
+            self.failure = self.failure or f"this switch has left its cluster, but {error}"
         log.info("this switch has left its cluster")
         self._settle(self.failure)
 
@@ -430,6 +457,7 @@ class Cluster:
             "label": self.membership.label,
             "name": self.membership.name,
             "address": self._node.address,
+            "secure": self.membership.secure,
             "key": {"name": key, "worn": worn(self.membership.wear.get(key, 0))},
             "serf": serf and {"port": serf.port, "encrypted": bool(serf.keys)},
         }

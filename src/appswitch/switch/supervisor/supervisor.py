@@ -69,6 +69,12 @@ from appswitch.trap import loop as trap_loop
 log = logging.getLogger("appswitch.supervisor")
 
 
+def _trust_status(memory: str, view: View, _operation: str, _message: wire.Message) -> object:
+    from appswitch.switch.router.secure import status  # here, in a query's process: it loads X.509
+
+    return status.status(view.run_dir, memory, view.cluster)
+
+
 class Supervisor:
     """`kept`: what the keeper at the other end of `line` gave it, the switch of a supervisor that died or not much
     more than the lock. `keep` is the keeper's work, in a process of its own.
@@ -99,7 +105,7 @@ class Supervisor:
         self._context = context
         self._shutdown = Shutdown(context)
         self._api = ApiSockets(context)
-        memory = settings.memory or f"{settings.run_dir}.cluster"
+        memory = self._memory = settings.memory or f"{settings.run_dir}.cluster"
         self._cluster = Cluster(context, memory)
         self._policy = PolicyUpdates(context, self._cluster, self._view, memory)
         self._serve_settings = partial(settings_request.handle, context, self._cluster)
@@ -201,6 +207,7 @@ class Supervisor:
     def _remove(self) -> None:
         self._policy.close()
         self._gateway.end_former()
+        self._cluster.remove_tunnel()
         self._loop.call(partial(adoption.leave_programs, self._context))
         log.info("the switch is down")
         self._api.close()
@@ -237,6 +244,7 @@ class Supervisor:
             self._shutdown.begin("it could not join the cluster")
             while self._children.alive():
                 self._loop.turn()
+            self._cluster.remove_tunnel()
             raise SwitchError(failure or "the switch was stopped before it was up")
 
     def _guard_directory(self) -> None:
@@ -302,6 +310,8 @@ class Supervisor:
             self._draining.handle(client, message)
         elif operation == "policy":
             self._queries.ask(client, message, partial(self._policy.answer, client.uid))
+        elif operation == "trust-status":
+            self._queries.ask(client, message, partial(_trust_status, self._memory))
         elif operation == "tag":
             self._programs.tagging.handle(client, message)
         elif operation == "open":

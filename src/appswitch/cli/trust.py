@@ -1,0 +1,165 @@
+"""`appswitch trust`: convert a cluster to a secure one, and manage its authority."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from appswitch.cli import secure
+from appswitch.cli.ask import ask
+from appswitch.cli.main import show, tell, warn
+from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
+from appswitch.cli.output import printable, report
+from appswitch.model import saved_text, tunnel
+from appswitch.switch.paths import SwitchError
+
+_FORCE = Option("--force", help="enforce even if some hosts are not ready; those without a certificate are cut off")
+_ENCRYPTING, _ENFORCED = 1, 2
+#: Seconds for the hosts to complete a step.
+_TIMEOUT = 15.0
+_MAX_FILE = 16 << 10
+_STAGES = {
+    "off": "This host is not in a secure cluster.",
+    "enrolling": "Hosts are getting their certificates; traffic is not encrypted yet. Next: `appswitch trust enforce`.",
+    "encrypting": "The conversion is not complete: repeat `appswitch trust enforce` on the admin host.",
+    "enforced": "The cluster is secure.",
+}
+
+
+def main(values: Values) -> int:
+    match values.words:
+        case [] | ["status"]:
+            return _show(values, _status(values))
+        case ["init"]:
+            secure.request(values, "init")
+            _wait(lambda: all(_is_settled(host) for host in _status(values)["hosts"]))
+            found = _status(values)
+            waiting = any(host["state"] == "waiting" for host in found["hosts"])
+            return _show(values, found) or (secure.UNCONFIRMED if waiting else 0)
+        case ["enforce"]:
+            return _enforce(values)
+        case ["export", path]:
+            return _export(values, path)
+        case ["import", path]:
+            secure.request(values, "import", pem=_read(path))
+            return tell("This host is an admin now.")
+    raise UsageError("unknown subcommand: give none, init, enforce, export FILE or import FILE")
+
+
+def _status(values: Values) -> Any:
+    return ask(values, {"op": "trust-status"})
+
+
+def _is_settled(host: dict[str, Any]) -> bool:
+    return bool(host["state"] == "removed" or host["tunnel"] == "up" or host["problems"])
+
+
+def _show(values: Values, found: dict[str, Any]) -> int:
+    if values.one("--output") == "json":
+        return report(values, found, (), [])
+    for host in found["hosts"] or [{"name": "this host", "problems": found["problems"]}]:
+        for problem in host["problems"]:
+            warn(printable(f"{host['name']}: {problem}"))
+    if found["stage"] == "off":
+        return show(_STAGES["off"])
+    show(f"{_STAGES[found['stage']]}\nAuthority: {found['authority']}")
+    if found["stage"] == "enforced" and (count := found["clear_connections"]):
+        show(f"Connections of this host that are older than the tunnel, and stay unencrypted until they close: {count}")
+    rows = [
+        (host["name"], host["state"] + (",admin" if host["admin"] else ""), host["tunnel"], host["fingerprint"])
+        for host in found["hosts"]
+    ]
+    return report(values, found, ("HOST", "STATE", "TUNNEL", "FINGERPRINT"), rows)
+
+
+def _enforce(values: Values) -> int:
+    force, checked = values.flag("--force"), secure.request(values, "check")
+    if checked["stage"] != "enforced":
+        if checked["obstacles"] and not force:
+            raise SwitchError(
+                printable(f"nothing was changed, because {'; '.join(checked['obstacles'])}: ")
+                + "see `appswitch trust`; upgrade or start those hosts, open their ports, or add --force"
+            )
+        live = {row["name"] for row in ask(values, {"op": "members"}) if row["state"] == "alive" and row["tunnel"]}
+        secure.request(values, "advance", stage=_ENCRYPTING)
+        if not _wait(lambda: secure.request(values, "check")["moved"]) and not force:
+            raise SwitchError("some hosts have not moved their services into the tunnel yet: repeat this command")
+        time.sleep(secure.SETTLE_TIME)
+        secure.request(values, "advance", stage=_ENFORCED)
+        _wait(lambda: live <= _in_tunnel(values))
+    unconfirmed = secure.request(values, "spread")
+    secure.replace_keys(values, "appswitch trust enforce")
+    return _show(values, _status(values)) or secure.report_unconfirmed(unconfirmed, "is cut off")
+
+
+def _in_tunnel(values: Values) -> set[str]:
+    rows = ask(values, {"op": "members"})
+    return {row["name"] for row in rows if row["state"] == "alive" and tunnel.has(row["address"])}
+
+
+def _wait(is_done: Callable[[], object]) -> bool:
+    deadline = time.monotonic() + _TIMEOUT
+    while not is_done():
+        if time.monotonic() > deadline:
+            return False
+        time.sleep(0.2)
+    return True
+
+
+def _export(values: Values, path: str) -> int:
+    text = secure.request(values, "export")
+    if path == "-":
+        return show(text.rstrip())
+    try:
+        with open(path, "x", encoding="ascii", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+            file.write(text)
+            file.flush()
+            os.fsync(file.fileno())
+    except OSError as error:
+        if not isinstance(error, FileExistsError):
+            with suppress(OSError):
+                os.unlink(path)
+        raise SwitchError(f"cannot create {path} ({error.strerror}): choose another path") from None
+    return tell(f"The authority is saved in {path}. Anyone who has that file controls the cluster.")
+
+
+def _read(path: str) -> str:
+    try:
+        with open(sys.stdin.fileno() if path == "-" else path, "rb", closefd=path != "-") as file:
+            text = saved_text.decode(file.read(_MAX_FILE))
+    except OSError as error:
+        raise SwitchError(f"cannot read {path} ({error.strerror}): check its path and permissions") from None
+    except saved_text.NotText:
+        text = ""
+    if "PRIVATE KEY-----" not in text:
+        raise SwitchError(f"{path} has no private key: give a file that `appswitch trust export` has written")
+    return text
+
+
+COMMAND = Command(
+    "trust",
+    "[init | enforce | export FILE | import FILE] [OPTIONS]",
+    "Show the hosts' certificates, make a running cluster secure, or copy its authority.",
+    (_FORCE, OUTPUT, RUN_DIR),
+    main,
+    """
+    init           make this host the admin; all members get certificates
+    enforce        move all traffic into the tunnel, and accept nothing else
+    export FILE    save the authority's certificate and key (- for stdout)
+    import FILE    make this host an admin, too (- for stdin)
+
+A new cluster needs only `appswitch up --secure`. To convert a running one, upgrade all hosts, run init, compare the
+fingerprints that `appswitch trust` shows on the hosts, and run enforce. Open connections stay. Each step can be
+repeated if it was interrupted.
+
+Exit code 3: done, but a host has not enrolled or confirmed.
+
+JSON: {stage: off | enrolling | encrypting | enforced, authority (its fingerprint), clear_connections, problems,
+hosts: [{name, state: enrolled | waiting | removed, admin, tunnel, fingerprint, problems}]}.""",
+    words=True,
+    mixed=True,
+)

@@ -1,0 +1,223 @@
+"""A WireGuard device with its address, route and firewall rules, by wg(8), ip(8) and nft(8). All calls block.
+
+The device is the kernel's, or else a persistent TUN device that wireguard-go serves. Either outlives its caller.
+"""
+
+from __future__ import annotations
+
+import base64
+import fcntl
+import ipaddress
+import os
+import shutil
+import socket
+import struct
+import subprocess
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import NamedTuple
+
+from appswitch.linux import addresses
+from appswitch.linux import netlink_frames as frames
+
+#: Bytes that WireGuard adds to a packet over IPv6, which is more than over IPv4.
+OVERHEAD = 80
+USERSPACE = "wireguard-go"
+_PACKAGES = {"wg": "wireguard-tools", "ip": "iproute2", "nft": "nftables", USERSPACE: USERSPACE}
+_TIMEOUT = 10.0
+_FALLBACK_METRIC = "65000"
+_SIOCGIFFLAGS, _SIOCGIFMTU, _UP_AND_RUNNING = 0x8913, 0x8921, 0x1 | 0x40
+_NETLINK_NETFILTER, _NFT_GETTABLE, _NFTA_TABLE_NAME, _NFPROTO_IPV4 = 12, 10 << 8 | 1, 1, 2
+#: Linux accepts a packet for a local address on any interface, and other routes could lead the range elsewhere.
+_RULES = """
+table ip {name}
+delete table ip {name}
+table ip {name} {{
+    chain inbound {{
+        type filter hook prerouting priority -300;
+        iifname != {{ "{name}", "lo" }} ip saddr {network} drop
+        iifname != {{ "{name}", "lo" }} ip daddr {network} drop
+        iifname "{name}" ip daddr != {address} drop
+    }}
+    chain outbound {{
+        type filter hook postrouting priority 300;
+        oifname != {{ "{name}", "lo" }} ip saddr {network} drop
+        oifname != {{ "{name}", "lo" }} ip daddr {network} drop
+    }}
+    chain transit {{
+        type filter hook forward priority -300;
+        oifname "{name}" drop
+    }}
+}}
+"""
+
+
+class TunnelError(Exception):
+    """One sentence that says what failed."""
+
+
+class Peer(NamedTuple):
+    """`address`: inside the tunnel. `endpoint`: outside it, if known."""
+
+    key: bytes
+    address: str
+    endpoint: tuple[str, int] | None
+
+
+def check_tools() -> None:
+    """Raises TunnelError, which names the missing packages."""
+    if missing := [package for tool, package in _PACKAGES.items() if tool != USERSPACE and not _find(tool)]:
+        raise TunnelError(f"the tunnel needs programs that this host lacks: install {' and '.join(missing)}")
+
+
+def mtu_of(interface: str) -> int:
+    """Raises OSError."""
+    return _ask(interface, _SIOCGIFMTU, "i")
+
+
+class Device:
+    """`network`: the range of all tunnel addresses. Methods raise TunnelError."""
+
+    def __init__(self, name: str, network: str) -> None:
+        self.name, self._network = name, ipaddress.IPv4Network(network)
+        self._socket = f"/var/run/wireguard/{name}.sock"
+
+    @property
+    def exists(self) -> bool:
+        try:
+            return bool(socket.if_nametoindex(self.name))
+        except OSError:
+            return False
+
+    @property
+    def is_userspace(self) -> bool:
+        return os.path.exists(self._socket)
+
+    def is_intact(self, address: str, mtu: int) -> bool:
+        """Whether `start` has nothing to repair. It runs no program."""
+        try:
+            with socket.socket(type=socket.SOCK_DGRAM) as probe:
+                probe.connect((str(self._network[1]), 9))  # sends nothing
+                is_routed = probe.getsockname()[0] == address
+            is_up = _ask(self.name, _SIOCGIFFLAGS, "H") & _UP_AND_RUNNING == _UP_AND_RUNNING  # not if wireguard-go died
+            return is_routed and is_up and mtu_of(self.name) == mtu and self._has_rules()
+        except OSError:
+            return False
+
+    def start(self, address: str, mtu: int, secret: bytes, port: int) -> bool:
+        """Create or repair it. Returns whether WireGuard has begun anew, without its peers and sessions."""
+        check_tools()
+        for other in addresses.assigned():
+            if other.interface != self.name and ipaddress.ip_address(other.address) in self._network:
+                raise TunnelError(
+                    f"the tunnel needs {self._network}, but {other.interface} has {other.address}: only one switch "
+                    "of a host can be in a secure cluster"
+                )
+        _run("ip", "route", "replace", "unreachable", str(self._network), "metric", _FALLBACK_METRIC)
+        _run("nft", "-f", "-", text=_RULES.format(name=self.name, network=self._network, address=address))
+        is_new = self._create() or _run("wg", "show", self.name, "private-key").strip() == "(none)"
+        _run("ip", "link", "set", self.name, "mtu", str(mtu))
+        try:
+            self._configure(f"[Interface]\nPrivateKey={_text(secret)}\nListenPort={port}\n")
+            _run("ip", "link", "set", self.name, "up")
+            self._configure(f"[Interface]\nListenPort={port}\n")  # wireguard-go reports a taken port only when it is up
+        except TunnelError as error:
+            raise TunnelError(f"{error}; if UDP port {port} is in use, choose others with --gossip-port") from None
+        for stale in addresses.assigned():
+            if stale.interface == self.name and stale.address != address and ":" not in stale.address:
+                _run("ip", "address", "delete", f"{stale.address}/{stale.prefix}", "dev", self.name)
+        _run("ip", "address", "replace", f"{address}/{self._network.prefixlen}", "dev", self.name)
+        _run("ip", "route", "replace", str(self._network), "dev", self.name, "src", address)
+        return is_new
+
+    def _create(self) -> bool:
+        if self.exists:
+            with suppress(TunnelError):
+                _run("wg", "show", self.name, "listen-port")
+                return False
+        else:
+            with suppress(TunnelError):
+                _run("ip", "link", "add", self.name, "type", "wireguard")
+                return True
+            if not _find(USERSPACE):
+                raise TunnelError(f"this kernel has no WireGuard: install {USERSPACE}")
+            _run("ip", "tuntap", "add", "dev", self.name, "mode", "tun")
+        _run(USERSPACE, self.name)
+        return True
+
+    def handshakes(self) -> dict[bytes, int]:
+        """The Unix time of each peer's last handshake, or 0, by its key."""
+        lines = _run("wg", "show", self.name, "latest-handshakes").splitlines()
+        return {base64.b64decode(key): int(time) for key, time in map(str.split, lines)}
+
+    def add_peers(self, peers: Iterable[Peer]) -> None:
+        """Or change them."""
+        text = ""
+        for key, address, endpoint in peers:
+            text += f"[Peer]\nPublicKey={_text(key)}\nAllowedIPs={address}/32\n"
+            if endpoint is not None:
+                host, port = endpoint
+                text += f"Endpoint=[{host}]:{port}\n" if ":" in host else f"Endpoint={host}:{port}\n"
+        if text:
+            self._configure(text)
+
+    def remove_peers(self, keys: Iterable[bytes]) -> None:
+        if words := [word for key in keys for word in ("peer", _text(key), "remove")]:
+            _run("wg", "set", self.name, *words)
+
+    def remove(self) -> None:
+        """With its route and rules. wireguard-go ends when its device has gone."""
+        has_rules = False
+        with suppress(OSError):
+            has_rules = self._has_rules()
+        if not (self.exists or has_rules):
+            return
+        if self.exists:
+            _run("ip", "link", "delete", self.name)
+        with suppress(TunnelError):  # somebody has removed it
+            _run("ip", "route", "delete", "unreachable", str(self._network), "metric", _FALLBACK_METRIC)
+        if has_rules:
+            _run("nft", "delete", "table", "ip", self.name)
+        with suppress(OSError):
+            os.unlink(self._socket)
+
+    def _configure(self, text: str) -> None:
+        _run("wg", "addconf", self.name, "/dev/stdin", text=text)
+
+    def _has_rules(self) -> bool:
+        request = bytes([_NFPROTO_IPV4, 0, 0, 0]) + frames.attribute(_NFTA_TABLE_NAME, self.name.encode() + b"\0")
+        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER) as netlink:
+            netlink.send(frames.pack(_NFT_GETTABLE, frames.REQUEST, request, 1))
+            return all(kind != frames.ERROR for kind, _, _ in frames.messages(netlink.recv(1 << 16)))
+
+
+def _ask(interface: str, request: int, result: str) -> int:
+    with socket.socket() as sock:
+        answer = fcntl.ioctl(sock, request, struct.pack("16s24x", interface.encode()))
+    return int(struct.unpack_from(result, answer, 16)[0])
+
+
+def _text(key: bytes) -> str:
+    return base64.b64encode(key).decode()
+
+
+def _find(tool: str) -> str | None:
+    return shutil.which(tool, path=f"{os.environ.get('PATH', '')}:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
+
+
+def _run(tool: str, *arguments: str, text: str = "") -> str:
+    command = " ".join([tool, *arguments[:3]])
+    if (path := _find(tool)) is None:
+        raise TunnelError(f"the tunnel needs {tool}: install {_PACKAGES[tool]}")
+    environment = {key: value for key, value in os.environ.items() if key != "LOG_LEVEL" and key[:3] != "WG_"}
+    try:
+        done = subprocess.run(
+            [path, *arguments], input=text, capture_output=True, text=True, timeout=_TIMEOUT, env=environment, cwd="/",
+            start_new_session=True, check=False,
+        )  # fmt: skip
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise TunnelError(f"cannot run `{command}` ({error})") from None
+    if done.returncode:
+        reason = (done.stderr.strip() or done.stdout.strip()).rpartition("\n")[2]
+        raise TunnelError(f"`{command}` has failed ({reason or f'exit code {done.returncode}'})")
+    return done.stdout

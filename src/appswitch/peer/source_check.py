@@ -1,0 +1,22 @@
+"""In a secure cluster, WireGuard ties a source address to a host. What a peer says must agree with it."""
+
+from __future__ import annotations
+
+from appswitch.header.refused import Unauthenticated
+from appswitch.model import tunnel
+from appswitch.model.party import Party
+from appswitch.table.store import Table
+
+
+def check_source(table: Table, address: str, client: Party | None, *, opens: bool = True) -> None:
+    """Raises Unauthenticated.
+
+    `opens`: this begins a connection or a conversation, and so must name its client.
+    """
+    if table.trust.authority() is None:
+        return
+    host = table.trust.host_at(address)
+    if host is None:
+        raise Unauthenticated("it did not come through the tunnel from a member")
+    if (opens or client is not None) and not tunnel.may_speak_for(host, client):
+        raise Unauthenticated(f"host {host} sent it for a client of another host")

@@ -1,0 +1,77 @@
+"""This host's keys, its copy of the ledger, and on an admin the authority's key and tokens."""
+
+from __future__ import annotations
+
+import os
+
+from appswitch.switch import trust_file
+from appswitch.switch.paths import SwitchError
+from appswitch.switch.trust_file import Stored
+from appswitch.trust import signing
+from appswitch.trust.certificates import Authority, Host, Request
+from appswitch.trust.ledger import Ledger
+from appswitch.trust.signing import Signer, Untrusted
+from appswitch.trust.token_book import Issued
+
+
+class Identity:
+    """Of a host that has a certificate. Raises SwitchError if `stored` has none."""
+
+    def __init__(self, memory: str, stored: Stored) -> None:
+        self._memory, self._stored = memory, stored
+        self.tunnel_secret = stored.tunnel_secret
+        try:
+            self.signer, self.ledger = Signer(stored.secret), Ledger(Authority(stored.authority))
+            self.admin = Signer(stored.authority_secret) if stored.authority_secret else None
+            self.tokens = [Issued(*fields) for fields in stored.tokens]
+            _, refused = self.ledger.merge(stored.statements)
+            host = self.ledger.host(self.signer.public)
+            if refused or host is None or host.tunnel_key != signing.tunnel_key(stored.tunnel_secret):
+                raise ValueError
+        except (ValueError, TypeError):
+            raise SwitchError(
+                f"{trust_file.path_beside(memory)}, which has this host's keys, is damaged: restore it from a backup, "
+                "or run `appswitch leave --force` and join again with a new token"
+            ) from None
+        self.host: Host = host
+
+    @classmethod
+    def found(cls, memory: str, stored: Stored, name: str) -> Identity:
+        """The first admin, with a new authority. It is not saved yet."""
+        admin = Signer.generate()
+        authority = Authority.create(admin, stored.label)
+        request = Request(name, Signer(stored.secret).public, signing.tunnel_key(stored.tunnel_secret))
+        stored.authority, stored.authority_secret = authority.der, admin.secret
+        stored.statements, stored.tokens = [Ledger(authority).certificate(admin, request, "")], []
+        return cls(memory, stored)
+
+    @property
+    def is_member(self) -> bool:
+        return self.ledger.is_member(self.host.key)
+
+    @property
+    def peers(self) -> list[Host]:
+        """The other members; none if this host was removed."""
+        return [host for host in self.ledger.members.values() if host.key != self.host.key] if self.is_member else []
+
+    def require_admin(self, action: str) -> Signer:
+        """Raises Untrusted."""
+        if self.admin is None:
+            admins = [one.name for one in self.peers if (place := self.ledger.endpoint(one.key)) and place.is_admin]
+            raise Untrusted(
+                f"only an admin host may {action}: run this on {' or '.join(admins[:3]) or 'one'}, or make this host "
+                "an admin with `appswitch trust import FILE`"
+            )
+        return self.admin
+
+    def save(self) -> None:
+        """Raises SwitchError."""
+        stored = self._stored
+        stored.authority_secret = self.admin.secret if self.admin else b""
+        stored.statements, stored.tokens = list(self.ledger.statements.values()), list(map(list, self.tokens))
+        stored.others = len(self.peers)
+        trust_file.save(self._memory, stored)
+
+
+def new_keys(label: str) -> Stored:
+    return Stored(label, Signer.generate().secret, os.urandom(signing.KEY_SIZE))

@@ -1,0 +1,183 @@
+"""TLS 1.3 between the switches, outside the tunnel. It carries MessagePack maps, each after its length.
+
+Members present their certificates to each other. A host that joins has none, and knows only the hash of the
+authority's. It asks for the server name "authority", under which an admin presents that certificate itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+import os
+import socket
+import ssl
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import Any
+
+import msgpack
+
+from appswitch.switch.router.secure.identity import Identity
+from appswitch.trust import certificates
+from appswitch.trust.signing import Signer, Untrusted
+
+log = logging.getLogger("appswitch.router")
+
+#: Bytes of a message from a member, and from a host without a certificate.
+MAX_MESSAGE, MAX_ANONYMOUS = 32 << 20, 4096
+#: Connections that are served at once. One more ends the oldest.
+MAX_CONNECTIONS = 256
+#: Seconds for a connection.
+SERVE_TIMEOUT = 20.0
+_AUTHORITY_NAME = "authority"
+#: All that a peer or the network can cause.
+ERRORS = (OSError, EOFError, Untrusted)
+
+Message = dict[str, Any]
+
+
+class Link:
+    """Methods raise one of `ERRORS`."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._reader, self._writer = reader, writer
+        #: The peer's, in DER; empty if it has presented none.
+        self.certificate: bytes = writer.get_extra_info("ssl_object").getpeercert(binary_form=True) or b""
+
+    async def send(self, message: Message) -> None:
+        data = msgpack.packb(message)
+        self._writer.write(len(data).to_bytes(4) + data)
+        await self._writer.drain()
+
+    async def receive(self) -> Message:
+        length = int.from_bytes(await self._reader.readexactly(4))
+        if length > (MAX_MESSAGE if self.certificate else MAX_ANONYMOUS):
+            raise Untrusted("a message is too long")
+        return decode(await self._reader.readexactly(length))
+
+    async def ask(self, message: Message) -> Message:
+        await self.send(message)
+        reply = await self.receive()
+        if "error" in reply:
+            raise Untrusted(str(reply["error"])[:500])
+        return reply
+
+
+def decode(data: bytes) -> Message:
+    """Raises Untrusted."""
+    try:
+        message = msgpack.unpackb(data, max_array_len=1 << 17, max_map_len=64)
+    except Exception:  # msgpack has many
+        message = None
+    if not isinstance(message, dict):
+        raise Untrusted("a message is malformed")
+    return message
+
+
+def byte_strings(message: Message, key: str) -> list[bytes]:
+    """Raises Untrusted."""
+    found = message.get(key, [])
+    if not isinstance(found, list) or not all(isinstance(item, bytes) for item in found):
+        raise Untrusted("a message is malformed")
+    return found
+
+
+@asynccontextmanager
+async def _connect(address: tuple[str, int], context: ssl.SSLContext, name: str) -> AsyncIterator[Link]:
+    reader, writer = await asyncio.open_connection(*address, ssl=context, server_hostname=name)
+    try:
+        yield Link(reader, writer)
+    finally:
+        writer.transport.abort()
+
+
+@asynccontextmanager
+async def to_authority(address: tuple[str, int], pin: bytes) -> AsyncIterator[Link]:
+    """Nothing is sent unless the server has proven that it has the key of the certificate with this hash."""
+    context = _context(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_mode = ssl.CERT_NONE
+    async with _connect(address, context, _AUTHORITY_NAME) as link:
+        if hashlib.sha256(link.certificate).digest() != pin:
+            raise Untrusted("the host there is not an admin of this cluster: create a new token on one")
+        yield link
+
+
+class Endpoints:
+    """This host as a TLS server and client among the members. `serve` gets each connection."""
+
+    def __init__(self, identity: Identity, serve: Callable[[Link], Awaitable[None]]) -> None:
+        self._identity, self._serve = identity, serve
+        self._client, self._server = _context(ssl.PROTOCOL_TLS_CLIENT), _context(ssl.PROTOCOL_TLS_SERVER)
+        for context in (self._client, self._server):
+            _present(context, identity.host.der, identity.signer)
+            context.load_verify_locations(cadata=identity.ledger.authority.der)
+        self._server.verify_mode, self._server.sni_callback = ssl.CERT_OPTIONAL, self._choose_certificate
+        self._serving: dict[asyncio.Task[None], None] = {}
+
+    def _choose_certificate(self, connection: ssl.SSLObject | ssl.SSLSocket, name: str | None, _: object) -> None:
+        if name == _AUTHORITY_NAME and self._identity.admin is not None:
+            context = _context(ssl.PROTOCOL_TLS_SERVER)
+            _present(context, self._identity.ledger.authority.der, self._identity.admin)
+            connection.context = context
+
+    @asynccontextmanager
+    async def connect(self, host: certificates.Host) -> AsyncIterator[Link]:
+        place = self._identity.ledger.endpoint(host.key)
+        if place is None:
+            raise Untrusted("it has never announced an address")
+        async with _connect((place.address, place.port), self._client, "") as link:
+            if self._identity.ledger.authority.host(link.certificate).key != host.key:
+                raise Untrusted(f"another member is at {place.address}")
+            yield link
+
+    async def accept(self, listener: socket.socket) -> None:
+        """Runs until it is cancelled."""
+        loop = asyncio.get_running_loop()
+        while True:
+            try:
+                sock, _ = await loop.sock_accept(listener)
+            except OSError:  # out of descriptors
+                await asyncio.sleep(0.5)
+                continue
+            if len(self._serving) >= MAX_CONNECTIONS:
+                oldest = next(iter(self._serving))
+                del self._serving[oldest]
+                oldest.cancel()
+            task = loop.create_task(self._handle(sock))
+            self._serving[task] = None
+            task.add_done_callback(lambda done: self._serving.pop(done, None))
+            await asyncio.sleep(0)
+
+    async def _handle(self, sock: socket.socket) -> None:
+        loop, reader, transport = asyncio.get_running_loop(), asyncio.StreamReader(), None
+        protocol = asyncio.StreamReaderProtocol(reader)
+        try:
+            async with asyncio.timeout(SERVE_TIMEOUT):
+                transport, _ = await loop.connect_accepted_socket(lambda: protocol, sock, ssl=self._server)
+                writer = asyncio.StreamWriter(transport, protocol, reader, loop)
+                link = Link(reader, writer)
+                try:
+                    await self._serve(link)
+                except Untrusted as error:
+                    await link.send({"error": str(error)})
+                await reader.read(1)  # the client closes first, so that it has the whole reply
+        except ERRORS as error:
+            log.debug("a TLS connection from another host has failed: %r", error)
+        finally:
+            if transport is not None:
+                transport.abort()
+
+
+def _context(side: ssl._SSLMethod) -> ssl.SSLContext:
+    context = ssl.SSLContext(side)
+    context.minimum_version, context.check_hostname = ssl.TLSVersion.TLSv1_3, False
+    if side == ssl.PROTOCOL_TLS_SERVER:
+        context.num_tickets = 0
+    return context
+
+
+def _present(context: ssl.SSLContext, der: bytes, signer: Signer) -> None:
+    with open(os.memfd_create("certificate"), "wb", buffering=0) as file:  # `ssl` reads keys only from files
+        file.write(certificates.pem(der) + signer.pem())
+        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")

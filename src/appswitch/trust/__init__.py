@@ -1,0 +1,1 @@
+"""Host identities of a secure cluster: keys, certificates, signed statements and join tokens. No I/O, no clock."""

@@ -1,0 +1,163 @@
+"""X.509 certificates of the authority and of hosts. They are valid from 1950 to 9999, so clocks do not matter.
+
+A host's certificate binds its name (the common name), its Ed25519 key, its tunnel address, and two URIs:
+`wireguard:` with its tunnel key in hex, and `token:` with the id of the token that admitted it.
+"""
+
+from __future__ import annotations
+
+import datetime
+import hashlib
+from collections.abc import Iterator
+from contextlib import contextmanager
+from ipaddress import IPv4Address
+from typing import NamedTuple
+
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
+from cryptography.x509.oid import NameOID
+
+from appswitch.model import tunnel
+from appswitch.trust.signing import KEY_SIZE, Signer, Untrusted, is_signed, raw
+
+_FIRST, _LAST = datetime.datetime(1950, 1, 1), datetime.datetime(9999, 12, 31, 23, 59, 59)
+_WIREGUARD, _TOKEN = "wireguard:", "token:"
+
+
+class Request(NamedTuple):
+    """What a new host asks to have certified."""
+
+    name: str
+    key: bytes
+    tunnel_key: bytes
+
+
+class Host(NamedTuple):
+    """`serial` is higher than all that the issuing admin knew. `token` is "" if it joined without one."""
+
+    name: str
+    key: bytes
+    tunnel_key: bytes
+    address: str
+    token: str
+    serial: int
+    der: bytes
+
+
+class Authority:
+    """The public side. Raises Untrusted if `der` is not a certificate."""
+
+    def __init__(self, der: bytes) -> None:
+        with _parsing("the authority's certificate"):
+            certificate = x509.load_der_x509_certificate(der)
+            self.der, self.key, self.name = der, _key_of(certificate), certificate.subject
+        self.pin = hashlib.sha256(der).digest()
+
+    @classmethod
+    def create(cls, signer: Signer, label: str) -> Authority:
+        name = _name(f"AppSwitch cluster {label}")
+        usage = x509.KeyUsage(True, False, False, False, False, True, False, False, False)  # TLS and certificates
+        builder = _builder(name, name, signer.public, 1).add_extension(x509.BasicConstraints(True, 0), critical=True)
+        return cls(builder.add_extension(usage, critical=True).sign(signer.key, None).public_bytes(Encoding.DER))
+
+    def issue(self, signer: Signer, request: Request, address: str, token: str, serial: int) -> bytes:
+        uris = _WIREGUARD + request.tunnel_key.hex(), _TOKEN + token
+        names = [x509.IPAddress(IPv4Address(address)), *map(x509.UniformResourceIdentifier, uris)]
+        return (
+            _builder(_name(request.name), self.name, request.key, serial)
+            .add_extension(x509.BasicConstraints(False, None), critical=True)
+            .add_extension(x509.SubjectAlternativeName(names), critical=False)
+            .sign(signer.key, None)
+            .public_bytes(Encoding.DER)
+        )
+
+    def host(self, der: bytes) -> Host:
+        """Raises Untrusted unless this authority has issued it to a host."""
+        with _parsing("a host's certificate"):
+            certificate = x509.load_der_x509_certificate(der)
+            if not is_signed(self.key, b"", certificate.tbs_certificate_bytes, certificate.signature):
+                raise Untrusted("the certificate is not from this cluster's authority")
+            names = _alternative_names(certificate)
+            [address] = map(str, names.get_values_for_type(x509.IPAddress))
+            if not tunnel.has(address):
+                raise ValueError(address)
+            return Host(*_request(certificate), address, _uri(names, _TOKEN), certificate.serial_number, der)
+
+    def export(self, signer: Signer) -> bytes:
+        """The certificate and the secret key, as PEM."""
+        return pem(self.der) + signer.pem()
+
+    def signer_from(self, exported: bytes) -> Signer:
+        """Raises Untrusted unless it has this authority's key."""
+        with _parsing("the file"):
+            key = load_pem_private_key(exported, None)
+        if not isinstance(key, Ed25519PrivateKey) or raw(key.public_key()) != self.key:
+            raise Untrusted("the file has the authority of another cluster")
+        return Signer(key.private_bytes(Encoding.Raw, PrivateFormat.Raw, NoEncryption()))
+
+
+def make_request(signer: Signer, name: str, tunnel_key: bytes) -> bytes:
+    """A PKCS #10 request, which proves that the host has its key."""
+    names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(_WIREGUARD + tunnel_key.hex())])
+    builder = x509.CertificateSigningRequestBuilder().subject_name(_name(name)).add_extension(names, critical=False)
+    return builder.sign(signer.key, None).public_bytes(Encoding.DER)
+
+
+def read_request(der: bytes) -> Request:
+    """Raises Untrusted."""
+    with _parsing("the certificate request"):
+        signed = x509.load_der_x509_csr(der)
+        request = _request(signed)
+        if not is_signed(request.key, b"", signed.tbs_certrequest_bytes, signed.signature):
+            raise Untrusted("the certificate request is not signed by its key")
+        return request
+
+
+def pem(der: bytes) -> bytes:
+    return x509.load_der_x509_certificate(der).public_bytes(Encoding.PEM)
+
+
+_Signed = x509.Certificate | x509.CertificateSigningRequest
+
+
+@contextmanager
+def _parsing(what: str) -> Iterator[None]:
+    try:
+        yield
+    except Untrusted:
+        raise
+    except Exception:  # cryptography has many unrelated ones
+        raise Untrusted(f"{what} is malformed") from None
+
+
+def _request(signed: _Signed) -> Request:
+    [name] = signed.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+    tunnel_key = bytes.fromhex(_uri(_alternative_names(signed), _WIREGUARD))
+    if len(tunnel_key) != KEY_SIZE:
+        raise ValueError("not a WireGuard key")
+    return Request(str(name.value), _key_of(signed), tunnel_key)
+
+
+def _key_of(signed: _Signed) -> bytes:
+    key = signed.public_key()
+    if not isinstance(key, Ed25519PublicKey):
+        raise TypeError("not an Ed25519 key")
+    return raw(key)
+
+
+def _alternative_names(signed: _Signed) -> x509.SubjectAlternativeName:
+    return signed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+
+
+def _uri(names: x509.SubjectAlternativeName, scheme: str) -> str:
+    [found] = (uri for uri in names.get_values_for_type(x509.UniformResourceIdentifier) if uri.startswith(scheme))
+    return found.removeprefix(scheme)
+
+
+def _name(text: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])
+
+
+def _builder(subject: x509.Name, issuer: x509.Name, key: bytes, serial: int) -> x509.CertificateBuilder:
+    return x509.CertificateBuilder(issuer, subject, Ed25519PublicKey.from_public_bytes(key), serial, _FIRST, _LAST)

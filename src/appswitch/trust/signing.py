@@ -1,0 +1,58 @@
+"""Ed25519 signatures. Each begins with its purpose, so that none can stand in for another, or for X.509's or TLS's."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
+
+KEY_SIZE, SIGNATURE_SIZE = 32, 64
+STATEMENT, ROWS, POLICY, REQUEST = (f"appswitch {name} 1\0".encode() for name in ("statement", "rows", "policy", "ask"))
+
+
+class Untrusted(ValueError):
+    """Something is malformed, or not signed by whom it must be."""
+
+
+class Signer:
+    """Raises ValueError if `secret` is not a key."""
+
+    def __init__(self, secret: bytes) -> None:
+        self.secret, self.key = secret, Ed25519PrivateKey.from_private_bytes(secret)
+        self.public = raw(self.key.public_key())
+
+    @classmethod
+    def generate(cls) -> Signer:
+        return cls(os.urandom(KEY_SIZE))
+
+    def sign(self, purpose: bytes, data: bytes) -> bytes:
+        return self.key.sign(purpose + data)
+
+    def pem(self) -> bytes:
+        return self.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+
+
+def is_signed(public: bytes, purpose: bytes, data: bytes, signature: bytes) -> bool:
+    try:
+        Ed25519PublicKey.from_public_bytes(public).verify(signature, purpose + data)
+    except (InvalidSignature, ValueError):
+        return False
+    return True
+
+
+def raw(key: Ed25519PublicKey | X25519PublicKey) -> bytes:
+    return key.public_bytes(Encoding.Raw, PublicFormat.Raw)
+
+
+def tunnel_key(secret: bytes) -> bytes:
+    """The public key of a WireGuard secret."""
+    return raw(X25519PrivateKey.from_private_bytes(secret).public_key())
+
+
+def fingerprint(data: bytes) -> str:
+    """For people to compare."""
+    return hashlib.sha256(data).hexdigest()[:32]
