@@ -27,6 +27,8 @@ curl            curl
 iproute2        ip
 nftables        nft
 iptables        iptables
+wireguard-tools wg
+wireguard-go    wireguard-go
 gcc             gcc
 libc6-dev       -
 python3-dev     -

@@ -10,6 +10,7 @@ import ctypes
 import os
 import select
 import signal
+import socket
 import subprocess
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -29,6 +30,7 @@ PATIENCE = 60.0
 """Seconds for what takes gossip several of its periods, such as giving a dead host up; far more than it needs."""
 
 _CLONE_NEWNET = 0x40000000
+_SO_RCVBUFFORCE, _SOL_PACKET, _PACKET_STATISTICS = 33, 263, 6
 _NAMESPACE = "/proc/thread-self/ns/net"
 
 
@@ -321,6 +323,24 @@ class Hosts:
             others = [host for other in groups if other is not group for host in other]
             for host in group:
                 host.namespace.drop(*(_from(address) for other in others for address in other.addresses))
+
+    @contextlib.contextmanager
+    def capture(self) -> Iterator[Callable[[], list[bytes]]]:
+        """Yields a function that returns the IP packets that have crossed the first bridge since its last call."""
+        with self._bridges[0].call(lambda: socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(3))) as sock:
+            sock.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, 256 << 20)
+            sock.setblocking(False)
+
+            def packets() -> list[bytes]:
+                found = []
+                with contextlib.suppress(BlockingIOError):
+                    while True:
+                        packet, (_, protocol, *_) = sock.recvfrom(1 << 17)
+                        found += [packet] if protocol in (0x800, 0x86DD) else []
+                assert not any(sock.getsockopt(_SOL_PACKET, _PACKET_STATISTICS, 8)[4:]), "the capture has lost packets"
+                return found
+
+            yield packets
 
     def heal(self) -> None:
         """Everybody hears everybody again."""

@@ -32,6 +32,8 @@ _PACKAGES = {
     "nsenter": "util-linux",
     "nft": "nftables",
     "iptables": "iptables",
+    "wg": "wireguard-tools",
+    "wireguard-go": "wireguard-go",
     "ss": "iproute2",
     "gcc": "gcc",
     "strace": "strace",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from dataclasses import asdict, replace
+from dataclasses import replace
 
 from appswitch.cli.ask import switch
 from appswitch.cli.config import CONFIG, collect

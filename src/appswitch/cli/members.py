@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from appswitch.cli.ask import ask
 from appswitch.cli import secure
+from appswitch.cli.ask import ask
 from appswitch.cli.main import show, tell, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import age_since, printable, report
@@ -55,7 +55,9 @@ def _list(values: Values) -> int:
         warn("a host supports only groups: between it and the others, the policy and the groups must both allow")
     if not any(row.get("tunnel") for row in found):
         return report(values, found, _HEADER, rows)
-    return report(values, found, (*_HEADER, "TUNNEL"), [(*cells, _tunnel(row)) for cells, row in zip(rows, found, strict=True)])
+    return report(
+        values, found, (*_HEADER, "TUNNEL"), [(*cells, _tunnel(row)) for cells, row in zip(rows, found, strict=True)]
+    )
 
 
 def _tunnel(row: dict[str, Any]) -> str | None:

@@ -86,7 +86,9 @@ class Egress:
     def _move_into_tunnel(self, key: str) -> None:
         """Both ports take the same headers for a while, so that no connect fails."""
         old_key, old, acceptor, windows = self._key, self._listener, self._acceptor, self._windows
-        if not (old and acceptor and windows and (opened := listening.listen(self._context.hosts.node, socket.AF_INET))):
+        if not (
+            old and acceptor and windows and (opened := listening.listen(self._context.hosts.node, socket.AF_INET))
+        ):
             return
 
         def close() -> None:

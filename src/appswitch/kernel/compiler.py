@@ -26,8 +26,8 @@ from appswitch.linux import bpf_maps, priority, signalfd
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.routes import is_routed
 from appswitch.linux.timers import Timer
-from appswitch.model.egress import Virtual
 from appswitch.model import tunnel
+from appswitch.model.egress import Virtual
 from appswitch.model.node import Node
 from appswitch.table import changes, compiled
 from appswitch.table.counters import Counters

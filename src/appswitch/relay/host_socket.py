@@ -20,11 +20,11 @@ from appswitch.header.refused import Refused, Unauthenticated
 from appswitch.header.window import Windows
 from appswitch.linux.ports import bind_in
 from appswitch.linux.sockopt import IP_MTU_DISCOVER, IPV6_MTU_DISCOVER, PMTUDISC_DONT, SO_RCVBUFFORCE
+from appswitch.model import tunnel
 from appswitch.model.identity import Tags
 from appswitch.model.node import Node
 from appswitch.model.party import Party
 from appswitch.model.service import Place
-from appswitch.model import tunnel
 from appswitch.peer.source_check import check_source
 from appswitch.table.store import Table
 
@@ -69,7 +69,9 @@ class OtherHost:
 class PeerRelays:
     """`arrived` is given what hosts of the cluster send, with the address that it came from."""
 
-    def __init__(self, poller: Poller, table: Table, stats: Stats, arrived: Callable[[Datagram, tuple[str, int]], None]) -> None:
+    def __init__(
+        self, poller: Poller, table: Table, stats: Stats, arrived: Callable[[Datagram, tuple[str, int]], None]
+    ) -> None:
         self._poller, self._table, self._stats, self._arrived = poller, table, stats, arrived
         self._node = Node()
         self._ring: KeyRing | None = None

@@ -172,7 +172,12 @@ def resolve(
     if remembered is None:
         secret = token.secret if token is not None and has_key else keys.new_secret()
         remembered = Membership("", token.label if token else new_label(network), Ring.founded(secret))
-    elif token and has_key and not remembered.secure and name_of(token.secret) not in (*remembered.ring.known, remembered.token_key):
+    elif (
+        token
+        and has_key
+        and not remembered.secure
+        and name_of(token.secret) not in (*remembered.ring.known, remembered.token_key)
+    ):
         # Only a key that is new to this host: a token in a settings file outlives the removal of its key.
         remembered = replace(remembered, ring=Ring.founded(token.secret))  # the key was changed meanwhile
     found = replace(

@@ -72,11 +72,16 @@ def load(memory: str) -> Stored | None:
 
 def save(memory: str, stored: Stored) -> None:
     """Raises SwitchError."""
-    path, text = path_beside(memory), json.dumps({"format": _FORMAT} | vars(stored), default=lambda b: b64encode(b).decode())
+    path, text = (
+        path_beside(memory),
+        json.dumps({"format": _FORMAT} | vars(stored), default=lambda b: b64encode(b).decode()),
+    )
     try:
         storage.write_atomically(path, text.encode())
     except OSError as error:
-        raise SwitchError(f"cannot save {path} ({error.strerror}): free some space there, or make it writable") from None
+        raise SwitchError(
+            f"cannot save {path} ({error.strerror}): free some space there, or make it writable"
+        ) from None
 
 
 def check_dispensable(memory: str) -> None:

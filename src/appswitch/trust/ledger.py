@@ -108,7 +108,9 @@ class Ledger:
 
     def burned_tokens(self) -> set[str]:
         """The ids of the tokens that hosts know which an admin has removed."""
-        return {self._entries[_CERTIFICATE][key].value.token for key, one in self._entries[_REMOVAL].items() if one.rank}
+        return {
+            self._entries[_CERTIFICATE][key].value.token for key, one in self._entries[_REMOVAL].items() if one.rank
+        }
 
     def merge(self, statements: Iterable[bytes]) -> tuple[bool, int]:
         """Returns whether anything was new, and how many statements were refused."""

@@ -16,6 +16,7 @@ import random
 import signal
 import socket
 from collections.abc import Coroutine
+from dataclasses import replace
 from functools import partial
 from typing import Any, NoReturn
 
@@ -30,6 +31,7 @@ from appswitch.gossip import queries, sync_messages, tags
 from appswitch.gossip.member import Event, Member, State
 from appswitch.gossip.node import Node
 from appswitch.gossip.settings import LAN, LOCAL, WAN, NodeSettings
+from appswitch.model import tunnel
 from appswitch.model.event import of_keys
 from appswitch.model.number import whole
 from appswitch.switch import membership
@@ -52,8 +54,6 @@ from appswitch.table.counters import Counters
 from appswitch.table.store import Table
 from appswitch.trust.ledger import ENCRYPTING
 from appswitch.trust.row_signatures import RowSignatures
-from appswitch.model import tunnel
-from dataclasses import replace
 
 log = logging.getLogger("appswitch.router")
 
@@ -112,6 +112,8 @@ class Router:
         self._member_list.tunnel_of = lambda host: one.describe(host) if (one := self._trust.member) else None
         #: Whether the gossip has started, whether it is in the tunnel, and whether programs' traffic is.
         self._is_gossiping = self._is_in_tunnel = self._is_encrypting = False
+        #: The supervisor's messages that wait for the gossip to start.
+        self._pending: list[Message] = []
         self._host_queries = HostQueries(self._run_dir, name, self._trust)
         self._serf = self._in_serf()
         self._ending = asyncio.Event()
@@ -188,6 +190,8 @@ class Router:
                 await self._node.start()
             undo.push_async_callback(self._node.close)
             self._is_gossiping = True
+            while self._pending:
+                self._handle(self._pending.pop(0))
             await self._host_queries.open(self._node)
             if self._serf is not None:
                 with listening(self._serf.port, "perhaps a Serf agent on this host: choose one with --serf-port"):
@@ -203,7 +207,7 @@ class Router:
         if (ring := await self._trust.obtain(starting=self._is_starting)) is not None:
             self._key_changes.ring, self._key_names = ring, ring.names
             self._tell(messages.RingChanged(ring.document()))
-        await self._trust.open(self._own_address.any)
+        await self._trust.open(self._own_address.any, wait=self._is_starting)
         if (secure := self._trust.enforced) is None:
             return
         if self._is_starting and not secure.identity.is_member:
@@ -338,7 +342,10 @@ class Router:
     def _told_node(self) -> None:
         here, member = self._own_address.here, self._trust.member
         if member is not None and member.ledger.stage >= ENCRYPTING:
-            here, self._is_encrypting = membership.Here(member.identity.host.address, member.identity.host.address), True
+            here, self._is_encrypting = (
+                membership.Here(member.identity.host.address, member.identity.host.address),
+                True,
+            )
             self._tell(messages.Secured())
         self._tell(messages.AddressChanged(here.address, here.bind))
 
@@ -363,6 +370,11 @@ class Router:
             asyncio.get_running_loop().remove_reader(self._control)
             self._ending.set()
             return
+        self._pending.append(message)
+        while self._is_gossiping and self._pending:
+            self._handle(self._pending.pop(0))
+
+    def _handle(self, message: Message) -> None:
         match message:
             case messages.Join(seeds, rejoin):
                 self.start(self._join_more(seeds, rejoin=rejoin))

@@ -259,7 +259,9 @@ class Cluster:
         """A router has been started: tell it what it is for."""
         assert self.membership is not None
         must_join = self._must_join and self.pending
-        start = messages.StartRouter(self.membership.document(), must_join, self.pending, self._rejoining, self._file.path)
+        start = messages.StartRouter(
+            self.membership.document(), must_join, self.pending, self._rejoining, self._file.path
+        )
         self._children.tell(self.router, 0, start)
 
     def heard(self, message: Message) -> None:

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import random
 import socket
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any, Protocol
 
@@ -77,8 +77,8 @@ class SecureMember:
         #: What has failed, by its cause. Each is retried.
         self.problems: dict[str, str] = {}
 
-    async def open(self, wildcard: str) -> None:
-        """Bring the tunnel up, and tell the members where this host is. Raises SwitchError."""
+    async def open(self, wildcard: str, *, wait: bool) -> None:
+        """Bring the tunnel up, and tell the members where this host is. `wait`: for their answers. Raises SwitchError."""
         port, family = tunnel.port_beside(self._gossip_port), socket.AF_INET6 if ":" in wildcard else socket.AF_INET
         try:
             listener = socket.create_server((wildcard, port), family=family, backlog=tls.MAX_CONNECTIONS)
@@ -105,7 +105,9 @@ class SecureMember:
 
         self._router.start(introduce())
         with suppress(TimeoutError):
-            await asyncio.wait_for(introduced.wait(), INTRODUCTION_TIMEOUT)
+            await asyncio.wait_for(introduced.wait(), INTRODUCTION_TIMEOUT if wait else 0)
+        for address, _ in self.seeds():
+            self._router.start(self.mesh.probe(address))
         self._router.start(self._maintain())
 
     def seeds(self) -> list[Address]:
@@ -155,6 +157,7 @@ class SecureMember:
 
     async def leave(self) -> None:
         """Give up the certificate, so that its name is free again."""
+        self.problems["removed"] = "this host has left"
         with suppress(TimeoutError):
             async with asyncio.timeout(INTRODUCTION_TIMEOUT):
                 await self.exchange.with_all([statements.removal(self.identity.signer, self.identity.host.key)])
@@ -174,7 +177,8 @@ class SecureMember:
             self._report("file", None)
         except SwitchError as error:
             self._report("file", str(error))
-        self._report("removed", None if identity.is_member else removed(identity))
+        if not identity.is_member and "removed" not in self.problems:
+            self._report("removed", removed(identity))
         self._write_table()
         gone = [host.name for host in set(before) - set(self._peers)]
         if gone:
@@ -277,7 +281,9 @@ class SecureMember:
         reals |= {(host.name, place.address[0]) for host in peers if (place := self._table.relay(host.name))}
         return {
             "down": [host.name for host, is_up in zip(peers, works, strict=True) if not is_up],
-            "clear": sorted({name for name, address in reals if name in self.ledger.members and not tunnel.has(address)}),
+            "clear": sorted(
+                {name for name, address in reals if name in self.ledger.members and not tunnel.has(address)}
+            ),
         }
 
 

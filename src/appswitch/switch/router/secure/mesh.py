@@ -39,7 +39,10 @@ class Mesh:
     def is_intact(self) -> bool:
         if self._interface[0] != (local := self._local()):
             with suppress(OSError):
-                self._interface = local, next((one.interface for one in addresses.assigned() if one.address == local), "")
+                self._interface = (
+                    local,
+                    next((one.interface for one in addresses.assigned() if one.address == local), ""),
+                )
         with suppress(OSError):  # without an address, it stays as it is
             self._mtu = max(_MIN_MTU, min(wireguard.mtu_of(self._interface[1]), 65535) - wireguard.OVERHEAD)
         return self.device.is_intact(self._identity.host.address, self._mtu)

@@ -22,7 +22,13 @@ def status(run_dir: RunDir, memory: str, cluster: dict[str, Any] | None) -> dict
         members = {name: one for name, one in table.members().items() if member_list.is_switch(one)}
         reports = {host: value for host, _, value in table.records.of_kind(PROBLEMS) if isinstance(value, list)}
     if cluster is None or stored is None or stored.label != cluster["label"] or not stored.authority:
-        return {"stage": "off", "authority": None, "hosts": [], "clear_connections": None, "problems": reports.get("", [])}
+        return {
+            "stage": "off",
+            "authority": None,
+            "hosts": [],
+            "clear_connections": None,
+            "problems": reports.get("", []),
+        }
     ledger = Identity(memory, stored).ledger
 
     def row(name: str, state: str, key: bytes | None = None) -> dict[str, Any]:
@@ -38,8 +44,12 @@ def status(run_dir: RunDir, memory: str, cluster: dict[str, Any] | None) -> dict
             "problems": [str(text) for text in reports.get("" if own else name, ())] if member else [],
         }
 
-    hosts = [row(one.name, "enrolled" if ledger.is_member(one.key) else "removed", one.key) for one in ledger.certified()]
-    hosts += [row(name, "waiting") for name, one in members.items() if name not in ledger.members and one["state"] != "left"]
+    hosts = [
+        row(one.name, "enrolled" if ledger.is_member(one.key) else "removed", one.key) for one in ledger.certified()
+    ]
+    hosts += [
+        row(name, "waiting") for name, one in members.items() if name not in ledger.members and one["state"] != "left"
+    ]
     return {
         "stage": STAGES[ledger.stage],
         "authority": fingerprint(ledger.authority.der),

@@ -105,12 +105,12 @@ class Trust:
         trust_file.check_dispensable(self._memory)
         return new_keys(self._settings.label)
 
-    async def open(self, wildcard: str) -> None:
+    async def open(self, wildcard: str, *, wait: bool = True) -> None:
         """Bring the tunnel up, if this host has a certificate. Raises SwitchError."""
         self._wildcard = wildcard
         if self._identity is not None and self.member is None:
             member = SecureMember(self._identity, self._memory, self._settings.gossip_port, self._table, self._router)
-            await member.open(wildcard)
+            await member.open(wildcard, wait=wait)
             self.member = member
 
     async def watch(self) -> None:
