@@ -63,6 +63,8 @@ def _steps(values: Values, run_dir: RunDir, given: Settings) -> Iterator[str]:
         yield _join(running, given)
     elif running.cluster is None:
         warn_of_cluster_flags(values)
+    if running.values.get("gateway") or "true" in running.values.get("egress-gateway", ()):
+        warn_if_no_gateway(run_dir)
 
 
 def _check(values: Values, running: Running, given: Settings) -> Comparison:
@@ -128,6 +130,14 @@ def warn_of_cluster_flags(values: Values) -> None:
 def warn_if_isolated(run_dir: RunDir) -> None:
     if not client.request(run_dir, {"op": "status"})["result"].get("policy", {}).get("synced", True):
         warn("this host carries no cluster traffic until it has synced with another member: see `appswitch status`")
+
+
+def warn_if_no_gateway(run_dir: RunDir) -> None:
+    """For a switch that has a gateway role."""
+    if refusal := client.request(run_dir, {"op": "status"})["result"].get("policy", {}).get("gateway_refusal"):
+        from appswitch.switch.policy import health  # it loads parts of the switch
+
+        warn(health.refused_gateway(refusal))
 
 
 def _upgrade(run_dir: RunDir) -> str:

@@ -13,10 +13,11 @@ from appswitch.cli.output import local_time, report
 from appswitch.cli.policy_report import PAIRS_MOST, Inventory, Row, pair
 from appswitch.cli.policy_rollout import wait_for_members, why_missing
 from appswitch.cli.settings_file import decoded
+from appswitch.model import capabilities
 from appswitch.model.access import Policy
 from appswitch.model.diagnostics import one_line
 from appswitch.model.documents import indented
-from appswitch.model.policy_document import review
+from appswitch.model.policy_document import owner_review, review
 from appswitch.model.policy_document.reader import (
     RULES_MOST,
     SIZE_MOST,
@@ -134,7 +135,8 @@ def _history(values: Values, _: list[str]) -> int:
 
 
 def _test(values: Values, words: list[str]) -> int:
-    found = Inventory(_ask(values, "inventory")).test(_current(values)[1], *words)
+    inventory = Inventory(_ask(values, "inventory"))
+    found = inventory.test(_current(values, inventory)[1], *words)
     rows = [
         (pair(row), " → ".join(host or "-" for host in row["hosts"]), row["decision"], row["rule"]) for row in found
     ]
@@ -159,6 +161,7 @@ def _text(path: str) -> str:
 def _review(values: Values, source: str, text: str, *, live: bool, stored: bool = False) -> Row:
     """Says what it finds, unless JSON is wanted. `live`: there is a switch to compare with."""
     found: Row = {"rules": 0, "tests": 0, "errors": [], "warnings": [], "changes": None, "replaces": None}
+    found |= {"owners": 0, "losses": None}
     try:
         document = read_stored(text) if stored else read(text, allow_unknown_keys=values.flag(_LENIENT))
     except UnknownKeys as unknown:
@@ -168,25 +171,32 @@ def _review(values: Values, source: str, text: str, *, live: bool, stored: bool 
     except Invalid as invalid:
         return found | {"errors": _problems(source, [invalid.problem], "")}
     errors = list(review.failed_tests(document))
-    warnings = [*document.warnings, *review.shadowed_rules(document)]
+    warnings = [*document.warnings, *review.shadowed_rules(document), *owner_review.unowned_selectors(document)]
+    if live and document.owners and capabilities.OWNERS not in ask(values, {"op": "status"}).get("capabilities", ()):
+        text = "the running switch is too old to enforce owners, and would ignore them: run `appswitch up --upgrade`"
+        errors.append(Problem(document.owners[0].line, 1, text))
     if live and not errors:
         inventory = Inventory(_ask(values, "inventory"))
-        found["replaces"], old = _current(values)
+        found["replaces"], old = _current(values, inventory)
         if old is not None and old.default == DENY and not document.default_line:
             warnings.append(Problem(1, 1, 'it has no default, so the group rule replaces default = "deny"'))
         warnings += review.unmatched_selectors(document, inventory.programs)
-        found["changes"], whole = inventory.changes(old, document.policy(source))
+        new = inventory.policy(document, source)
+        found["changes"], whole = inventory.changes(old, new)
+        found["losses"] = inventory.losses(new)
         if not whole:
             warn(f"only the first {PAIRS_MOST} pairs of a program and a service were compared")
         if inventory.unanswered:
             warn(f"of these hosts, only programs that listen were compared: {', '.join(inventory.unanswered)}")
-    found |= {"rules": len(document.rules), "tests": len(document.tests)}
+    found |= {"rules": len(document.rules), "tests": len(document.tests), "owners": len(document.owners)}
     found |= {"warnings": _problems(source, warnings, "warning: "), "errors": _problems(source, errors, "")}
     if not errors:
-        _say(values, f"{source}: {_count(found['rules'], 'rule')}, {_count(found['tests'], 'test')} passed.")
+        owners = f"{_count(found['owners'], 'owner')}, " if found["owners"] else ""
+        _say(values, f"{source}: {_count(found['rules'], 'rule')}, {owners}{_count(found['tests'], 'test')} passed.")
+        losses = [f"{row['program'] or 'A gateway'} loses its claim: {row['reason']}" for row in found["losses"] or ()]
         lines = [f"{pair(row)}: {row['before']} → {row['after']}" for row in found["changes"] or ()]
         none = "It changes nothing for the programs that run now." if live else "No switch is up to compare it with."
-        for line in _first(lines) or [none]:
+        for line in [*_first(losses), *_first(lines)] or [none]:
             _say(values, line)
         if len(lines) > _FEW_CHANGES:
             _say(values, "These are possible connections of running programs; `appswitch flows` shows which were made.")
@@ -246,9 +256,11 @@ def _roll_out(values: Values, id_: str, unjudged: list[Row]) -> Row:
     return {"missing": missing, "unjudged": unjudged, "synced": synced}
 
 
-def _current(values: Values) -> tuple[str | None, Policy | None]:
+def _current(values: Values, inventory: Inventory) -> tuple[str | None, Policy | None]:
     found = _ask(values, "show", version=None)
-    return (found["id"], read_stored(found["text"]).policy(f"policy {found['version']}")) if found else (None, None)
+    if not found:
+        return None, None
+    return found["id"], inventory.policy(read_stored(found["text"]), f"policy {found['version']}")
 
 
 def _ask(values: Values, action: str, **more: object) -> Any:
@@ -301,6 +313,9 @@ A document looks like this (docs/policy.md):
     from = { name = "web-*" }   # name, ip, tag, user, host, outside
     to = { tag = "tier=db", port = [5432, "9000-9100"], protocol = "tcp" }
     action = "allow"            # or "deny", "audit"
+    [[owner]]                   # who may claim it (docs/owners.md)
+    name = "db*"                # or ip, tag, gateway = true
+    by = { host = "db-*", user = "postgres" }
 
 `suggest` reads the flows and open connections of all hosts, and warns if they do not cover the period. Review its
 output before you apply it.
@@ -309,8 +324,9 @@ Only root and the switch's user can apply and roll back.
 Exit code 1: the document is rejected, or `test` finds only denials. Exit code 3: it is applied, but a host has not
 saved it, or --cut could not judge a connection.
 
-JSON: check: {rules, tests, errors and warnings: [{line, column, text}], changes: [{client, server, port, protocol,
-before, after, rule, line}], replaces (an id)}; apply and rollback add {version, id, cut, missing: [host],
+JSON: check: {rules, owners, tests, errors and warnings: [{line, column, text}], changes: [{client, server, port,
+protocol, before, after, rule, line}], losses: [{program (null: a gateway), host, reason}], replaces (an id)};
+apply and rollback add {version, id, cut, missing: [host],
 unjudged: [{host, text}], synced}; history: [{version, id, current, overruled, cut, time, user, host, note}];
 show: one of these with text, or null; suggest: {text, warnings: [text]};
 test: [{client, server, port, protocol, hosts, decision: allowed | audited | denied, rule, line}].""",

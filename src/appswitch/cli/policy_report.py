@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from ipaddress import IPv4Network
 from itertools import islice
 from typing import Any
 
 from appswitch.cli.options import UsageError, suggestion
 from appswitch.model.access import Policy, caller, decide
 from appswitch.model.address import is_link_local, pack, unpack
+from appswitch.model.identity import DEFAULT_RANGE
 from appswitch.model.party import Party, outsider
-from appswitch.model.policy_document import review, values
+from appswitch.model.policy_document import owner_review, review, values
+from appswitch.model.policy_document.reader import Document
 from appswitch.model.policy_document.review import Question
 from appswitch.model.service import TCP
 from appswitch.switch.paths import SwitchError
@@ -31,6 +34,25 @@ class Inventory:
         self.unanswered: list[str] = told["unanswered"]
         self._numbers = {number: Party.of(party) for number, party in told["numbers"].items()}
         self._services = [(Party.of(party), *rest) for party, *rest in told["services"]]
+        # Switches that know no owners send none of these.
+        self._network = IPv4Network(told.get("range", DEFAULT_RANGE))
+        self._claims, self._aliases = (list(map(Party.of, told.get(key, ()))) for key in ("claims", "aliases"))
+        self._gateways: list[str] = told.get("gateways", [])
+
+    def policy(self, document: Document, title: str) -> Policy:
+        """The document as it would be in force now."""
+        policy = document.policy(title, self._network)
+        return policy._replace(owners=owner_review.in_force(policy.owners, self._claims))
+
+    def losses(self, policy: Policy) -> list[Row]:
+        """The programs and gateways that claim what the policy reserves for others."""
+        parties = dict.fromkeys((*self.programs, *self._claims, *self._aliases))
+        rows = [
+            {"program": _label(party), "host": party.host, "reason": denial.rule}
+            for party, denial in owner_review.losses(policy.owners, parties)
+        ]
+        refusals = ((host, policy.owners.gateway_refusal(host)) for host in self._gateways)
+        return rows + [{"program": None, "host": host, "reason": reason} for host, reason in refusals if reason]
 
     def changes(self, old: Policy | None, new: Policy) -> tuple[list[Row], bool]:
         """And whether all pairs were compared."""

@@ -77,6 +77,8 @@ def main(values: Values) -> int:
         daemon.serve_in_background(switch, lock, level)
         if switch.rejoining:
             already_up.warn_if_isolated(run_dir)
+        if switch.gateway.wanted:
+            already_up.warn_if_no_gateway(run_dir)
         return tell(line + unserved_programs.remark(run_dir, left))
 
     def ready() -> None:

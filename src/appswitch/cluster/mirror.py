@@ -12,27 +12,34 @@ from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple
 
-from appswitch.cluster import rows
+from appswitch.cluster import ownership, rows
 from appswitch.cluster.replica import Effects, Replica, first_epoch
 from appswitch.cluster.ring import Ring
+from appswitch.model import capabilities
 from appswitch.model.address import MAPPED, unpack
 from appswitch.model.identity import Claim
 from appswitch.model.service import Service
 from appswitch.table import codec, poke
-from appswitch.table.records import STANDBY
+from appswitch.table.policy import CAPABILITIES, USERS
+from appswitch.table.records import STANDBY, Name
 from appswitch.table.store import AT_ONCE, Table
 
 log = logging.getLogger("appswitch.router")
 
 _LINK_LOCAL = MAPPED + b"\xa9\xfe"
 _VIP_SIZE = 16
+_USERS_PREFIX = rows.record_key((USERS, ""))
 
 
 class LastSeen(NamedTuple):
-    """`names`: the names and virtual IPs of a host's programs; None if unknown. `standby`: see `STANDBY`."""
+    """`names`: the names and virtual IPs of a host's programs; None if unknown. `standby`: see `STANDBY`.
+
+    `capabilities`: what its version supports; None if unknown.
+    """
 
     names: list[str] | None
     standby: bool
+    capabilities: list[str] | None = None
 
 
 class Mirror:
@@ -68,6 +75,7 @@ class Mirror:
         self._unwritten: dict[str, set[bytes]] = {}
         self._last_seen: dict[str, tuple[tuple[int, int], LastSeen]] = {}
         self._only_kinds: Container[str] | None = None
+        self._check = ownership.RowCheck(table.policy.owners(), table.policy.claimant)
 
     def restrict(self, kinds: Container[str]) -> None:
         """Exchange nothing that a connection needs: no services or relay addresses, and only these kinds of records."""
@@ -169,7 +177,8 @@ class Mirror:
                 with suppress(rows.Malformed):
                     for claim in rows.claims(host, key, known[key]):
                         names |= {unpack(claim.vip), claim.name or unpack(claim.vip)}
-            self._last_seen[host] = version, LastSeen(sorted(names), rows.record_key((STANDBY, "")) in known)
+            standby = rows.record_key((STANDBY, "")) in known
+            self._last_seen[host] = version, LastSeen(sorted(names), standby, _capabilities(known))
         return self._last_seen[host][1]
 
     def forget_all_but(self, hosts: Container[str]) -> None:
@@ -215,9 +224,27 @@ class Mirror:
             known = self.replica.rows(host)
             self._pending.setdefault(host, {}).update({key: known.get(key) for key in keys})
 
+    def follow_owners(self) -> bool:
+        """Queue the rows whose verdict a change of the owners may alter. Returns whether there is anything to write."""
+        before, after = self._check.owners, self._table.policy.owners()
+        if after is not before:
+            self._check = ownership.RowCheck(after, self._table.policy.claimant)
+            for host in self.replica.versions().keys() - {self.me}:
+                self._queue(host, ownership.affected(self.replica.rows(host), before, after))
+        return bool(self._pending)
+
+    def _queue(self, host: str, changes: Mapping[bytes, bytes]) -> None:
+        if changes:
+            self._pending.setdefault(host, {}).update(changes)
+
+    def _is_owned(self, host: str, refusal: str | None) -> bool:
+        if refusal is not None:
+            log.warning("ignoring a row of host %s: %r", host, refusal)
+        return refusal is None
+
     def write(self) -> bool:
         """Write a batch of others' rows; True when there is more."""
-        if not self._pending:
+        if not self.follow_owners():
             return False
         host = next(iter(self._pending))
         pending = self._pending[host]
@@ -237,7 +264,7 @@ class Mirror:
     def _write_batch(self, host: str, batch: list[tuple[bytes, bytes | None]]) -> None:
         services: dict[bytes, Service | None] = {}
         claims: dict[bytes, list[Claim]] = {}
-        for key, value in batch:
+        for key, value in sorted(batch, key=lambda item: not item[0].startswith(_USERS_PREFIX)):  # owners go by them
             try:
                 self._sort(host, key, value, services, claims)
             except rows.Malformed as error:
@@ -264,11 +291,13 @@ class Mirror:
             table_key = codec.service_key(rows.service_of_key(host, key))
             services[table_key] = None  # also when it is malformed: what was there is no more
             if value is not None:
-                services[table_key] = rows.service(host, key, value)
+                row = rows.service(host, key, value)
+                services[table_key] = row if self._is_owned(host, self._check.service(row)) else None
         elif (vip := rows.vip_of_claims(key)) is not None:
             claims[vip] = []
             if value is not None:
-                claims[vip] = rows.claims(host, key, value)
+                found = rows.claims(host, key, value)
+                claims[vip] = [claim for claim in found if self._is_owned(host, self._check.claim(claim))]
         elif key == rows.INFO:
             if value is not None:
                 self.programs[host] = rows.programs(value)
@@ -281,12 +310,18 @@ class Mirror:
         elif key == rows.WEAR and value is not None:
             self._worn(*rows.wear(value))
         elif (name := rows.record_name(key)) is not None:
-            checked = None
-            try:
-                checked = None if value is None else rows.record(value)
-            finally:
-                self._table.records.apply(host, {name: checked})
+            self._write_record(host, name, value)
         # else of a later version
+
+    def _write_record(self, host: str, name: Name, value: bytes | None) -> None:
+        checked = None
+        try:
+            if value is not None and self._is_owned(host, self._check.record(host, name[0], rows.record_value(value))):
+                checked = value
+        finally:
+            has_changed = self._table.records.apply(host, {name: checked})
+            if has_changed and name[0] == USERS and self._check.owners:
+                self._queue(host, ownership.claiming(self.replica.rows(host)))
 
     def _warn(self, vip: bytes) -> None:
         """A claim of this host's that does not hold is worth a line: its programs are not reached by others."""
@@ -305,6 +340,13 @@ class Mirror:
                         holder.uid,
                         holder.host,
                     )
+
+
+def _capabilities(known: Mapping[bytes, bytes]) -> list[str]:
+    announcement = known.get(rows.record_key((USERS, CAPABILITIES)))
+    with suppress(rows.Malformed):
+        return sorted(capabilities.of_host(None if announcement is None else rows.record_value(announcement)))
+    return []
 
 
 def _replicated(key: bytes) -> bytes:

@@ -113,10 +113,9 @@ def record_name(key: bytes) -> records.Name | None:
     return (kind, rest) if records.is_name(kind, rest) and record_key((kind, rest)) == key else None
 
 
-def record(value: bytes) -> bytes:
-    """The same bytes. Malformed when they cannot be read."""
-    _unpack(value)
-    return value
+def record_value(value: bytes) -> Any:
+    """Malformed when it cannot be read."""
+    return _unpack(value)
 
 
 def vip_of_claims(key: bytes) -> bytes | None:

@@ -22,7 +22,9 @@ class Destinations:
     def denial(self, client: Party, destination: bytes, port: int, proto: int) -> str | None:
         """The rule that forbids it, which is recorded; None when it may go."""
         table = self._context.table
-        if is_local(destination) or (destination in self.own and (destination, port, proto) not in self.published):
+        if refusal := table.policy.owners().gateway_refusal(table.policy.host()):
+            rule = refusal
+        elif is_local(destination) or (destination in self.own and (destination, port, proto) not in self.published):
             rule = "a gateway does not connect to its own host"  # whose firewall trusts what comes from the host itself
         elif destination in self._virtual or table.names_of(behind(destination)) is not None:
             rule = "a virtual IP is not outside"

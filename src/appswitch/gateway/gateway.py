@@ -29,6 +29,7 @@ from appswitch.linux.timers import Timer
 from appswitch.model import publication
 from appswitch.model.address import pack
 from appswitch.model.gateway import Gateway
+from appswitch.model.publication import Publication
 from appswitch.peer.tcp import reset
 from appswitch.relay.host_socket import PeerRelays
 from appswitch.table import changes, gateways
@@ -56,6 +57,7 @@ class Process:
         self._addresses = addresses.watch()
         self._begun = self._leaving = False
         self._queue: socket.socket | None = None
+        self._owners = context.table.policy.owners()
         self._retry = Timer(self._loop, self._follow)
 
     def run(self, leave: signal.Signals) -> NoReturn:
@@ -119,6 +121,8 @@ class Process:
     def _on_services(self, _events: int) -> None:
         self._services.clear()
         self._ports.update()
+        if self._context.table.policy.owners() is not self._owners:
+            self._follow()
 
     def _on_cut(self, _events: int) -> None:
         self._cuts.clear()
@@ -134,7 +138,7 @@ class Process:
         there = addresses.assigned()
         publishers = [(0, "*"), (os.geteuid(), "*"), *settings.publishers]
         offer = Gateway(own, bool(settings.ingress), publishers, ports.chosen(settings.ingress, there))
-        held = publication.holders(offer, gateways.publications(records, own))
+        held = publication.holders(offer, self._owned_publications(own))
         problems = self._ports.follow(held, offer.addresses)
         if settings.egress:
             self._destinations.own = {pack(each.address) for each in there}
@@ -146,6 +150,19 @@ class Process:
         gateways.put_gateway(records, offer._replace(problems=dict(list(problems.items())[:_TOLD])))
         if not problems:
             self._retry.cancel()
+
+    def _owned_publications(self, own: str) -> list[Publication]:
+        """Empty if this host may not be a gateway. The router has checked those of other hosts."""
+        policy = self._context.table.policy
+        owners = self._owners = policy.owners()
+        if owners.gateway_refusal(own or policy.host()):
+            return []
+        return [
+            each
+            for each in gateways.publications(self._context.table.records, own)
+            if not (owners and each.host == own)
+            or not owners.refusal(policy.claimant("", each.uid)._replace(name=each.name, address=each.vip))
+        ]
 
     def _datagram(self, found: Datagram, address: tuple[str, int]) -> None:
         if found.kind != DATA:

@@ -164,7 +164,9 @@ class Compiler:
             self._set_lease(time.monotonic() + LEASE)
 
     def _set_lease(self, until: float) -> None:
-        keys = [hmac.digest(key, b"tcp option\1", "sha256")[:16] for key in self._node.keys[: layout.MAX_KEYS]]
+        # Without keys the gates admit no other host directly, so its clients must send a header that owners can check.
+        secrets = () if self._table.policy.owners() else self._node.keys[: layout.MAX_KEYS]
+        keys = [hmac.digest(key, b"tcp option\1", "sha256")[:16] for key in secrets]
         self._hooks.settings.put(bytes(4), layout.SETTINGS.pack(int(until * 1e9), len(keys), b"".join(keys)))
         self._progress = self._progress._replace(valid_until=until)
         with suppress(OSError):  # the disk is full

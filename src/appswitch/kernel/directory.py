@@ -1,6 +1,7 @@
 """The listeners that the kernel can connect to directly: this host's, and those of hosts whose path keeps the option.
 
 Each host lists its gates in records: `[port, id]` under the instance's number, and under "" those of its probe port.
+While the policy has owners, no direct path crosses hosts: the option does not say who calls.
 """
 
 from __future__ import annotations
@@ -46,7 +47,8 @@ class Directory:
         """Returns the instances that have come, gone, or have another gate now."""
         gates = self._hooks.gates().items()
         own = {gate.instance: Backend(gate.id, "", port) for port, gate in gates if gate.kind == layout.SERVICE_GATE}
-        found = {("", instance): backend for instance, backend in own.items()} | self._of_other_hosts()
+        crosses_hosts = not self._table.policy.owners()
+        found = {("", instance): backend for instance, backend in own.items()} | self._of_other_hosts(crosses_hosts)
         for instance, backend in list(found.items()):
             if self._written.get(backend.id) != backend:
                 try:
@@ -55,7 +57,7 @@ class Directory:
                 except OSError:  # the map is full, so the worker connects to it
                     del found[instance]
         with suppress(OSError):  # the table is full, so other hosts use the fallback
-            self._publish(own, node)
+            self._publish(own if crosses_hosts else {}, node)
         before, self.backends = self.backends, found
         ids = ({instance: backend.id for instance, backend in each.items()} for each in (before, found))
         return {instance for instance, _ in next(ids).items() ^ next(ids).items()}
@@ -66,9 +68,9 @@ class Directory:
             self._hooks.backends.delete(U64.pack(id_))
             del self._written[id_]
 
-    def _of_other_hosts(self) -> dict[Instance, Backend]:
+    def _of_other_hosts(self, wanted: bool) -> dict[Instance, Backend]:
         listed: dict[str, dict[str, tuple[int, int]]] = {}
-        for host, key, value in self._table.records.of_kind(GATES):
+        for host, key, value in self._table.records.of_kind(GATES) if wanted else ():
             match value:
                 case [int(port), int(id_), *_] if host and 0 < port < 1 << 16 and 0 < id_ < 1 << 63:
                     listed.setdefault(host, {})[key] = port, id_

@@ -133,6 +133,9 @@ def _ranges(
     # The program's interface numbers are not the host's.
     yield layout.range_route(_LINK_LOCAL6, _ALL_PORTS, REFUSE, errno.ENETUNREACH)
     party, policy = access.party(client), access.policy
+    if policy is not None and policy.owners.refusal(party):
+        yield layout.range_route(_ALL_ADDRESSES, _ALL_PORTS, *denied)
+        return
     for rule in policy.rules if policy else ():
         for addresses, ports in product(rule.server.networks or [_ALL_ADDRESSES], rule.ports or [_ALL_PORTS]):
             if rule.matches(party, outsider(addresses[0]), ports[0], TCP):

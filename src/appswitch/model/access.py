@@ -9,7 +9,8 @@ from appswitch.model.address import is_link_local, is_loopback
 from appswitch.model.app_tags import not_needed
 from appswitch.model.capabilities import CURRENT
 from appswitch.model.engine_tags import separation
-from appswitch.model.identity import Identity, Tags, behind
+from appswitch.model.identity import Identity, Tags, behind, link_local
+from appswitch.model.owners import NO_OWNERS, Owners
 from appswitch.model.party import Party
 from appswitch.model.policy import GROUP, Verdict, check
 from appswitch.model.rule_index import RuleIndex
@@ -28,6 +29,7 @@ class Policy(NamedTuple):
     rules: RuleIndex
     default: str = GROUP
     default_line: int = 0
+    owners: Owners = NO_OWNERS
 
 
 def decide(
@@ -36,8 +38,13 @@ def decide(
     """The first rule that matches decides, else the default. Without a policy the group rule decides.
 
     No rule joins containers that their engine's networks keep apart. `routed`: the connection goes to an engine's
-    address, so those networks have their say elsewhere. No rule overrides `strict` either.
+    address, so those networks have their say elsewhere. No rule overrides `strict` either, or admits a program that
+    claims what it does not own.
     """
+    is_itself = client == server and client.host is not None
+    owners = NO_OWNERS if policy is None or is_itself else policy.owners
+    if owners and (denial := owners.refusal(client) or owners.refusal(server)):
+        return denial
     outside = client.outside or server.outside
     if not outside and (reason := not_needed(client.name, client.tags, server.name, server.tags)) is not None:
         return Verdict(False, reason)
@@ -47,7 +54,7 @@ def decide(
     by_groups = _OUTSIDE if outside else check(client.tags, server.tags)
     if policy is None:
         return by_groups
-    if client == server and client.host is not None:
+    if is_itself:
         return _ITSELF
     if (rule := policy.rules.first(client, server, port, protocol)) is not None:
         words = f"rule {rule.name!r}" if rule.name else "the rule"
@@ -107,7 +114,10 @@ class Access:
 def caller(told: Party | None, source: bytes, tags: Tags, vip: bytes) -> Party:
     """The client of a header or datagram that has come for this virtual IP; earlier versions tell no party."""
     if told is not None:
-        return told
+        if source == told.address or told.outside or told.address is None:
+            return told
+        shown = vip if is_loopback(source) else behind(source)
+        return told if shown == told.address or source == link_local(told.address) else told._replace(source=shown)
     # A link-local source may stand for any virtual IP of IPv6.
     address = vip if is_loopback(source) else None if is_link_local(source) else behind(source)
     return Party(address=address, tags=tags, groups_only=True)

@@ -4,7 +4,8 @@ Add a name for each feature that an older switch would ignore or misread.
 """
 
 ADDED_IN_0_2 = ("api", "balancing", "containers", "drain", "flows", "gateways", "health", "hostname", "policy")
-CURRENT = (*ADDED_IN_0_2, "settings", "apps", "generators")
+OWNERS = "owners"
+CURRENT = (*ADDED_IN_0_2, "settings", "apps", "generators", OWNERS)
 
 
 def of_host(announcement: object) -> frozenset[str]:

@@ -14,7 +14,8 @@ class Party(NamedTuple):
     """None: the attribute is not known. "": it is known that there is none.
 
     `address`: the virtual IP, or the real address of one that is `outside`. `user`: the name that `uid` has on the
-    party's own host. `groups_only`: that host is of a version which knows the group rule alone.
+    party's own host. `groups_only`: that host is of a version which knows the group rule alone. `source`: another
+    address that a client of another host shows to its server, if any.
     """
 
     name: str | None = None
@@ -25,6 +26,7 @@ class Party(NamedTuple):
     host: str | None = None
     outside: bool = False
     groups_only: bool = False
+    source: bytes | None = None
 
     @property
     def label(self) -> str:

@@ -36,7 +36,10 @@ class EgressGateways:
         if self._version != (version := self._table.version()):
             drained = {host or THIS_HOST for host in drained_hosts.read(self._table.records)}
             self._version, self._rows = version, []
+            policy = self._table.policy
             for each in gateways.gateways(self._table.records, THIS_HOST):
+                if each.host == THIS_HOST and policy.owners().gateway_refusal(policy.host()):
+                    continue  # the router leaves out other hosts' that are refused
                 if place := each.datagrams if self._proto == UDP else each.connections:
                     state = states.DRAINING if each.host in drained else states.UP
                     row = egress.row(place, ANY, 0)

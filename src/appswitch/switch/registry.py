@@ -190,6 +190,8 @@ class Registry:
         self._shared = tuple(shared)
         self._numbers = itertools.count(1)
         self.entries: dict[int, Entry] = {}
+        #: The claims of running programs that the policy's owners refuse (`supervisor.ownership`).
+        self.withdrawn: set[Claim] = set()
 
     def resume(self, kept: Kept) -> None:
         """Have the programs that a supervisor before this one had."""
@@ -225,7 +227,7 @@ class Registry:
             seed=f"{uid}:{pid}:{number}".encode(),
             shared=self._shared,
         )
-        _check_application(identity, (entry.identity for entry in self.entries.values()))
+        _check_application(identity, (entry.identity for entry in self._holding()))
         if request.hostname is not None:
             _check_hostname(request.hostname, identity.vip, live, hosts)
         waits = tuple(
@@ -245,14 +247,15 @@ class Registry:
         if hosts is None:
             raise Refusal("--at needs a cluster, and this switch is not in one: join one, or leave --at out")
         own = hosts.own_name()
-        local = [each for other in self.entries.values() for each in other.publications(own)]
+        local = [each for other in self._holding() for each in other.publications(own)]
         return publishing.claim(entry.publications(own), local, hosts.records, own)
 
     def _live(self, request: Request, hosts: Hosts | None) -> dict[bytes, list[Claim]]:
         """The identities that the request must respect, by virtual IP; the address of its name comes last."""
         live: dict[bytes, list[Claim]] = {}
         for entry in self.entries.values():
-            live.setdefault(entry.identity.vip, []).extend(self._claims(entry))
+            for claim in self._claims(entry):
+                live.setdefault(claim.vip, []).append(claim)
         if hosts is None:
             return live
         concerned = set() if request.ip is None else {request.ip}
@@ -273,7 +276,20 @@ class Registry:
             live[settled] = live.pop(settled)
         return live
 
+    def _holding(self) -> list[Entry]:
+        """The programs that still have their name and address."""
+        entries = self.entries.values()
+        return [entry for entry in entries if not (self.withdrawn and self._wanted(entry)[0] in self.withdrawn)]
+
+    def wanted_claims(self) -> set[Claim]:
+        """Those of all programs, also the withdrawn ones."""
+        return {claim for entry in self.entries.values() for claim in self._wanted(entry)}
+
     def _claims(self, entry: Entry) -> list[Claim]:
+        wanted = self._wanted(entry)
+        return [claim for claim in wanted if claim not in self.withdrawn] if self.withdrawn else wanted
+
+    def _wanted(self, entry: Entry) -> list[Claim]:
         """To its address: by its name, and by its hostname if that is another."""
         who, hostname = entry.identity, entry.hostname
         claims = [Claim(who.name, who.vip, who.uid, who.derived, is_shared(who.name, self._shared))]

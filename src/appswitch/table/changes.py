@@ -11,6 +11,8 @@ from contextlib import suppress
 
 #: Not a kind of record: a service or a claim of any host has changed, or the policy.
 SERVICES = "services"
+#: Nor this: the policy has changed, or something that it asks about, such as the name of a user.
+ACCESS = "access"
 
 
 class Watcher:

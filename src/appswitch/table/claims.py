@@ -40,6 +40,8 @@ class Claims:
         self._names = env.open_db(b"names", create=make)
         self._meta = env.open_db(b"meta", create=make)
         self.databases = (self._claims, self._own, self._owners, self._names, self._meta)
+        #: Called with a virtual IP, its admitted claims and the transaction, whenever these may have changed.
+        self.on_settled: Callable[[bytes, Sequence[Claim], Any], None] = lambda vip, admitted, txn: None
 
     # readers -----------------------------------------------------------------------------------------
 
@@ -160,6 +162,7 @@ class Claims:
         known = self.names(vip, txn)
         own = self.own_name(txn)
         admitted, barred = settle(self._all(vip, own, txn))
+        self.on_settled(vip, admitted, txn)
         firsts: dict[str, Claim] = {}
         for claim in admitted:
             if claim.name:

@@ -18,6 +18,8 @@ class Generations:
         self.database = self._places
         #: Set by each change, for the table to clear when it has woken the watchers.
         self.is_dirty = False
+        #: The same, for changes that concern every virtual IP.
+        self.is_all_dirty = False
 
     def of(self, vip: bytes, txn: Any) -> int:
         """The number of a write since which nothing under this virtual IP has changed; 0 when nothing ever did."""
@@ -29,7 +31,7 @@ class Generations:
 
     def all_changed(self, txn: Any) -> None:
         """This write changes the policy, or something that it asks about."""
-        self.is_dirty = True
+        self.is_dirty = self.is_all_dirty = True
         txn.put(_ALL, int(txn.id()).to_bytes(8, "big"), db=self._places)
 
     def changed(self, vip: bytes, txn: Any) -> None:

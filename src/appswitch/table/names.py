@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from appswitch.model import engine_tags
@@ -40,6 +41,7 @@ def matches(table: Table, name: str, client: Identity, container: Container | No
         if not (each.pod and container is not None and container.in_pod and container.plain)
         and not _is_strangers(container, each)
         and _may_reach(table, client, each)
+        and _may_answer_to(table, name, [(each.host, 0)])
     }
     return sorted(by_vip.values())
 
@@ -70,11 +72,23 @@ def _exact(table: Table, name: str, client: Identity, container: Container | Non
     projects = () if container is None else engine_tags.values(client.tags, engine_tags.PROJECT)
     for full in (*(f"{name}.{engine_tags.as_label(project)}" for project in projects), name):
         vip = table.vip_of(full)
+        if vip is not None and full != name and not _may_answer_to(table, name, _claimants(table, vip)):
+            continue
         if vip is not None and not (
             container is not None and container.plain and _is_hidden(table, client, container, vip)
         ):
             return Match(full, vip)
     return None
+
+
+def _may_answer_to(table: Table, short_name: str, claimants: Iterable[tuple[str, int]]) -> bool:
+    """Whether the owners grant the name to all these hosts and user IDs."""
+    owners = table.policy.owners()
+    return not owners or not any(owners.name_refusal(table.policy.claimant(*each), [short_name]) for each in claimants)
+
+
+def _claimants(table: Table, vip: bytes) -> Iterator[tuple[str, int]]:
+    yield from ((claim.host, claim.uid) for claim in table.claims(vip))
 
 
 def _is_hidden(table: Table, client: Identity, container: Container, vip: bytes) -> bool:

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from functools import cache
 from typing import Any
 
 from appswitch.model import capabilities
 from appswitch.model.access import Access, Policy
+from appswitch.model.owners import NO_OWNERS, Owners
+from appswitch.model.party import Party
 from appswitch.model.rule_index import RuleIndex
+from appswitch.table.claims import Claims
 from appswitch.table.codec import pack, unpack
 from appswitch.table.generations import Generations
+from appswitch.table.owners import StoredOwners
 from appswitch.table.records import Records
 from appswitch.table.writing import Writer
 
@@ -26,7 +30,7 @@ _HEAD, _RULES = b"head", b"rules"
 
 
 class PolicyTable:
-    """On the environment of a `Table`. `own_name` reads this host's member name in a transaction."""
+    """On the environment of a `Table`."""
 
     def __init__(
         self,
@@ -34,14 +38,16 @@ class PolicyTable:
         writer: Writer,
         generations: Generations,
         records: Records,
-        own_name: Callable[[Any], str],
+        claims: Claims,
         *,
         make: bool,
     ) -> None:
         self._env, self._writer, self._generations = env, writer, generations
-        self._records, self._own_name = records, own_name
+        self._records, self._own_name = records, claims.own_name
         self.database = env.open_db(b"policy", create=make)
         self._access, self._as_of, self._head = Access(), -1, None
+        self._stored_owners = StoredOwners(self.database, claims, generations)
+        self._owners, self._owners_as_of = NO_OWNERS, -1
         records.in_transaction[USERS] = generations.all_changed
 
     def access(self) -> Access:
@@ -53,15 +59,38 @@ class PolicyTable:
                 if head != self._head:
                     _, title, *default = unpack(head)
                     policy = Policy(title, RuleIndex(txn.get(_RULES, db=self.database)), *default)
-                host = self._own_name(txn) or os.uname().nodename.partition(".")[0]
-                self._access = Access(policy, host, cache(self._user_name), cache(self._capabilities))
+                policy = policy and policy._replace(owners=self._stored_owners.read(txn))
+                self._access = Access(policy, self._host(txn), cache(self._user_name), cache(self.capabilities))
                 self._as_of, self._head = generation, head
         return self._access
 
-    def put(self, title: str, rules: bytes, default: str, default_line: int) -> bool:
+    def owners(self) -> Owners:
+        """Those of `access`, without the cost of loading the rules. The same object until they change."""
+        with self._env.begin() as txn:
+            generation = self._generations.of_all(txn)
+            if generation != self._owners_as_of:
+                self._owners, self._owners_as_of = self._stored_owners.read(txn), generation
+        return self._owners
+
+    def lacks_owners(self) -> bool:
+        """Whether a release that ignores owners has put the policy in force, before an upgrade."""
+        with self._env.begin() as txn:
+            head = txn.get(_HEAD, db=self.database)
+            return head is not None and unpack(head)[1] != self._stored_owners.title(txn)
+
+    def claimant(self, host: str, uid: int) -> Party:
+        """A user of a host ("": this one), as owners see it."""
+        return Party(uid=uid, user=self._user_name(host, uid), host=host or self.host())
+
+    def host(self) -> str:
+        """The name by which the policy selects this host."""
+        with self._env.begin() as txn:
+            return self._host(txn)
+
+    def put(self, title: str, rules: bytes, default: str, default_line: int, owners: Owners = NO_OWNERS) -> bool:
         """Enforce `rules` (of `compile_rules`); False if they were in force already. Raises OSError without room."""
         with self._writer.transaction() as txn:
-            if txn.get(_RULES, db=self.database) == rules:
+            if not self._stored_owners.put(title, owners, txn) and txn.get(_RULES, db=self.database) == rules:
                 _, *head = unpack(txn.get(_HEAD, db=self.database))
                 if head == [title, default, default_line]:
                     return False
@@ -70,9 +99,12 @@ class PolicyTable:
             self._generations.all_changed(txn)
         return True
 
+    def _host(self, txn: Any) -> str:
+        return self._own_name(txn) or os.uname().nodename.partition(".")[0]
+
     def _user_name(self, host: str, uid: int) -> str | None:
         name = self._records.get(USERS, str(uid), host)
         return name if isinstance(name, str) else None
 
-    def _capabilities(self, host: str) -> Collection[str]:
+    def capabilities(self, host: str) -> Collection[str]:
         return capabilities.of_host(self._records.get(USERS, CAPABILITIES, host)) if host else capabilities.CURRENT

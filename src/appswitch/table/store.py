@@ -119,9 +119,7 @@ class Table:
             self._env, self._services, self._writer, self._generations, self._own_keys, self._poke, make=make
         )
         self.records = Records(self._env, path, self._writer, partial(self._poke, [RECORDS]), make=make)
-        self.policy = PolicyTable(
-            self._env, self._writer, self._generations, self.records, self._claims.own_name, make=make
-        )
+        self.policy = PolicyTable(self._env, self._writer, self._generations, self.records, self._claims, make=make)
         self.sandboxes = Sandboxes(self._env, self._writer, self._generations, self.records, self.program, make=make)
         self.cluster_ips = ClusterIps(self._env, self._writer, self._generations, make=make)
 
@@ -134,7 +132,9 @@ class Table:
         if self._generations.is_dirty:
             with suppress(OSError):  # out of descriptors: the next write tries again
                 watchers.wake(self.directory, watchers.SERVICES)
-                self._generations.is_dirty = False
+                if self._generations.is_all_dirty:
+                    watchers.wake(self.directory, watchers.ACCESS)
+                self._generations.is_dirty = self._generations.is_all_dirty = False
 
     def version(self) -> int:
         """The number of the last write: what was read under the same number is still so."""

@@ -12,7 +12,8 @@ def policy(facts: Facts) -> Iterator[Finding]:
     summary = facts.status.get("policy")
     if summary is None:  # no switch, or an older one
         return
-    problems = [of_sentence(PROBLEM, sentence) for sentence in health.problems(summary)]
+    sentences = health.problems(summary, is_gateway=bool(facts.status.get("gateway")))
+    problems = [of_sentence(PROBLEM, sentence) for sentence in sentences]
     yield from problems
     if summary["id"] and not problems:
         yield Finding(OK, f"policy {summary['id']} is in force and saved")

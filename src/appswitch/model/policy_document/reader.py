@@ -8,10 +8,13 @@ import tomllib
 import unicodedata
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from ipaddress import IPv4Network
 from itertools import islice
 from typing import Any, NamedTuple, TypeVar
 
 from appswitch.model.access import Policy
+from appswitch.model.identity import DEFAULT_RANGE
+from appswitch.model.owners import Owner, Owners
 from appswitch.model.party import Party, outsider
 from appswitch.model.policy import GROUP, is_slip
 from appswitch.model.policy_document import values
@@ -23,11 +26,14 @@ from appswitch.model.toml_limits import TooComplex, check_limits
 
 #: Bytes of a document, and its rules.
 SIZE_MOST, RULES_MOST = 4 << 20, 20_000
+MAX_OWNERS = 1000
+_RANGE = IPv4Network(DEFAULT_RANGE)
 _ACTIONS = ALLOW, DENY, AUDIT
 _OF_CLIENT = "name", "ip", "tag", "user", "host", "outside"
 _KEYS = {"from": _OF_CLIENT, "to": (*_OF_CLIENT, "port", "protocol")}
-_TOP_KEYS = "default", "rule", "test"
+_TOP_KEYS = "default", "rule", "test", "owner"
 _ENTRY_KEYS = {"rule": ("name", *_KEYS, "action"), "test": ("name", *_KEYS, "expect")}
+_OWNER_KEYS, _BY_KEYS = ("name", "ip", "tag", "gateway", "by"), ("host", "user")
 _MAX_UNKNOWN_KEYS = 1000
 _MEANT = {"group": 'tag = "group=…"', "address": "ip", "cidr": "ip", "port": "to.port", "protocol": "to.protocol"}
 #: For the sides of a test that state none: in no network, and not the same.
@@ -77,9 +83,12 @@ class Document(NamedTuple):
     tests: list[Expectation]
     selectors: dict[Selector, tuple[int, int]]
     warnings: list[Problem]
+    owners: Sequence[Owner] = ()
 
-    def policy(self, title: str) -> Policy:
-        return Policy(title, RuleIndex(self.compiled), self.default, self.default_line)
+    def policy(self, title: str, network: IPv4Network = _RANGE) -> Policy:
+        """`network`: where names get their addresses."""
+        owners = Owners(self.owners, title, network)
+        return Policy(title, RuleIndex(self.compiled), self.default, self.default_line, owners)
 
 
 def read(text: str, *, allow_unknown_keys: bool = False) -> Document:
@@ -93,10 +102,10 @@ def read(text: str, *, allow_unknown_keys: bool = False) -> Document:
 
 def read_stored(text: str) -> Document:
     """Read a policy that was applied before, perhaps by a release with fewer checks. Raises Invalid."""
-    return _read(text, strict=False)
+    return _read(text, strict=False, stored=True)
 
 
-def _read(text: str, *, strict: bool) -> Document:
+def _read(text: str, *, strict: bool, stored: bool = False) -> Document:
     text = _with_newlines(text)
     try:
         top, positions = tomllib.loads(text), Positions(text)
@@ -106,7 +115,7 @@ def _read(text: str, *, strict: bool) -> Document:
         raise _not_toml(text, str(error)) from None
     if strict and (unknown := list(islice(_unknown_keys(top, positions), _MAX_UNKNOWN_KEYS))):
         raise UnknownKeys(sorted(unknown))
-    return _Reader(positions).document(top)
+    return _Reader(positions, stored=stored).document(top)
 
 
 def _with_newlines(text: str) -> str:
@@ -121,6 +130,9 @@ def _unknown_keys(top: Table, positions: Positions) -> Iterator[Problem]:
             if isinstance(entry, dict) and "default" not in entry:  # a misplaced default has its own error
                 tables.append(((kind, number), entry, keys))
                 tables += [((kind, number, side), entry.get(side), known) for side, known in _KEYS.items()]
+    for number, entry in enumerate(top["owner"] if isinstance(top.get("owner"), list) else ()):
+        if isinstance(entry, dict) and "default" not in entry:
+            tables += [(("owner", number), entry, _OWNER_KEYS), (("owner", number, "by"), entry.get("by"), _BY_KEYS)]
     for path, table, known in tables:
         for key in table if isinstance(table, dict) else ():
             if key not in known:
@@ -146,8 +158,8 @@ def _not_toml(text: str, error: str) -> Invalid:
 
 
 class _Reader:
-    def __init__(self, positions: Positions) -> None:
-        self._at = positions.of
+    def __init__(self, positions: Positions, *, stored: bool) -> None:
+        self._at, self._stored = positions.of, stored
         self._warnings: list[Problem] = []
         self._selectors: dict[Selector, tuple[int, int]] = {}
 
@@ -160,7 +172,52 @@ class _Reader:
         rules = [rule for number, table in enumerate(tables) if (rule := self._rule(table, ("rule", number)))]
         tests = [self._test(table, ("test", number)) for number, table in enumerate(self._tables(top, "test"))]
         line = self._at(("default",))[0] if default else 0
-        return Document(default or GROUP, line, rules, compile_rules(rules), tests, self._selectors, self._warnings)
+        compiled, owners = compile_rules(rules), self._owners(top)
+        return Document(default or GROUP, line, rules, compiled, tests, self._selectors, self._warnings, owners)
+
+    def _owners(self, top: Table) -> list[Owner]:
+        tables = self._tolerated(partial(self._tables, top, "owner"), "it is ignored") or []
+        if len(tables) > MAX_OWNERS and not self._stored:
+            raise self._invalid(("owner", MAX_OWNERS), f"a policy has at most {MAX_OWNERS} owners: use lists")
+        readers = (partial(self._owner, table, ("owner", number)) for number, table in enumerate(tables))
+        return [owner for each in readers if (owner := self._tolerated(each, "the entry is ignored"))]
+
+    def _tolerated(self, read_part: Callable[[], T], effect: str) -> T | None:
+        """Version 0.2.0 stored anything under the key `owner`, so there an error is only a warning."""
+        try:
+            return read_part()
+        except Invalid as invalid:
+            if not self._stored:
+                raise
+            self._warnings.append(invalid.problem._replace(text=f"{invalid.problem.text} ({effect})"))
+            return None
+
+    def _owner(self, table: Table, path: Path) -> Owner:
+        """An entry that is not understood in full still covers what it names, but grants nothing."""
+        self._check_no_default(table, path)
+        by, effect = table.get("by"), "the entry grants nothing"
+        if not isinstance(by, dict):
+            raise self._invalid(
+                (*path, "by"), 'an owner needs by = { host = "db-*", user = "postgres" }, or one of them'
+            )
+        doubtful = self._warn_of_keys(table, path, _OWNER_KEYS, effect)
+        doubtful |= self._warn_of_keys(by, (*path, "by"), _BY_KEYS, effect)
+        claimed = self._selector({key: table.get(key) for key in ("name", "ip", "tag")}, path)
+        gateway = bool(self._one(table, (*path, "gateway"), values.flag))
+        if not (claimed.names or claimed.networks or claimed.tags or gateway or doubtful):
+            raise self._invalid(path, "this owner covers nothing: give it a name, ip or tag, or gateway = true")
+        grantees = None if doubtful else self._tolerated(partial(self._grantees, by, (*path, "by"), gateway), effect)
+        return Owner(claimed.names, claimed.networks, claimed.tags, gateway, grantees, self._at(path)[0])
+
+    def _grantees(self, table: Table, path: Path, gateway: bool) -> Selector:
+        found = self._selector(table, path)
+        if not (found.hosts or found.users):
+            raise self._invalid(path, 'an empty by may mean everybody or nobody: give a host or user, "*" for any')
+        if gateway and found.users:
+            raise self._invalid(
+                (*path, "user"), "a gateway is a host, and has no user: give it an entry with only a host"
+            )
+        return found
 
     def _rule(self, table: Table, path: Path) -> Rule | None:
         """An unknown key is an attribute that is not known: it never lets more pass."""
@@ -244,14 +301,18 @@ class _Reader:
 
     def _check_entry(self, table: Table, path: Path, effect: str) -> bool:
         """Whether a rule or test has unknown keys."""
-        if "default" in table:
-            raise self._invalid((*path, "default"), "move default to the top, before the first [[rule]] or [[test]]")
+        self._check_no_default(table, path)
         doubtful = self._warn_of_keys(table, path, _ENTRY_KEYS[str(path[0])], effect)
         for side, keys in _KEYS.items():
             if not isinstance(table.get(side, {}), dict):
                 raise self._invalid((*path, side), f'write {side} = {{ name = "web" }}; leave it out for everybody')
             doubtful |= self._warn_of_keys(table.get(side, {}), (*path, side), keys, effect)
         return doubtful
+
+    def _check_no_default(self, table: Table, path: Path) -> None:
+        if "default" in table:
+            first = "[[owner]]" if path[0] == "owner" else "[[rule]] or [[test]]"
+            raise self._invalid((*path, "default"), f"move default to the top, before the first {first}")
 
     def _warn_of_keys(self, table: Table, path: Path, known: Sequence[str], effect: str) -> bool:
         unknown = [key for key in table if key not in known]

@@ -8,6 +8,7 @@ from math import prod
 from typing import Any, NamedTuple, TypeVar
 
 from appswitch.model.access import Policy, decide
+from appswitch.model.owners import NO_OWNERS
 from appswitch.model.party import Party
 from appswitch.model.policy import Verdict
 from appswitch.model.policy_document.reader import Document, Problem
@@ -28,10 +29,14 @@ class Question(NamedTuple):
 
 
 def failed_tests(document: Document) -> Iterator[Problem]:
+    """Owners judge only the sides that state a user or a host."""
     policy = document.policy("this policy")
+    rules_only = policy._replace(owners=NO_OWNERS)
     for test in document.tests:
+        stated = [side for side in (test.client, test.server) if side.host or side.user or side.uid != -1]
+        denial = next(filter(None, map(policy.owners.refusal, stated)), None)
         for port, protocol in product(test.ports, test.protocols):
-            verdict = decide(policy, test.client, test.server, port, protocol)
+            verdict = denial or decide(rules_only, test.client, test.server, port, protocol)
             if not {ALLOW: verdict.allowed, DENY: not verdict.allowed, AUDIT: verdict.audit}[test.action]:
                 found = f"port {port}{'/udp' * (protocol == UDP)} is {verdict.word}"
                 yield Problem(*test.at, f"this test expects {test.action}, but {found}: {verdict.rule}")
@@ -111,11 +116,11 @@ def _selects_all(wide: Selector, narrow: Selector) -> bool:
     return wide == EVERYBODY or (
         narrow != EVERYBODY
         and bool(wide.outside) == bool(narrow.outside)
-        and _all_within(wide.names, narrow.names, _includes)
+        and _all_within(wide.names, narrow.names, includes)
         and _all_within(wide.networks, narrow.networks, _spans)
-        and _all_within(wide.users, narrow.users, _includes)
-        and _all_within(wide.hosts, narrow.hosts, _includes)
-        and all(any(key == its and _includes(one, other) for its, other in narrow.tags) for key, one in wide.tags)
+        and _all_within(wide.users, narrow.users, includes)
+        and _all_within(wide.hosts, narrow.hosts, includes)
+        and all(any(key == its and includes(one, other) for its, other in narrow.tags) for key, one in wide.tags)
     )
 
 
@@ -127,7 +132,8 @@ def _spans(wide: tuple[Any, Any], narrow: tuple[Any, Any]) -> bool:
     return bool(wide[0] <= narrow[0] and narrow[1] <= wide[1])
 
 
-def _includes(wide: str | int, narrow: str | int) -> bool:
+def includes(wide: str | int, narrow: str | int) -> bool:
+    """Whether one pattern matches all that the other does. It may miss a case."""
     if isinstance(wide, int) or isinstance(narrow, int) or ("?" in wide and "*" in narrow):
         return wide == narrow
     return like(narrow, wide)

@@ -49,7 +49,7 @@ class Status(TypedDict):
     capabilities: Annotated[list[str], "What this version of the switch supports."]
     processes: list[Process]
     problems: list[str]
-    policy: Annotated[dict[str, Any], "Its id, whether it is synced, overruled versions, and errors in saving it."]
+    policy: Annotated[dict[str, Any], "Its id, whether it is synced, overruled versions, and other problems."]
     counters: dict[str, int]
     cluster: Annotated[dict[str, Any] | None, "Its label and key, and this host's name and address."]
     gateway: Annotated[dict[str, Any] | None, "Its roles, addresses, ports and problems, if this host is one."]

@@ -35,7 +35,10 @@ def _possible(policy: Policy | None, own: Party, other: Party, port: int, servin
     by_groups = {True} if other.groups_only else {True, False}
     if policy is None:
         return by_groups
-    found = set()
+    if policy.owners.refusal(own) or (other.uid is not None and policy.owners.refusal(other)):
+        return {False}
+    may_lack_claim = policy.owners.refusal(other) or any(entry.tags for entry in policy.owners.entries)
+    found = {False} if may_lack_claim else set()
     for rule in policy.rules:
         theirs = rule.client if serving else rule.server
         ours = rule._replace(client=EVERYBODY) if serving else rule._replace(server=EVERYBODY)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -9,9 +10,11 @@ from appswitch.model.access import Access
 from appswitch.model.address import is_link_local, pack
 from appswitch.model.identity import Refusal, check_tags
 from appswitch.model.party import Party
+from appswitch.model.sandbox import Sandbox
 from appswitch.switch import other_hosts
 from appswitch.switch.policy import users
 from appswitch.switch.queries.view import View
+from appswitch.table import gateways, sandboxes
 from appswitch.table.store import Table
 
 
@@ -31,7 +34,27 @@ def inventory(view: View, table: Table, uid: int) -> dict[str, Any]:
         "numbers": {number: party.document() for number, party in here.items()},
         "services": [[party.document(), *rest] for party, *rest in services],
         "unanswered": sorted(set(hosts) - answers.keys()),
+        "range": str(view.network),
+        "claims": [party.document() for party in _claims(table, access)],
+        "aliases": [party.document() for party in _aliases(table, access)],
+        "gateways": [each.host for each in gateways.gateways(table.records, access.host)],
     }
+
+
+def _claims(table: Table, access: Access) -> Iterator[Party]:
+    """Each name and hostname that holds now; those of one address earliest first."""
+    for claim in (claim for vip in table.address_generations() for claim in table.claims(vip)):
+        user = access.user_name(claim.host, claim.uid)
+        yield Party(claim.name or "", claim.vip, (), claim.uid, user, claim.host or access.host)
+
+
+def _aliases(table: Table, access: Access) -> Iterator[Party]:
+    """Containers under their short names, and at their addresses that other hosts use."""
+    for record in table.records.of_kind(sandboxes.KIND):
+        if (found := Sandbox.of(record.host, record.value)) is not None:
+            party = found.party(access)
+            yield from (party._replace(name=alias) for alias in found.aliases)
+            yield from (party._replace(address=pack(each.address)) for each in found.attachments if each.routed)
 
 
 def parties(access: Access, host: str, rows: object) -> list[Party]:

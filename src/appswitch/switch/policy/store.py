@@ -11,11 +11,12 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 from appswitch.model import event
+from appswitch.model.owners import Owners
 from appswitch.model.policy_document.reader import Document, Invalid, read, read_stored
 from appswitch.model.policy_document.review import failed_tests
 from appswitch.model.policy_versions import PACKED_MOST, Version, id_of, is_behind, number_of
 from appswitch.switch.paths import SwitchError
-from appswitch.switch.policy import cut, exchange, health, history, users
+from appswitch.switch.policy import cut, exchange, health, history, owners, users
 from appswitch.switch.policy.exchange import CutReport, Failure, Head
 from appswitch.switch.policy.history import History
 from appswitch.switch.queries.view import View
@@ -23,6 +24,9 @@ from appswitch.table import changes, compiled, events
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.policy")
+
+#: Seconds that supervisor and router get to withdraw the claims that new owners refuse.
+_WITHDRAWAL_TIMEOUT = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +116,11 @@ class Store:
                 raise Invalid(*failed)
         except Invalid as invalid:
             raise SwitchError(f"the policy is refused: {invalid}") from None
+        if document.owners and (hosts := owners.too_old(self.table)):
+            raise SwitchError(
+                f"the policy has owners, which these members are too old to enforce, or have not yet said that they "
+                f"can: {owners.listed(hosts)}. Run `appswitch up --upgrade` or `appswitch leave` there, then try again"
+            )
         return document
 
     def _catch_up(self) -> History:
@@ -146,6 +155,8 @@ class Store:
             self._enforce(version, _document(new, current))
             missed = (new.version(id_) for id_ in new.packed if is_behind(before.current, id_))
             report = self._cut(current) if version.cut or any(each.cut for each in missed) else None
+        elif self.table.policy.lacks_owners():
+            self._enforce(new.version(current), _document(new, current))
         try:
             # After a failed fsync the file may look right without being on disk.
             (history.save if before.failure else history.ensure_saved)(self.path, new)
@@ -170,8 +181,12 @@ class Store:
         exchange.publish(self.table, new, heads, failure, cut)
 
     def _enforce(self, version: Version, document: Document) -> None:
-        if not self.table.policy.put(version.title, document.compiled, document.default, document.default_line):
+        policy, had_owners = self.table.policy, bool(self.table.policy.owners())
+        new_owners = Owners(document.owners, version.title, self.view.network)
+        if not policy.put(version.title, document.compiled, document.default, document.default_line, new_owners):
             return
+        if had_owners or new_owners:
+            changes.wait_until_handled(self.table.directory, changes.ACCESS, _WITHDRAWAL_TIMEOUT)
         compiled.wait(self.table.directory, self.table.version())
         detail = f"in force, applied by {version.user} on {version.host}"
         events.add(self.table.directory, [event.Event(event.POLICY, event.CHANGED, version.title, detail)])
@@ -190,6 +205,8 @@ class Store:
         with open(f"{self.view.run_dir.state}/policy.lock", "wb") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             yield
+        with suppress(OSError):  # the table is full: the next change tries again
+            users.look_up_names(self.table, set(self.table.policy.owners().user_names()))
 
 
 def _cannot_save(id_: str, path: str, error: OSError) -> str:

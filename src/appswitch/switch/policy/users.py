@@ -29,6 +29,13 @@ def look_up(table: Table, uids: Iterable[int]) -> None:
             _put(table, str(uid), name_of(uid))
 
 
+def look_up_names(table: Table, names: Iterable[str]) -> None:
+    """Enter these users before they start a program, because `run` cannot wait for a directory service."""
+    for name in names:
+        with suppress(KeyError, ValueError):
+            look_up(table, [pwd.getpwnam(name).pw_uid])
+
+
 def name_of(uid: int) -> str:
     """Empty for a user without one."""
     try:

@@ -9,7 +9,7 @@ from appswitch.model import states
 from appswitch.model.address import unpack
 from appswitch.model.service import Service
 from appswitch.switch import member_list, published_ports
-from appswitch.switch.policy import exchange, health
+from appswitch.switch.policy import exchange, health, owners
 from appswitch.switch.queries.view import Row, View
 from appswitch.table.store import Table
 
@@ -23,7 +23,12 @@ def problems(view: View, table: Table, rows: list[Service], status: Row) -> list
     }
     alive, policy = [name for name, state in others.items() if state == "alive"], exchange.head_of(table).current
     found = [
-        *health.problems(status["policy"]),
+        *health.problems(status["policy"], is_gateway=bool(status["gateway"])),
+        *_some(
+            "programs that claim what the policy reserves for others",
+            (one.identity.label for one in view.entries if table.policy.owners() and owners.refusal(table, one)),
+            "denials",
+        ),
         *_some(
             "hosts that do not answer", (name for name in others if others[name] in ("suspect", "failed")), "members"
         ),

@@ -15,6 +15,7 @@ from appswitch.cluster.mirror import Mirror
 from appswitch.model.policy_versions import Peer, is_synced
 from appswitch.switch.policy import exchange
 from appswitch.switch.router.joining import Failure
+from appswitch.switch.router.owner_updates import follow_owners
 from appswitch.switch.router.replication import Replication
 from appswitch.table.policy import USERS
 from appswitch.table.records import STANDBY
@@ -59,7 +60,10 @@ class PolicyGate:
         self._changed.set()
 
     async def run(self) -> None:
-        """Open the gate when the policy is synced."""
+        """Open the gate when the policy is synced, and keep the table's rows in line with its owners."""
+        await asyncio.gather(self._sync(), follow_owners(self._table, self._mirror, self._changed.set))
+
+    async def _sync(self) -> None:
         loop, watcher = asyncio.get_running_loop(), self._table.records.watch(exchange.HEAD)
 
         def on_head() -> None:

@@ -7,6 +7,7 @@ import os
 import select
 import time
 from collections import deque
+from contextlib import closing
 from functools import partial
 
 from appswitch.channel import messages
@@ -18,7 +19,7 @@ from appswitch.model.policy import slips
 from appswitch.model.service import program_of
 from appswitch.switch import published_ports, publishing, unit_filters, wire
 from appswitch.switch.paths import SwitchError
-from appswitch.switch.policy import exchange, users
+from appswitch.switch.policy import exchange, owners, users
 from appswitch.switch.program_request import Request, check_request
 from appswitch.switch.registry import Entry
 from appswitch.switch.supervisor import containers, descriptors, introductions, kernel_programs
@@ -29,6 +30,7 @@ from appswitch.switch.supervisor.control import Client
 from appswitch.switch.supervisor.device_closer import DeviceCloser
 from appswitch.switch.supervisor.isolation import Isolation
 from appswitch.switch.supervisor.open_request import OpenRequests
+from appswitch.switch.supervisor.ownership import Ownership
 from appswitch.switch.supervisor.sandboxes import Sandboxes
 from appswitch.switch.supervisor.shutdown import Shutdown
 from appswitch.switch.supervisor.starting import StartingPrograms
@@ -68,6 +70,7 @@ class Programs:
             context, self._keep, lambda entries: self.sandboxes.retagged(entries), self.kernel.when_compiled
         )
         self.sandboxes: Sandboxes = Sandboxes(context, self.tagging, self._keep)
+        self.ownership = Ownership(context)
         self.open_requests = OpenRequests(context, self._keep, self._end)
         self._device_closer = DeviceCloser(context.loop, context.forks)
         #: Programs whose last process has ended, to be dealt with.
@@ -90,6 +93,7 @@ class Programs:
         table = Table(self._run_dir.table)
         try:
             users.enter(table, {entry.identity.uid for entry in entries.values()})
+            self.ownership.refresh(table)
             for number in table.programs().keys() - entries.keys():
                 table.delete_program(number)
             for entry in entries.values():
@@ -127,9 +131,10 @@ class Programs:
             pid, container = containers.registered(client, message)
             if container and request.options.generator != SECCOMP:
                 raise Refusal("containers can only use the seccomp generator: leave --generator out")
-            entry = self._claim(request, uid, pid)
-            entry.container = container
-            warnings = self._complete(entry, client.uid)
+            with closing(Table(self._run_dir.table)) as table:
+                entry = self._claim(table, request, uid, pid)
+                entry.container = container
+                warnings = self._complete(table, entry, client.uid)
             self._take_ports(entry, client.uid)
         except Refusal as refusal:
             raise SwitchError(str(refusal)) from None
@@ -156,20 +161,22 @@ class Programs:
             )
         return uid
 
-    def _claim(self, request: Request, uid: int, pid: int) -> Entry:
-        """An identity, in view of those on all hosts if this one is in a cluster. Refusal."""
-        if not self._cluster.on:
-            return self._registry.claim(request, uid=uid, pid=pid)
-        table = Table(self._run_dir.table, readonly=True)
+    def _claim(self, table: Table, request: Request, uid: int, pid: int) -> Entry:
+        """An identity, in view of the policy's owners and, in a cluster, of those on all hosts. Refusal."""
         try:
-            return self._registry.claim(request, uid=uid, pid=pid, hosts=table)
-        finally:
-            table.close()
+            owners.check_request(table, request, uid)
+        except OSError as error:
+            raise Refusal(
+                f"the switch cannot record the user ({error.strerror}): free space in {self._run_dir}, then try again"
+            ) from None
+        return self._registry.claim(request, uid=uid, pid=pid, hosts=table if self._cluster.on else None)
 
-    def _complete(self, entry: Entry, client_uid: int) -> list[str]:
+    def _complete(self, table: Table, entry: Entry, client_uid: int) -> list[str]:
         try:
             kernel_programs.check(entry, client_uid)
-            return self.sandboxes.complete(entry)
+            warnings = self.sandboxes.complete(entry)
+            owners.check_program(table, entry)
+            return warnings
         except Refusal:
             self._registry.release(entry.number)
             raise

@@ -146,6 +146,7 @@ class Supervisor:
             self._furnish()
             self._policy.restore()
             self._policy.open()
+            self._programs.ownership.open()
         except OSError as error:
             raise SwitchError(
                 f"cannot set up the run directory {self._run_dir} ({error.strerror or error}): free a few MiB "
@@ -179,6 +180,7 @@ class Supervisor:
         self._gateway.resume()
         await_orphans(self._keeper, self._workers, self._programs.heard)
         self._policy.open()
+        self._programs.ownership.open()
         self._cluster.resume()  # first: a worker that is told of its host at once can go on with the real ports
         self._pool.start_wanted()
         self._children.start(self._relay)

@@ -17,6 +17,7 @@ from appswitch.model.identity import Identity, Refusal, Tags, changed_tags
 from appswitch.model.similar import similar_names
 from appswitch.switch import short_names, wire
 from appswitch.switch.paths import SwitchError
+from appswitch.switch.policy import owners
 from appswitch.switch.registry import Entry
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
@@ -67,6 +68,8 @@ class Tagging:
             new = [replace(entry.identity, tags=changed_tags(entry.identity.tags, words)) for entry in entries]
             _check_application_keys(keys, [*(entry.identity for entry in entries), *new])
             with closing(Table(self._context.run_dir.table)) as table:
+                for entry, identity in zip(entries, new, strict=True):
+                    owners.check_tags(table, entry.identity, identity)
                 for entry, identity in zip(entries, new, strict=True):
                     table.put_program(entry.number, replace(entry, identity=identity).record())
         except Refusal as refusal:

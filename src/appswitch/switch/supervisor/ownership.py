@@ -1,0 +1,63 @@
+"""Withdraws the names and addresses that running programs lose to the policy's owners, and gives them back.
+
+A withdrawn claim is in no table, so it gets no DNS answer and does not block the owner. `model.access` denies the
+program's connections.
+"""
+
+from __future__ import annotations
+
+import logging
+import select
+from contextlib import closing
+
+from appswitch.linux.timers import Timer
+from appswitch.model.identity import Claim
+from appswitch.switch.supervisor.context import Context
+from appswitch.table import changes
+from appswitch.table.store import Table
+
+log = logging.getLogger("appswitch.supervisor")
+
+#: Seconds until a failed update is tried again.
+_RETRY = 1.0
+
+
+class Ownership:
+    def __init__(self, context: Context) -> None:
+        self._run_dir, self._registry, self._loop = context.run_dir, context.registry, context.loop
+        self._retry = Timer(self._loop, self._update)
+        #: The addresses whose claims in the table are out of date.
+        self._stale: set[bytes] = set()
+
+    def open(self) -> None:
+        """Call it when the table exists. Raises OSError."""
+        watcher = changes.Watcher(self._run_dir.table, changes.ACCESS)
+
+        def on_change(_events: int) -> None:
+            watcher.clear()
+            self._update()
+
+        self._loop.watch(watcher.fd, select.EPOLLIN, on_change)
+
+    def refresh(self, table: Table) -> None:
+        """Judge all claims again, and write those that have changed. Raises OSError."""
+        in_force, claimant = table.policy.owners(), table.policy.claimant
+        withdrawn: set[Claim] = set()
+        for claim in self._registry.wanted_claims() if in_force else ():
+            if denial := in_force.refusal(claimant("", claim.uid)._replace(name=claim.name, address=claim.vip)):
+                withdrawn.add(claim)
+                if claim not in self._registry.withdrawn:
+                    log.warning("a running program has lost its claim: %s", denial.rule)
+        self._stale |= {claim.vip for claim in withdrawn ^ self._registry.withdrawn}
+        self._registry.withdrawn = withdrawn
+        for vip in list(self._stale):
+            table.set_claims(vip, self._registry.claims(vip))
+            self._stale.discard(vip)
+
+    def _update(self) -> None:
+        try:
+            with closing(Table(self._run_dir.table)) as table:
+                self.refresh(table)
+        except OSError as error:
+            log.error("cannot update the programs' claims, will retry: %s", error)
+            self._retry.start(_RETRY)

@@ -1,0 +1,81 @@
+"""The owners of the policy in force, and the addresses that owned names have now."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from ipaddress import IPv4Network
+from typing import Any
+
+import msgpack
+
+from appswitch.model.identity import Claim
+from appswitch.model.owners import NO_OWNERS, Owner, Owners
+from appswitch.table.claims import Claims
+from appswitch.table.codec import pack, unpack
+from appswitch.table.generations import Generations
+
+_ENTRIES, _HELD = b"owners", b"owners-held/"
+
+
+class StoredOwners:
+    """Keeps its keys in the policy's `database`. Released versions ignore them."""
+
+    def __init__(self, database: Any, claims: Claims, generations: Generations) -> None:
+        self._database, self._claims, self._generations = database, claims, generations
+        self._packed: bytes | None = None
+        self._entries = self._last = NO_OWNERS
+        claims.on_settled = self._on_settled
+
+    def read(self, txn: Any) -> Owners:
+        """The same object until the entries or the addresses change."""
+        entries = self._read_entries(txn)
+        held = self._held(txn) if entries else {}
+        if self._last.entries is not entries.entries or self._last.held != held:
+            self._last = entries.with_held(held)
+        return self._last
+
+    def title(self, txn: Any) -> str | None:
+        """Of the policy that they were written for; None if a released version has written the table."""
+        packed = txn.get(_ENTRIES, db=self._database)
+        return None if packed is None else str(unpack(packed)[0])
+
+    def put(self, title: str, owners: Owners, txn: Any) -> bool:
+        """Whether the entries have changed."""
+        before = self._read_entries(txn)
+        txn.put(_ENTRIES, pack([title, str(owners.network), owners.entries]), db=self._database)
+        if before.entries == owners.entries:
+            return False
+        for vip in self._held(txn):
+            txn.delete(_HELD + vip, db=self._database)
+        for vip in self._claims.all_vips(txn) if owners else ():
+            self._on_settled(vip, self._claims.admitted(vip, txn), txn)
+        return True
+
+    def _read_entries(self, txn: Any) -> Owners:
+        packed = txn.get(_ENTRIES, db=self._database)
+        if packed is not None and packed != self._packed:
+            title, network, entries = msgpack.unpackb(packed, use_list=False)
+            self._entries = Owners(list(map(Owner.of, entries)), title, IPv4Network(network)) if entries else NO_OWNERS
+            self._packed = packed
+        return NO_OWNERS if packed is None else self._entries
+
+    def _held(self, txn: Any) -> dict[bytes, list[str]]:
+        found, cursor = {}, txn.cursor(self._database)
+        for key, value in cursor if cursor.set_range(_HELD) else ():
+            if not key.startswith(_HELD):
+                break
+            found[key.removeprefix(_HELD)] = unpack(value)
+        return found
+
+    def _on_settled(self, vip: bytes, admitted: Sequence[Claim], txn: Any) -> None:
+        if not (owners := self._read_entries(txn)):
+            return
+        names = owners.names_to_hold(vip, [(claim.name, (claim.host, claim.uid)) for claim in admitted])
+        value = pack(names) if names else None
+        if value == txn.get(_HELD + vip, db=self._database):
+            return
+        if value is None:
+            txn.delete(_HELD + vip, db=self._database)
+        else:
+            txn.put(_HELD + vip, value, db=self._database)
+        self._generations.all_changed(txn)  # it concerns the address as a client too
