@@ -13,6 +13,7 @@ from appswitch.model.identity import Claim, Identity, Tags
 from appswitch.model.sandbox import Sandbox
 from appswitch.table import names
 from appswitch.table.store import Table
+from policy.applying import enforce, owner
 
 Client = tuple[Identity, Container | None]
 HOST: Client = Identity(None, pack("169.254.1.1"), (), 0, named=False), None
@@ -90,3 +91,11 @@ def test_the_virtual_ip_overrides_the_engine_for_keys_and_other_hosts(table: Tab
     assert overriding() == ["api"]
     table.apply_host_claims("b", {db.vip: [Claim("db.shop", db.vip, 0, stamp=9, host="b")]})
     assert overriding() == ["db", "api"]
+
+
+def test_a_scoped_name_stands_for_its_short_one_only_if_the_owners_allow(table: Table) -> None:
+    start(table, "db.shop", "back")
+    web = start(table, "web.shop", "back")
+    for user, found in ((0, 1), (70, 0)):
+        enforce(table, owner("name = 'db'", f"user = {user}"))
+        assert [len(names.matches(table, "db", *client)) for client in (web, HOST)] == [found, found]

@@ -2,6 +2,8 @@
 
 import subprocess
 
+from appswitch.model.policy_document.reader import read
+from appswitch.table.store import Table
 from service.acting import Actor
 from support.switch import Switch
 
@@ -12,6 +14,18 @@ SERVE = "greet(listen(80), 'hello'); u = udp(80); echo(u)"
 def rule(action: str, client: str = "", server: str = "") -> str:
     """Four lines."""
     return f"[[rule]]\nfrom = {{ {client} }}\nto = {{ {server} }}\naction = '{action}'\n"
+
+
+def owner(claim: str, by: str) -> str:
+    """Three lines."""
+    return f"[[owner]]\n{claim}\nby = {{ {by} }}\n"
+
+
+def enforce(table: Table, text: str, title: str = "policy 1") -> None:
+    """Put a policy in force in one table, without a version that other hosts could fetch."""
+    document = read(text)
+    owners = document.policy(title).owners
+    table.policy.put(title, document.compiled, document.default, document.default_line, owners)
 
 
 def apply(switch: Switch, text: str, *options: str, status: int = 0, **keywords) -> subprocess.CompletedProcess[str]:

@@ -78,12 +78,16 @@ class Owners:
         other.held = held
         return other
 
-    def names_to_hold(self, address: bytes, claims: Sequence[tuple[str | None, object]]) -> list[str]:
-        """The value of `Held` for an address. `claims`: name and claimant of each claim to it, the earliest first.
+    def names_to_hold(self, address: bytes, claims: Iterable[Party]) -> list[str]:
+        """The value of `Held` for an address. `claims`: those to it, the earliest first.
 
-        Only the first claimant of an owned name counts. Otherwise two owners at one address would evict each other.
+        Only the first rightful claimant counts. Otherwise two owners at one address would evict each other.
         """
-        owned = [(name, claimant) for name, claimant in claims if name and self._of_name(name)]
+        owned = [
+            (claim.name, (claim.host, claim.uid))
+            for claim in claims
+            if claim.name and self._of_name(claim.name) and self.with_held({}).refusal(claim) is None
+        ]
         names = {name for name, claimant in owned if claimant == owned[0][1]}
         return sorted(names.difference(self._derived.get(address, ())))
 

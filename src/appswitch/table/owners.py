@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from ipaddress import IPv4Network
 from typing import Any
 
@@ -10,6 +10,7 @@ import msgpack
 
 from appswitch.model.identity import Claim
 from appswitch.model.owners import NO_OWNERS, Owner, Owners
+from appswitch.model.party import Party
 from appswitch.table.claims import Claims
 from appswitch.table.codec import pack, unpack
 from appswitch.table.generations import Generations
@@ -18,10 +19,12 @@ _ENTRIES, _HELD = b"owners", b"owners-held/"
 
 
 class StoredOwners:
-    """Keeps its keys in the policy's `database`. Released versions ignore them."""
+    """Keeps its keys in the policy's `database`. Released versions ignore them. `claimant`: see `PolicyTable`."""
 
-    def __init__(self, database: Any, claims: Claims, generations: Generations) -> None:
-        self._database, self._claims, self._generations = database, claims, generations
+    def __init__(
+        self, database: Any, claims: Claims, generations: Generations, claimant: Callable[[str, int], Party]
+    ) -> None:
+        self._database, self._claims, self._generations, self._claimant = database, claims, generations, claimant
         self._packed: bytes | None = None
         self._entries = self._last = NO_OWNERS
         claims.on_settled = self._on_settled
@@ -70,7 +73,12 @@ class StoredOwners:
     def _on_settled(self, vip: bytes, admitted: Sequence[Claim], txn: Any) -> None:
         if not (owners := self._read_entries(txn)):
             return
-        names = owners.names_to_hold(vip, [(claim.name, (claim.host, claim.uid)) for claim in admitted])
+        own = self._claims.own_name(txn)
+        parties = (
+            self._claimant("" if claim.host == own else claim.host, claim.uid)._replace(name=claim.name, address=vip)
+            for claim in admitted
+        )
+        names = owners.names_to_hold(vip, parties)
         value = pack(names) if names else None
         if value == txn.get(_HELD + vip, db=self._database):
             return

@@ -46,7 +46,7 @@ class PolicyTable:
         self._records, self._own_name = records, claims.own_name
         self.database = env.open_db(b"policy", create=make)
         self._access, self._as_of, self._head = Access(), -1, None
-        self._stored_owners = StoredOwners(self.database, claims, generations)
+        self._stored_owners = StoredOwners(self.database, claims, generations, self.claimant)
         self._owners, self._owners_as_of = NO_OWNERS, -1
         records.in_transaction[USERS] = generations.all_changed
 

@@ -46,10 +46,10 @@ def _unowned(selector: Selector, names: set[str], tags: set[tuple[str, str]]) ->
 
 def in_force(owners: Owners, claims: Sequence[Party]) -> Owners:
     """With the addresses that owned names would have. `claims`: those to one address come earliest first."""
-    kept: dict[bytes, list[tuple[str | None, object]]] = {}
+    kept: dict[bytes, list[Party]] = {}
     for claim in claims if owners else ():
-        if claim.address and owners.refusal(claim) is None:
-            kept.setdefault(claim.address, []).append((claim.name, (claim.host, claim.uid)))
+        if claim.address:
+            kept.setdefault(claim.address, []).append(claim)
     return owners.with_held({address: owners.names_to_hold(address, its) for address, its in kept.items()})
 
 
