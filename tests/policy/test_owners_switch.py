@@ -52,6 +52,9 @@ def test_only_the_owner_claims_and_a_program_that_came_first_gives_way(switch, u
     assert outcome(web, "db1") == ALLOWED
     assert "line 4 of policy 1" in switch.control("tag", "web", "tier=db", status=1).stderr
 
+    udp_on(switch, "mail.shop", user=root)
+    assert "the name 'mail'" in switch.control("tag", "mail.shop", "compose.project=shop", status=1).stderr
+
     live = client("gethostbyname('db1')")
     box = Container("id", "", "", None, sandbox=1)
     for line, request in (
