@@ -1,5 +1,6 @@
 """Host b uses only those rows of host a that the owners grant to it."""
 
+import asyncio
 from types import SimpleNamespace
 
 import pytest
@@ -12,10 +13,12 @@ from appswitch.model.identity import DEFAULT_RANGE, Claim
 from appswitch.model.party import Party
 from appswitch.model.sandbox import Sandbox
 from appswitch.switch.policy import owners
+from appswitch.switch.router.policy_gate import PolicyGate
 from appswitch.table import gateways
 from appswitch.table.policy import CAPABILITIES, USERS
 from cluster.test_mirror import VIP, hosts, row
 from policy.applying import enforce, owner
+from support.program import wait_until
 
 __all__ = ["hosts"]
 BOX = pack("100.64.1.2")
@@ -92,6 +95,19 @@ def test_rows_go_while_an_owned_name_has_their_address(filled):
     assert usable(b) == {"gateway", "sandbox"}
     b.table.set_claims(VIP, [])
     assert len(usable(b)) == 6
+
+
+def test_the_router_follows_the_policy_without_news_from_other_hosts(filled):
+    _, b = filled
+
+    async def main():
+        running = asyncio.create_task(PolicyGate(b.table, b.mirror, SimpleNamespace(), "", starting=False).run())
+        for text, vip in ((owner("name = 'web'", "host = 'b'"), None), ("", VIP)):
+            enforce(b.table, text)
+            await asyncio.to_thread(wait_until, lambda vip=vip: b.table.vip_of("web") == vip, lambda: "the rows")
+        running.cancel()
+
+    asyncio.run(main())
 
 
 def test_a_gateway_that_is_not_entitled_lets_nobody_out(hosts):
