@@ -52,7 +52,7 @@ def test_a_host_that_ignores_owners_gains_nothing(hosts, udp_on, appswitch_comma
     assert "root on host old may not claim the name 'db1', which line 1 of policy 1" in last["rule"]
 
     apply(new, "default = 'group'")
-    assert (len(new.services("10.9.0.1")), gateways(new)) == (2, ["old"])
+    wait_until(lambda: (len(new.services("10.9.0.1")), gateways(new)) == (2, ["old"]), lambda: "the rows to return")
 
     # Today's command does not hand owners to an old switch, but the old command does.
     use(old, versions.today)
