@@ -3,10 +3,12 @@
 import asyncio
 import json
 import shutil
+import signal
 import socket
 import ssl
 import time
 from base64 import b64encode
+from contextlib import closing
 from pathlib import Path
 from random import Random
 
@@ -16,9 +18,19 @@ from appswitch.cluster import keys
 from appswitch.cluster import token as token_text
 from appswitch.gossip.node import Node
 from appswitch.gossip.settings import NodeSettings
+from appswitch.header import connection
+from appswitch.model.address import pack
+from appswitch.model.gateway import Gateway
+from appswitch.model.party import outsider
+from appswitch.model.policy_versions import Version, id_of
+from appswitch.model.service import Place
 from appswitch.switch import trust_file
+from appswitch.switch.policy import exchange, signatures
 from appswitch.switch.router.secure import tls
+from appswitch.table import gateways
+from appswitch.table.store import Table
 from appswitch.trust import signing
+from policy.applying import apply
 from secure import using
 from secure.using import LEAN, TUNNEL_PORT, await_reached, client, found, join, refusal, server
 from support.delay import slow_link
@@ -178,6 +190,50 @@ def test_a_removed_host_is_out_and_cannot_return(hosts, udp_on):
     assert "was removed" in refusal(gone, "up")
     gone.cli("leave")
     assert "a host that joined with it was removed" in refusal(gone, "up", "--join", token)
+
+
+def test_only_an_admins_policy_counts(hosts, udp_on):
+    admin, two, rogue = lab = hosts(3)
+    admin.up(*LEAN)
+    apply(admin, "default = 'deny'\n")  # before there is a cluster
+    admin.cli("down")
+    using.secure(lab)
+    server(udp_on, two, "db")
+    caller = client(udp_on, rogue)
+    wait_until(lambda: caller("reaches('db')") == "EACCES", lambda: caller("reaches('db')"))
+    assert "only an admin host may change the policy" in apply(rogue, "default = 'allow'\n", status=1).stderr
+
+    # Its router signs whatever its root writes into its table.
+    def offer(number, proof):
+        packed = Version(number, "default = 'allow'\n", False, "", "root", "h3", "", []).pack()
+        id_ = id_of(packed)
+        table.records.put(exchange.PIECE, f"{id_}/0", packed)
+        exchange.put_head(table, exchange.Head(label, [id_], [id_], proofs={id_: proof(id_, packed)}))
+        wait_until(lambda: two.members()[2]["policy"] == id_, lambda: str(two.members()))
+
+    label, own = rogue.ask("status")["cluster"]["label"], using.identity(rogue).signer.secret
+    os.kill(supervisor := using.pid_of(rogue, "supervisor"), signal.SIGSTOP)  # it would correct the table
+    try:
+        with closing(Table(f"{rogue.run_dir}/table")) as table:
+            secret = using.identity(admin).admin.secret
+            offer(5, lambda id_, packed: signatures.prove(secret, id_, b"a text with the same short id"))
+            offer(10**14, lambda id_, packed: signatures.prove(own, id_, packed))
+            mine = Gateway("h3", False, [], [], {}, Place((two.address, 22), bytes(8)), None)
+            refused = two.counters()["rows_refused"]
+            gateways.put_gateway(table.records, mine)
+            wait_until(lambda: two.counters()["rows_refused"] > refused, lambda: "the gateway to be refused")
+    finally:
+        os.kill(supervisor, signal.SIGCONT)
+    owners = "[[owner]]\nname = 'db'\nby = { host = 'h2' }\n[[owner]]\ngateway = true\nby = { host = 'h1' }\n"
+    apply(admin, f"default = 'allow'\n{owners}")
+    assert [row["version"] for row in two.cli("policy", "history", "-o", "json")] == [1, 2]
+    await_reached(caller, "db")
+    assert "line 2" in rogue.check(["true"], name="db", status=125).stderr
+    tcp, _, ring = using.forger(rogue, two, "db")
+    writer, visitor = connection.Sender(os.urandom), outsider(pack("192.0.2.1"))
+    for host in (rogue, admin):  # only a gateway can vouch for a client from outside
+        header = writer.write(ring, tcp, visitor.address, 4000, tcp.vip, 80, (), visitor)
+        assert using.is_admitted(host, tcp, header) == (host is admin)
 
 
 class _Silent:

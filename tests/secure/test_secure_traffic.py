@@ -8,13 +8,10 @@ from functools import partial
 
 import pytest
 
-from appswitch.cluster import keys
 from appswitch.header import connection, datagram
-from appswitch.header.keys import KeyRing
 from appswitch.model import tunnel
 from appswitch.model.address import pack
 from appswitch.model.party import Party
-from appswitch.table.store import Table
 from gateway.edge import GATEWAY, OUTSIDE4, Edge, exposed
 from kernel.using import await_transport
 from secure import using
@@ -134,19 +131,10 @@ def test_nothing_leaks_while_things_are_killed_or_removed(lab, udp_on):
     assert device(one) in nft("list", "tables")
 
 
-def _forger(sender, target, name):
-    """Makes headers with the cluster's key, as the root of a member can."""
-    target.wait_service(name, 80, count=2)
-    with closing(Table(f"{target.run_dir}/table", readonly=True)) as table:
-        tcp, udp = sorted((row for row in table.services() if row.name == name), key=lambda row: row.proto)
-    ring = KeyRing([keys.derive(using.ring(sender).secret, keys.HEADER)])
-    return tcp, udp, ring
-
-
 def test_a_source_address_tells_which_host_is_calling(lab, udp_on):
     one, two, three = lab
     server(udp_on, two, "vault")
-    tcp, udp, ring = _forger(three, two, "vault")
+    tcp, udp, ring = using.forger(three, two, "vault")
     before = two.counters()
 
     def counted(*keys):
@@ -158,11 +146,7 @@ def test_a_source_address_tells_which_host_is_calling(lab, udp_on):
         return host and Party("admin", vip, (), 0, "root", using.name_of(host))
 
     def connects(sender, claimed):
-        with suppress(ConnectionResetError), sender.namespace.call(lambda: socket.create_connection(tcp.real)) as sock:
-            sock.settimeout(DEADLINE)
-            sock.sendall(writer.write(ring, tcp, vip, 4000, tcp.vip, 80, (), party(claimed)) + b"?")
-            return sock.recv(1) == b"?"
-        return False
+        return using.is_admitted(sender, tcp, writer.write(ring, tcp, vip, 4000, tcp.vip, 80, (), party(claimed)))
 
     # The first of a kind passes through Python, and the next through the compiled core.
     assert [connects(one, one), connects(one, one), connects(three, one)] == [True, True, False]

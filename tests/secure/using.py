@@ -4,14 +4,18 @@ import os
 import signal
 import socket
 import struct
+from contextlib import closing, suppress
 from pathlib import Path
 
+from appswitch.cluster import keys
+from appswitch.header.keys import KeyRing
 from appswitch.model import tunnel
 from appswitch.switch import membership, trust_file
 from appswitch.switch.router.secure.identity import Identity
+from appswitch.table.store import Table
 from support.hosts import PATIENCE
 from support.needs import need
-from support.program import wait_until
+from support.program import DEADLINE, wait_until
 from support.switch import pids_with_environment
 
 MARKER = "the-marker-8d41c0"
@@ -112,6 +116,22 @@ def identity(host):
 
 def ring(host):
     return membership.recall(memory(host)).ring
+
+
+def forger(member, target, name):
+    """What the root of a member needs to make headers: the TCP and UDP rows of a server, and the keys."""
+    target.wait_service(name, 80, count=2)
+    with closing(Table(f"{target.run_dir}/table", readonly=True)) as table:
+        tcp, udp = sorted((row for row in table.services() if row.name == name), key=lambda row: row.proto)
+    return tcp, udp, KeyRing([keys.derive(ring(member).secret, keys.HEADER)])
+
+
+def is_admitted(sender, row, header):
+    with suppress(ConnectionResetError), sender.namespace.call(lambda: socket.create_connection(row.real)) as sock:
+        sock.settimeout(DEADLINE)
+        sock.sendall(header + b"?")
+        return sock.recv(1) == b"?"
+    return False
 
 
 def tunnel_state(host, other):

@@ -199,11 +199,10 @@ class Replica:
             self._advance(host, state, part, signature, effects)
             self._catch_up(host, state, effects)
             news = True
-        elif kind == CHANGE and epoch == state.epoch and seq not in state.waiting:
-            if len(state.waiting) < WAITING and self._waiting < WAITING_ALL:
-                state.waiting[seq] = part
-                self._waiting += 1
-                news = True
+        elif kind == CHANGE and epoch == state.epoch and seq not in state.waiting and self._may_wait(state):
+            state.waiting[seq] = part
+            self._waiting += 1
+            news = True
         self._compare(host, state)
         if news:
             effects.broadcasts.append(payload)
@@ -324,6 +323,9 @@ class Replica:
                 raise Malformed(f"more than {HOSTS} hosts")
             state = self._states[host] = _State()
         return state
+
+    def _may_wait(self, state: _State) -> bool:
+        return len(state.waiting) < WAITING and self._waiting < WAITING_ALL
 
     def _check_room(self, rows: int, size: int) -> None:
         """Malformed when there are too many with so many more."""

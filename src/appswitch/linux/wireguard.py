@@ -29,6 +29,7 @@ _FALLBACK_METRIC = "65000"
 _SIOCGIFFLAGS, _SIOCGIFMTU, _UP_AND_RUNNING = 0x8913, 0x8921, 0x1 | 0x40
 _NETLINK_NETFILTER, _NFT_GETTABLE, _NFTA_TABLE_NAME, _NFPROTO_IPV4 = 12, 10 << 8 | 1, 1, 2
 #: Linux accepts a packet for a local address on any interface, and other routes could lead the range elsewhere.
+#: A connect that began without the route has a wrong source address: it must fail, not hang.
 _RULES = """
 table ip {name}
 delete table ip {name}
@@ -38,6 +39,10 @@ table ip {name} {{
         iifname != {{ "{name}", "lo" }} ip saddr {network} drop
         iifname != {{ "{name}", "lo" }} ip daddr {network} drop
         iifname "{name}" ip daddr != {address} drop
+    }}
+    chain connects {{
+        type filter hook output priority 300;
+        ip daddr {network} ip saddr != {address} tcp flags syn reject with tcp reset
     }}
     chain outbound {{
         type filter hook postrouting priority 300;

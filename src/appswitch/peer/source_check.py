@@ -20,3 +20,5 @@ def check_source(table: Table, address: str, client: Party | None, *, opens: boo
         raise Unauthenticated("it did not come through the tunnel from a member")
     if (opens or client is not None) and not tunnel.may_speak_for(host, client):
         raise Unauthenticated(f"host {host} sent it for a client of another host")
+    if client is not None and client.outside and (refusal := table.policy.owners().gateway_refusal(host)):
+        raise Unauthenticated(refusal)

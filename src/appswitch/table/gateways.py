@@ -53,6 +53,14 @@ def gateways(records: Records, own: str) -> list[Gateway]:
     return found
 
 
+def real_addresses(value: Any) -> list[str]:
+    """Where a gateway's record sends other hosts."""
+    try:
+        return [place.address[0] for item in value[4:6] if (place := _place(item))]
+    except (TypeError, ValueError, LookupError):
+        return []
+
+
 def _place(value: Any) -> Place | None:
     match value:
         case [[str(address), int(port)], bytes(life)] if _is_port(port) and len(life) == 8:

@@ -7,11 +7,12 @@ policy-piece, "ID/N"    bytes: piece N of a version that it offers
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.model.policy_versions import KEPT, MAX_OVERRULED, PACKED_MOST, id_of, is_id, is_to_offer, newest
+from appswitch.switch.policy import signatures
 from appswitch.switch.policy.history import History
 from appswitch.table.store import Table
 
@@ -43,7 +44,10 @@ class CutReport(NamedTuple):
 
 
 class Head(NamedTuple):
-    """A host's policy state. The last version that it `has` is in force, and on its disk unless `failure` names it."""
+    """A host's policy state. The last version that it `has` is in force, and on its disk unless `failure` names it.
+
+    `proofs`: in a secure cluster, of that version and of those that it offers.
+    """
 
     cluster: str
     has: list[str]
@@ -51,6 +55,7 @@ class Head(NamedTuple):
     overruled: Sequence[str] = ()
     failure: Failure | None = None
     cut: CutReport | None = None
+    proofs: Mapping[str, bytes] | None = None
 
     @property
     def current(self) -> str | None:
@@ -67,8 +72,24 @@ def heads(table: Table) -> dict[str, Head]:
 
 
 def others(table: Table, cluster: str) -> dict[str, Head]:
-    """Of the hosts whose histories belong to this cluster."""
-    return {host: head for host, head in heads(table).items() if cluster and head.cluster == cluster}
+    """Of the hosts whose histories belong to this cluster. In a secure one, only the versions with a proof count."""
+    found = {host: head for host, head in heads(table).items() if cluster and head.cluster == cluster}
+    if (authority := table.trust.authority()) is None:
+        return found
+    proofs = {
+        id_: proof
+        for head in (head_of(table), *found.values())
+        for id_, proof in (head.proofs or {}).items()
+        if signatures.is_valid(authority, id_, proof)
+    }
+
+    def proven(ids: list[str]) -> list[str]:
+        return [id_ for id_ in ids if id_ in proofs]
+
+    return {
+        host: head._replace(has=proven(head.has), offers=proven(head.offers), proofs=proofs)
+        for host, head in found.items()
+    }
 
 
 def _head(record: object) -> Head:
@@ -77,6 +98,8 @@ def _head(record: object) -> Head:
             head = Head(cluster, _ids(has), _ids(offers), _ids(rest.get("overruled")))
         case _:
             return Head("", [], [])
+    if isinstance(proofs := rest.get("proofs"), dict):
+        head = head._replace(proofs={id_: proofs[id_] for id_ in head.has if isinstance(proofs.get(id_), bytes)})
     match rest.get("failure"):
         case [str(id_), str(text), *_]:
             head = head._replace(failure=Failure(id_, text))
@@ -107,25 +130,37 @@ def fetch(table: Table, heads: dict[str, Head], history: History) -> dict[str, b
             pieces = (table.records.get(PIECE, f"{id_}/{number}", host) for number in range(len(_STARTS)))
             packed = b"".join(piece for piece in pieces if isinstance(piece, bytes))
             with suppress(ValueError):
-                if len(packed) <= PACKED_MOST and id_of(packed) == id_:
+                is_proven = table.trust.authority() is None or signatures.covers((head.proofs or {}).get(id_), packed)
+                if is_proven and len(packed) <= PACKED_MOST and id_of(packed) == id_:
                     found[id_] = packed
     return found
 
 
 def publish(
-    table: Table, history: History, heads: dict[str, Head], failure: Failure | None, cut: CutReport | None
+    table: Table,
+    history: History,
+    heads: dict[str, Head],
+    failure: Failure | None,
+    cut: CutReport | None,
+    is_admin: bool = False,
 ) -> None:
-    """Tell what this host has, and offer what falls to it. OSError without room."""
+    """Tell what this host has, and offer what falls to it. OSError without room.
+
+    An admin offers everything, so that no member can hold a version back by claiming to offer it.
+    """
     before, own = head_of(table), table.policy.access().host
     offers = [
         id_
         for id_ in history.packed
         if history.cluster
-        and is_to_offer(
-            own,
-            offering=id_ in before.offers,
-            holders=[host for host, head in heads.items() if id_ in head.has],
-            offerers=[host for host, head in heads.items() if id_ in head.offers],
+        and (
+            is_admin
+            or is_to_offer(
+                own,
+                offering=id_ in before.offers,
+                holders=[host for host, head in heads.items() if id_ in head.has],
+                offerers=[host for host, head in heads.items() if id_ in head.offers],
+            )
         )
     ]
     for id_ in set(offers) ^ set(before.offers):
@@ -133,7 +168,10 @@ def publish(
         for number, start in enumerate(_STARTS):
             table.records.put(PIECE, f"{id_}/{number}", packed[start : start + _PIECE_SIZE] or None)
     cut = cut.shortened() if cut else before.cut
-    put_head(table, Head(history.cluster, list(history.packed), offers, history.conflicts(), failure, cut))
+    proofs = {id_: proof for id_, proof in history.proofs.items() if id_ in (*offers, history.current)}
+    put_head(
+        table, Head(history.cluster, list(history.packed), offers, history.conflicts(), failure, cut, proofs or None)
+    )
 
 
 def put_head(table: Table, head: Head) -> None:

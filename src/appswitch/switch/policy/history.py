@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 import os
 from base64 import b64decode, b64encode
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from types import MappingProxyType
 from typing import NamedTuple
 
 from appswitch.linux.storage import write_atomically
@@ -17,10 +18,14 @@ _FORMAT = 1
 
 
 class History(NamedTuple):
-    """`cluster`: the label of the one that it belongs to, or "". `packed`: the versions by id, the oldest first."""
+    """`cluster`: the label of the one that it belongs to, or "". `packed`: the versions by id, the oldest first.
+
+    `proofs`: by id, in a secure cluster (`signatures`).
+    """
 
     cluster: str
     packed: dict[str, bytes]
+    proofs: Mapping[str, bytes] = MappingProxyType({})
 
     @property
     def current(self) -> str | None:
@@ -33,7 +38,8 @@ class History(NamedTuple):
         both = self.packed | more
         ordered = History(self.cluster, {id_: both[id_] for id_ in newest(both, len(both))})
         retained = ordered.retained()
-        return History(self.cluster, {id_: packed for id_, packed in ordered.packed.items() if id_ in retained})
+        kept = {id_: packed for id_, packed in ordered.packed.items() if id_ in retained}
+        return History(self.cluster, kept, {id_: proof for id_, proof in self.proofs.items() if id_ in kept})
 
     def retained(self, others: Iterable[str] = ()) -> set[str]:
         """Which of its own versions and these others it should hold: the newest, and the overruled."""
@@ -69,7 +75,8 @@ def load(path: str) -> History:
             kept = json.load(file)
         if kept["format"] != _FORMAT:
             raise SwitchError(f"{path} keeps the policy of a later version of AppSwitch: use that version")
-        return History(str(kept["cluster"]), {}).merged(
+        proofs = {id_: b64decode(proof) for id_, proof in dict(kept.get("proofs", {})).items()}
+        return History(str(kept["cluster"]), {}, proofs).merged(
             {id_of(each): each for each in map(b64decode, kept["versions"])}
         )
     except OSError as error:
@@ -83,7 +90,10 @@ def load(path: str) -> History:
 def save(path: str, history: History) -> None:
     """It is on the disk, whole, when this returns. OSError."""
     versions = [b64encode(packed).decode() for packed in history.packed.values()]
-    write_atomically(path, json.dumps({"format": _FORMAT, "cluster": history.cluster, "versions": versions}).encode())
+    document: dict[str, object] = {"format": _FORMAT, "cluster": history.cluster, "versions": versions}
+    if history.proofs:
+        document["proofs"] = {id_: b64encode(proof).decode() for id_, proof in history.proofs.items()}
+    write_atomically(path, json.dumps(document).encode())
 
 
 def ensure_saved(path: str, history: History) -> None:

@@ -11,11 +11,12 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 from appswitch.model import event
+from appswitch.model.owners import Owners
 from appswitch.model.policy_document.reader import Document, Invalid, read, read_stored
 from appswitch.model.policy_document.review import failed_tests
 from appswitch.model.policy_versions import PACKED_MOST, Version, id_of, is_behind, number_of
 from appswitch.switch.paths import SwitchError
-from appswitch.switch.policy import cut, exchange, health, history, users
+from appswitch.switch.policy import cut, exchange, health, history, owners, signatures, users
 from appswitch.switch.policy.exchange import CutReport, Failure, Head
 from appswitch.switch.policy.history import History
 from appswitch.switch.queries.view import View
@@ -24,21 +25,38 @@ from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.policy")
 
+#: Seconds that supervisor and router get to withdraw the claims that new owners refuse.
+_WITHDRAWAL_TIMEOUT = 2.0
+
 
 @dataclass(frozen=True, slots=True)
 class Store:
-    """`path`: of the history. `cluster`: the label of this host's, or "". `founder`: this host has begun it."""
+    """`path`: of the history. `cluster`: the label of this host's, or "". `founder`: this host has begun it.
+
+    `memory`: the file that keeps the cluster.
+    """
 
     view: View
     table: Table
     path: str
     cluster: str = ""
     founder: bool = False
+    memory: str = ""
 
     @property
     def _copy(self) -> str:
         """What the running switch goes by: the file at `path` may be removed, or on a full disk."""
         return f"{self.view.run_dir.state}/policy.json"
+
+    def _admin_secret(self) -> bytes:
+        """Empty unless this host is an admin of a secure cluster. Raises SwitchError."""
+        return signatures.admin_secret(self.memory) if self.table.trust.authority() else b""
+
+    def _signed(self, kept: History) -> History:
+        """An admin vouches for its history, which has only what was applied there or had a proof."""
+        if kept.cluster != self.cluster or not (secret := self._admin_secret()):
+            return kept
+        return kept._replace(proofs={id_: signatures.prove(secret, id_, packed) for id_, packed in kept.packed.items()})
 
     def versions(self) -> History:
         """SwitchError."""
@@ -69,6 +87,10 @@ class Store:
         self, text: str, *, after: str | None, cutting: bool, user: str, note: str, allow_unknown_keys: bool = False
     ) -> CutReport:
         """Put a new version in force. `after` is the version that the user has seen. Raises SwitchError or OSError."""
+        if self.table.trust.authority() and not self._admin_secret():
+            raise SwitchError(
+                "only an admin host may change the policy of a secure cluster: `appswitch trust` shows which they are"
+            )
         document = self._checked(text, allow_unknown_keys)
         with self._locked():
             kept = self._catch_up()
@@ -83,7 +105,7 @@ class Store:
             if len(packed) > PACKED_MOST:
                 raise SwitchError(f"the policy takes more than {PACKED_MOST >> 10} KiB when compressed: shorten it")
             id_ = id_of(packed)
-            new = History(self.cluster, kept.packed).merged({id_: packed})
+            new = self._signed(History(self.cluster, kept.packed).merged({id_: packed}))
             changes.wake(self.table.directory, exchange.HEAD)  # if this process dies halfway, a catch-up repairs it
             history.save(self.path, new)
             try:
@@ -112,6 +134,11 @@ class Store:
                 raise Invalid(*failed)
         except Invalid as invalid:
             raise SwitchError(f"the policy is refused: {invalid}") from None
+        if document.owners and (hosts := owners.too_old(self.table)):
+            raise SwitchError(
+                f"the policy has owners, which these members are too old to enforce, or have not yet said that they "
+                f"can: {owners.listed(hosts)}. Run `appswitch up --upgrade` or `appswitch leave` there, then try again"
+            )
         return document
 
     def _catch_up(self) -> History:
@@ -136,7 +163,14 @@ class Store:
             new = new._replace(cluster=self.cluster)
         # What a host brings from elsewhere holds for itself, and only until its cluster has a policy.
         ours = new if new.cluster == self.cluster else History(self.cluster, {})
-        return ours.merged(fetched) if (fetched := exchange.fetch(self.table, heads, ours)) else new
+        if self.table.trust.authority() is None:
+            return ours.merged(fetched) if (fetched := exchange.fetch(self.table, heads, ours)) else new
+        # So does what it has from before the cluster was secure, unless an admin has it too.
+        proofs = {**(next(iter(heads.values())).proofs or {} if heads else {}), **self._signed(ours).proofs}
+        proven = {id_: packed for id_, packed in ours.packed.items() if signatures.covers(proofs.get(id_), packed)}
+        ours = History(self.cluster, proven, proofs)
+        ours = ours.merged(exchange.fetch(self.table, heads, ours))
+        return ours if ours.packed else new
 
     def _adopt(self, new: History, current: str, heads: dict[str, Head]) -> None:
         """Enforce, save, then acknowledge: a full disk must not keep the previous version in force."""
@@ -146,6 +180,8 @@ class Store:
             self._enforce(version, _document(new, current))
             missed = (new.version(id_) for id_ in new.packed if is_behind(before.current, id_))
             report = self._cut(current) if version.cut or any(each.cut for each in missed) else None
+        elif self.table.policy.lacks_owners():
+            self._enforce(new.version(current), _document(new, current))
         try:
             # After a failed fsync the file may look right without being on disk.
             (history.save if before.failure else history.ensure_saved)(self.path, new)
@@ -167,11 +203,15 @@ class Store:
                 events.add(
                     self.table.directory, [event.Event(event.POLICY, event.CHANGED, new.version(id_).title, text)]
                 )
-        exchange.publish(self.table, new, heads, failure, cut)
+        exchange.publish(self.table, new, heads, failure, cut, bool(self._admin_secret()))
 
     def _enforce(self, version: Version, document: Document) -> None:
-        if not self.table.policy.put(version.title, document.compiled, document.default, document.default_line):
+        policy, had_owners = self.table.policy, bool(self.table.policy.owners())
+        new_owners = Owners(document.owners, version.title, self.view.network)
+        if not policy.put(version.title, document.compiled, document.default, document.default_line, new_owners):
             return
+        if had_owners or new_owners:
+            changes.wait_until_handled(self.table.directory, changes.ACCESS, _WITHDRAWAL_TIMEOUT)
         compiled.wait(self.table.directory, self.table.version())
         detail = f"in force, applied by {version.user} on {version.host}"
         events.add(self.table.directory, [event.Event(event.POLICY, event.CHANGED, version.title, detail)])
@@ -190,6 +230,8 @@ class Store:
         with open(f"{self.view.run_dir.state}/policy.lock", "wb") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             yield
+        with suppress(OSError):  # the table is full: the next change tries again
+            users.look_up_names(self.table, set(self.table.policy.owners().user_names()))
 
 
 def _cannot_save(id_: str, path: str, error: OSError) -> str:

@@ -36,6 +36,7 @@ class PolicyUpdates:
     def __init__(self, context: Context, cluster: Cluster, view: Callable[[], View], memory: str) -> None:
         self._run_dir, self._loop, self._forks = context.run_dir, context.loop, context.forks
         self._cluster, self._view, self._path = cluster, view, history.path_beside(memory)
+        self._memory = memory
         self._wanted = self._adopted = False
         #: The pidfd of the process that is catching up.
         self._running: int | None = None
@@ -100,7 +101,7 @@ class PolicyUpdates:
 
     def _store(self, view: View, table: Table) -> Store:
         label = self._cluster.membership.label if self._cluster.membership else ""
-        return Store(view, table, self._path, label, label == self._founded)
+        return Store(view, table, self._path, label, label == self._founded, self._memory)
 
     def _on_exit(self, status: Exit) -> None:
         self._running, self._not_before = None, time.monotonic() + _PAUSE

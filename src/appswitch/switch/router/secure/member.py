@@ -78,7 +78,10 @@ class SecureMember:
         self.problems: dict[str, str] = {}
 
     async def open(self, wildcard: str, *, wait: bool) -> None:
-        """Bring the tunnel up, and tell the members where this host is. `wait`: for their answers. Raises SwitchError."""
+        """Bring the tunnel up, and tell the members where this host is; with `wait`, await their answers.
+
+        Raises SwitchError.
+        """
         port, family = tunnel.port_beside(self._gossip_port), socket.AF_INET6 if ":" in wildcard else socket.AF_INET
         try:
             listener = socket.create_server((wildcard, port), family=family, backlog=tls.MAX_CONNECTIONS)
