@@ -3,6 +3,7 @@
 import asyncio
 import json
 import shutil
+import os
 import signal
 import socket
 import ssl
