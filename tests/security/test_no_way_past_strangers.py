@@ -204,8 +204,8 @@ from appswitch.launch import confine as launching
 
 confine = launching.confine
 
-def swapped(plan):
-    handover = confine(plan)
+def swapped(*arguments):
+    handover = confine(*arguments)
     handover.fds[1] = os.open("/dev/zero", os.O_RDWR)
     return handover
 

@@ -1,10 +1,14 @@
 """Ports of this host that tests serve."""
 
 import errno
+import itertools
 import os
 import random
 import socket
 from collections.abc import Iterator
+
+#: Shared by all callers, so that two of them do not get the same port before either has bound it.
+_OFFSETS = itertools.cycle(random.sample(range(1200), 1200))
 
 
 def quiet_ports() -> Iterator[int]:
@@ -14,7 +18,7 @@ def quiet_ports() -> Iterator[int]:
     """
     worker = os.environ.get("PYTEST_XDIST_WORKER", f"gw{os.getpid()}").removeprefix("gw")
     begin = 20000 + int(worker) % 10 * 1200
-    return iter(random.sample(range(begin, begin + 1200), 1200))
+    return (begin + next(_OFFSETS) for _ in range(1200))
 
 
 def udp_and_tcp(host: str) -> tuple[socket.socket, socket.socket]:

@@ -73,6 +73,8 @@ def ptrace_filter_for(generator: str) -> bytes | None:
     try:
         taken = outer_listener.find()
     except OSError as error:
+        if generator == "auto":
+            return None  # the attempt with seccomp names the cause
         raise LaunchError(
             f"cannot test the seccomp filter that this process is already under ({error.strerror}): use --generator "
             "seccomp, or start appswitch outside that filter"
