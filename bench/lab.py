@@ -59,6 +59,8 @@ class Lab:
     folder: Path
     settings: Settings
     results: Results = field(default_factory=Results)
+    machine: dict[str, str] = field(default_factory=dict)
+    """The run's description of the machine. A case adds what only it can find out."""
     _switches: int = 0
 
     APPSWITCH: ClassVar[str] = "AppSwitch"

@@ -32,11 +32,17 @@ class Page:
     """Measure these cases."""
     write: Callable[[Run], dict[str, str]]
     """The page, NAME.md, and its pictures, by their names."""
+    part_of: str = ""
+    """The page's file, if this is only one section of it."""
+
+    @property
+    def file(self) -> str:
+        return self.part_of or f"{self.name}.md"
 
 
 def main(page: Page, argv: Sequence[str] | None = None) -> int:
     """Exit code 0 when all was measured, 1 when something could not be, 130 when interrupted."""
-    parser = argparse.ArgumentParser(description=f"Measures, and writes {page.name}.md.")
+    parser = argparse.ArgumentParser(description=f"Measures, and writes {page.file}.")
     parser.add_argument("--quick", action="store_true", help="a short, rough run")
     parser.add_argument("--only", action="append", choices=page.cases, metavar="CASE", help=", ".join(page.cases))
     parser.add_argument("--again", action="store_true", help="measure nothing: the page of the last whole run")
@@ -66,7 +72,7 @@ def main(page: Page, argv: Sequence[str] | None = None) -> int:
         for name, content in files.items():
             (target / name).write_text(content)
     else:
-        print(files[f"{page.name}.md"])
+        print(files[page.file])
     gaps = list(run.results.gaps())
     for gap in gaps:
         print(f"bench: not measured: {', '.join(gap)}", file=sys.stderr)
@@ -82,7 +88,7 @@ def _measured(page: Page, cases: Sequence[str], quick: bool) -> str:
     began = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="appswitch-bench-") as folder, Procs() as procs:
         Path(folder).chmod(0o755)  # nginx's workers are another user when it is started by root
-        page.measure(Lab(procs, Path(folder), run.settings, run.results), cases)
+        page.measure(Lab(procs, Path(folder), run.settings, run.results, run.machine), cases)
     run.seconds = time.monotonic() - began
     # Reasons name files; where these were says nothing.
     return run.dump().replace(f"{folder}/", "").replace(f"{ROOT}/", "")

@@ -22,6 +22,8 @@ from typing import Any
 from . import machine, scale_plot
 from .page import KEPT, ROOT
 from .report import scale as report
+from .report import signing
+from .report.tables import replace_section, section_of
 from .scale_scenes import play
 
 SIZES = (10, 100, 1000, 5000)
@@ -107,7 +109,9 @@ def main() -> int:
     run = report.Run(**json.loads(kept.read_text()))
     wish.write.mkdir(parents=True, exist_ok=True)
     (wish.write / "scale.svg").write_text(scale_plot.svg(run))
-    (wish.write / "scale.md").write_text(report.markdown(run))
+    signed = section_of((ROOT / "docs" / signing.FILE).read_text(), signing.HEADING)  # bench/signing.py writes it
+    text = replace_section(report.markdown(run), signing.HEADING, signed, signing.NEXT_HEADING)
+    (wish.write / "scale.md").write_text(text)
     print(f"bench: {run.seconds:.0f} s; every figure is in {kept}", file=sys.stderr)
     return 0
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 
@@ -112,3 +113,17 @@ def reflow(text: str) -> str:
         for part in parts
         if part
     )
+
+
+def section_of(page: str, heading: str) -> str:
+    """The text between a heading of the second level and the next; "" if the page lacks it."""
+    return page.partition(f"\n{heading}\n")[2].partition("\n## ")[0].strip()
+
+
+def replace_section(page: str, heading: str, text: str, before: str = "") -> str:
+    """The page with this text under the heading, in front of the heading `before` or at the end. No text: no change."""
+    if not text:
+        return page
+    parts = [part.strip() for part in re.split(r"\n(?=## )", page) if not part.startswith(f"{heading}\n")]
+    place = next((place for place, part in enumerate(parts) if part.partition("\n")[0] == before), len(parts))
+    return "\n\n".join([*parts[:place], heading, text, *parts[place:]]) + "\n"

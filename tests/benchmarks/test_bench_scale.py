@@ -11,6 +11,8 @@ import pytest
 sys.path.insert(0, str(Path(__file__).parents[2]))
 
 from bench import machine, scale
+from bench.report import signing
+from bench.report.tables import section_of
 
 #: What makes a scene short.
 _LESS: dict[str, Any] = {"seconds": 1.0, "count": 1, "deaths": 1, "worlds": 1, "services": 10}
@@ -37,7 +39,8 @@ def test_all_is_simulated_that_the_page_tells(monkeypatch: pytest.MonkeyPatch, t
     monkeypatch.setattr(sys, "argv", ["bench.scale", "--workers", "1", "--write", str(tmp_path)])
     assert scale.main() == 0
     text = (tmp_path / "scale.md").read_text()
-    rows = [line for line in text.splitlines() if line.startswith("| ") and "---" not in line]
+    own = text.replace(section_of(text, signing.HEADING), "")
+    rows = [line for line in own.splitlines() if line.startswith("| ") and "---" not in line]
     assert len(rows) == 3 + 8 + 4 + 5
     monkeypatch.setattr(sys, "argv", ["bench.scale", "--again", "--write", str(tmp_path / "again")])
     assert scale.main() == 0

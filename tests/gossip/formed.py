@@ -115,9 +115,15 @@ class _States(dict[str, Any]):
         return cast(ItemsView[str, Any], (self._common | self).items())
 
 
-def formed(world: World, size: int, rows: Callable[[int], Changes] | None = None, **settings: object) -> list[Host]:
+def formed(
+    world: World,
+    size: int,
+    rows: Callable[[int], Changes] | None = None,
+    kind: type[Tables] = Tables,
+    **settings: object,
+) -> list[Host]:
     """So many members that know each other, and, if `rows` says what each has, each other's rows."""
-    delegate: Callable[[World, Host], Delegate] | None = Tables if rows is not None else None
+    delegate: Callable[[World, Host], Delegate] | None = kind if rows is not None else None
     settings = {"label": LABEL, "keys": KEYS} | settings
     hosts = [world.add(f"n{number}", delegate=delegate, **settings) for number in range(size)]  # type: ignore[arg-type]
     common = {host.name: copy(host.core._roster.local) for host in hosts}

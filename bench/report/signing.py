@@ -1,0 +1,68 @@
+"""The section of docs/scale.md on what signatures cost. Pure."""
+
+from __future__ import annotations
+
+from ..record import Run
+from .tables import figure, load_before, machine, reflow, replace_section, spread, table
+
+FILE, HEADING, NEXT_HEADING = "scale.md", "## What does signing cost?", "## What is not simulated"
+CASE = "signing"
+HOSTS, ROWS = 5000, (10, 1000, 10_000)
+UNSIGNED, SIGNED = VARIANTS = "unsigned", "signed"
+
+SENT, CHANGE_CHECKS = "a change: bytes that each host sends", "… signatures that each host checks"
+JOIN_SENT, JOIN_CHECKS = "a join: kB of members and rows for the new host", "… signatures that each other host checks"
+NEW_CHECKS, JOIN_TIME = "… signatures that the new host checks", "the new host takes in all rows"
+LEDGER_SIZE, DIGEST = "ledger: kB", "ledger: its digest alone"
+LOAD, ADD = "ledger: load it", "ledger: add a host, recompute members and digest"
+#: Changes a second, as in the section before.
+_RATE = 10
+
+
+def making(rows: int) -> str:
+    return f"a change, for its author with {rows:,} rows"
+
+
+def taking(rows: int) -> str:
+    return f"… for each other host, of {rows:,} rows"
+
+
+def with_section(page: str, run: Run) -> str:
+    """The page with this run's section in place of the previous one."""
+
+    def row(cell: str, digits: int | None = None) -> list[str]:
+        found = (run.results.get(CASE, cell, variant) for variant in VARIANTS)
+        return [cell, *(spread(one, digits) if one.samples else "" for one in found)]
+
+    def median(cell: str) -> float:
+        return run.results.median(CASE, cell, SIGNED) or 0.0
+
+    def core_share(rows: int) -> str:
+        return f"{100 * _RATE * median(taking(rows)) / 1000:.1f} %"
+
+    counted = [row(SENT, 0), row(CHANGE_CHECKS, 1), row(JOIN_SENT, 0), row(NEW_CHECKS, 0), row(JOIN_CHECKS, 1)]
+    timed = [row(cell(rows)) for rows in ROWS for cell in (making, taking)] + [
+        *map(row, (JOIN_TIME, LOAD, ADD, DIGEST))
+    ]
+    start, digests = (median(LOAD) + median(JOIN_TIME)) / 1000, HOSTS * median(DIGEST) / 1000
+    section = f"""
+In a secure cluster a host signs each version of its rows, and all hosts keep a *ledger* with each host's certificate
+and endpoint. For {HOSTS:,} hosts it has {figure(median(LEDGER_SIZE), 0)} kB.
+
+{table([f"{HOSTS:,} hosts, simulated", *VARIANTS], counted)}
+
+{table(["ms of processor time", *VARIANTS], timed)}
+
+Three figures are bad:
+
+- A signature covers all of a host's rows. {_RATE} changes a second take {core_share(ROWS[0])} of a core on every host
+  if their authors have {ROWS[0]:,} rows, but {core_share(ROWS[-1])} if they have {ROWS[-1]:,}.
+- A router that starts checks the whole ledger and all rows. That takes {start:.1f} s.
+- It then compares the ledger's digest with each member's. Computing it {HOSTS:,} times takes {digests:.0f} s.
+
+The simulation has one row on each host and the same seed for both columns; it counts checks instead of making them, and
+leaves out WireGuard and the TLS connections that carry the ledger. Times are those of the real code in one process:
+medians of {run.settings.rounds} runs, with the lowest and the highest in brackets. `make sim-signing` measures only
+this section. Measured on {run.date}: {machine(run.machine)}. {load_before(run.machine)}
+"""
+    return replace_section(page, HEADING, reflow(section), NEXT_HEADING)
