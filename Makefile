@@ -1,7 +1,7 @@
 # Every target works from a bare clone: it does its own set-up first.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help venv dev core bpf lock another demo demo-cluster test test-slow test-all test-no-core oldest compat differential soak cli-reference pictures suites fuzz fuzz-traps lint bench bench-cluster bench-udp bench-containers bench-gateway bench-approaches bench-generators bench-kernel bench-policy bench-app bench-health bench-flows test-new-docker test-compose test-nomad image kubernetes-lab test-kubernetes bench-kubernetes sim packages test-packages kernels pythons clean
+.PHONY: help venv dev core bpf lock another demo demo-cluster test test-slow test-all test-no-core oldest compat differential soak cli-reference pictures suites fuzz fuzz-traps lint bench bench-cluster bench-secure bench-udp bench-containers bench-gateway bench-approaches bench-generators bench-kernel bench-policy bench-app bench-health bench-flows test-new-docker test-compose test-nomad image kubernetes-lab test-kubernetes bench-kubernetes sim sim-signing packages test-packages kernels pythons clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -218,6 +218,11 @@ bench: core ## Measure beside native loopback, a bridge, HAProxy, pasta and slir
 bench-cluster: core ## Measure five hosts beside native TCP (as root); writes docs/cluster-benchmarks.md
 	@tools/debian-packages.sh iperf iproute2 nginx-light wrk redis-server redis-tools >/dev/null
 	@$(VENV_PYTHON) -m bench.cluster $(BENCH_ARGS)
+	@$(if $(BENCH_ARGS),,$(MAKE) --no-print-directory bench-secure)
+
+bench-secure: core ## The last part of bench-cluster alone: a secure cluster beside WireGuard and stunnel (as root)
+	@tools/debian-packages.sh iperf3 iproute2 nftables nginx-light stunnel4 wireguard-go wireguard-tools wrk >/dev/null
+	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.secure $(BENCH_ARGS)
 
 bench-udp: dev ## Measure UDP beside native loopback and a bridge; writes docs/udp-benchmarks.md
 	@tools/debian-packages.sh sockperf iperf iproute2 gcc libc6-dev >/dev/null
@@ -261,6 +266,10 @@ bench-generators: core ## Measure a connection under each trap generator, beside
 
 sim: dev ## Simulate up to 5,000 hosts (about 2 minutes on 2 cores); writes docs/scale.md
 	@$(VENV_PYTHON) -m bench.scale $(SIM_ARGS)
+	@$(if $(SIM_ARGS),,$(MAKE) --no-print-directory sim-signing)
+
+sim-signing: dev ## The last part of sim alone: what signatures cost 5,000 hosts
+	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.signing $(SIM_ARGS)
 
 clean: ## Remove .venv and everything that was generated
 	rm -rf $(VENV) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache src/*.egg-info src/appswitch/trap/*.so src/appswitch/container/bin

@@ -21,7 +21,10 @@ from appswitch.table.store import Table
 from . import delay, page, stores, web
 from .lab import HERE, Lab, need
 from .procs import Unavailable, until
+from .record import Run
 from .report import cluster as report
+from .report import secure
+from .report.tables import replace_section, section_of
 from .stats import quantile
 from .switch import command
 from .throughput import parse_csv
@@ -317,8 +320,13 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
         cluster.close()
 
 
-NAME = "cluster-benchmarks"
-PAGE = page.Page(NAME, list(CASES), measure, lambda run: {f"{NAME}.md": report.markdown(run)})
+def write(run: Run) -> dict[str, str]:
+    """The section of bench/secure.py stays as it is."""
+    kept = section_of((page.ROOT / "docs" / secure.FILE).read_text(), secure.HEADING)
+    return {secure.FILE: replace_section(report.markdown(run), secure.HEADING, kept)}
+
+
+PAGE = page.Page("cluster-benchmarks", list(CASES), measure, write)
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

@@ -57,7 +57,7 @@ systemd         systemd-analyze
 '
 services='nginx redis-server iperf3 serf postgresql haproxy apache2 apache-htcacheclean mariadb
   memcached nats-server ssh rsync vsftpd named inetutils-inetd epmd docker containerd podman podman-restart podman-auto-update
-  cni-dhcp prometheus nftables'
+  cni-dhcp prometheus nftables stunnel4'
 
 say() { printf '%s\n' "$*" >&2; }
 
