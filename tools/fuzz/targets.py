@@ -42,6 +42,8 @@ from appswitch.relay import packets
 from appswitch.relay.flows import Change
 from appswitch.relay.readdress import complaint, readdressed
 
+from . import secure
+
 Target = Callable[[bytes], None]
 
 #: By their names, in the order in which they are run.
@@ -390,8 +392,13 @@ def policy_document(data: bytes) -> None:
         assert all(line > 0 for line, *_ in (*review.failed_tests(document), *review.shadowed_rules(document)))
 
 
+TARGETS |= {target.__name__: target for target in secure.SEEDS}
+
+
 def seeds(name: str) -> list[bytes]:
     """Some input of the right kind, to begin with."""
+    if TARGETS[name] in secure.SEEDS:
+        return secure.SEEDS[TARGETS[name]]
     alive = wire.Alive(1, "a", bytes([10, 0, 0, 2]), 7942, b"\xff\x80", bytes([1, 5, 2, 1, 1, 1]))
     said: list[wire.Message] = [
         wire.Ping(1, "me"),

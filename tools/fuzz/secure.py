@@ -1,0 +1,287 @@
+"""The targets for what a secure cluster reads. All keys are fixed, so that an input means the same in each run.
+
+Some also sign their input, because a member can sign anything.
+"""
+
+from __future__ import annotations
+
+import base64
+import functools
+import hashlib
+import json
+import os
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from copy import copy
+from typing import Any
+
+import msgpack
+
+from appswitch.cluster import replica, token, wire
+from appswitch.cluster.replica import Replica
+from appswitch.cluster.ring import Ring
+from appswitch.model import tunnel
+from appswitch.switch import trust_file
+from appswitch.switch.paths import SwitchError
+from appswitch.switch.router.secure import enrollment, tls
+from appswitch.switch.router.secure.identity import Identity
+from appswitch.switch.trust_file import Stored
+from appswitch.trust import certificates, ledger, signing, token_book
+from appswitch.trust.certificates import Authority, Request
+from appswitch.trust.ledger import Endpoint, Ledger
+from appswitch.trust.row_signatures import RowSignatures
+from appswitch.trust.signing import SIGNATURE_SIZE, STATEMENT, Signer, Untrusted
+
+_ADMIN, _ME, _A, _B, _NEW = (Signer(bytes([number]) * 32) for number in range(1, 6))
+_MEMBERS = {"me": _ME, "a": _A, "b": _B}
+_AUTHORITY = Authority.create(_ADMIN, "fuzz")
+_RING = Ring.founded(bytes(range(32)))
+_TOKEN, _EXPIRED = b"t" * 32, b"x" * 32
+_EPOCH = 1 << 32
+#: Between the parts of an input. Keys and signatures may contain any single byte.
+_BREAK = b"\xc1\xc1\xc1"
+
+
+def _request(name: str, signer: Signer) -> Request:
+    return Request(name, signer.public, signing.tunnel_key(signer.secret))
+
+
+def _founding_statements() -> list[bytes]:
+    made = Ledger(_AUTHORITY)
+    for number, (name, signer) in enumerate(_MEMBERS.items(), 1):
+        made.add(made.certificate(_ADMIN, _request(name, signer), ""))
+        made.add(made.moved(signer, Endpoint(f"10.0.0.{number}", 7942, bytes(8), signer is _ME)))
+    return list(made.statements.values())
+
+
+_STATEMENTS = _founding_statements()
+_CERTIFICATE = _AUTHORITY.issue(_ADMIN, _request("new", _NEW), "247.0.0.9", "0" * 12, 9)
+_REQUEST = certificates.make_request(_NEW, "new", signing.tunnel_key(_NEW.secret))
+#: Statements that the ledger of `_identity` lacks.
+_NEWS = [ledger.presented(_CERTIFICATE), ledger.removal(_ADMIN, _B.public), ledger.advance(_ADMIN, ledger.ENFORCED)]
+
+
+def _stored() -> Stored:
+    tokens = [[token_book.digest_of(_TOKEN), 1e18, 1, "n*"], [token_book.digest_of(_EXPIRED), 0.0, 0, "*"]]
+    return Stored("fuzz", _ME.secret, _ME.secret, _AUTHORITY.der, _ADMIN.secret, list(_STATEMENTS), tokens, 2)
+
+
+_IDENTITY = Identity("cluster.json", _stored())
+
+
+def _identity() -> Identity:
+    """The admin "me", with the members "a" and "b". A copy, because checking its signatures again takes long."""
+    made = copy(_IDENTITY)
+    made.tokens, made.ledger = list(made.tokens), copy(made.ledger)
+    made.ledger.statements = dict(made.ledger.statements)
+    made.ledger._entries = {kind: dict(entries) for kind, entries in made.ledger._entries.items()}
+    return made
+
+
+def secure_token(data: bytes) -> None:
+    """The text of a secure cluster's token, and the contents of one whose sum is right."""
+    whole = base64.b32encode(data + hashlib.sha256(data).digest()[:4]).decode().rstrip("=").lower()
+    for body in (data.decode(errors="replace"), whole):
+        with suppress(token.TokenError):
+            found = token.decode(text := token.SECURE_PREFIX + body)
+            assert token.encode(found) == "".join(text.split()).lower()
+            assert len(found.pin) == len(_AUTHORITY.pin)
+
+
+def certificate(data: bytes) -> None:
+    """An authority's certificate, a host's, a request for one, and an exported authority."""
+    with suppress(Untrusted):
+        other = Authority(data)
+        assert (other.pin == _AUTHORITY.pin) == (data == _AUTHORITY.der)
+        other.host(_CERTIFICATE)
+        assert other.key == _AUTHORITY.key
+    with suppress(Untrusted):
+        _AUTHORITY.host(data)
+        assert data == _CERTIFICATE, "an altered certificate was accepted"
+    with suppress(Untrusted):
+        assert certificates.read_request(data) == _request("new", _NEW)
+    with suppress(Untrusted):
+        assert _AUTHORITY.signer_from(data).secret == _ADMIN.secret
+
+
+def ledger_statements(data: bytes) -> None:
+    """Statements from somebody who has no key."""
+    ours = _identity().ledger
+    ours.merge(data.split(_BREAK))
+    with suppress(Untrusted):
+        ours.add(data)
+    assert set(ours.statements.values()) <= {*_STATEMENTS, *_NEWS}, "an altered statement was accepted"
+
+
+def ledger_signed(data: bytes) -> None:
+    """Whatever the member "a" signs: it changes nothing about others, and the order does not matter."""
+    ours, theirs = _identity().ledger, _identity().ledger
+    statements = [part + _A.sign(STATEMENT, part) for part in data.split(_BREAK)[:8]]
+    ours.merge(statements)
+    assert ours.stage == ledger.ENROLLING
+    assert not ours.burned_tokens()
+    for name in ("me", "b"):
+        assert name in ours.members
+        assert ours.about(_MEMBERS[name].public) == theirs.about(_MEMBERS[name].public)
+    place = ours.endpoint(_A.public)
+    assert place is not None
+    assert 0 < place.port < 1 << 16
+    assert set(place.address) <= set("0123456789abcdef.:")
+    assert not tunnel.has(place.address)
+    theirs.merge(reversed(statements))
+    assert theirs.digest == ours.digest
+
+
+def enrollment_message(data: bytes) -> None:
+    """A message over TLS from a host without a certificate: as it is, and with a good request or token added."""
+    try:
+        message = tls.decode(data)
+    except Untrusted:
+        return
+    for key in message:
+        with suppress(Untrusted):
+            tls.byte_strings(message, key)
+    variants = [message, {"request": _REQUEST} | message, {"token": _TOKEN} | message]
+    if isinstance(name := message.get("name"), str):
+        with suppress(ValueError):  # X.509 limits its length
+            variants.append(message | {"request": certificates.make_request(_NEW, name, bytes(32))})
+    for one in variants:
+        identity = _identity()
+        before = identity.ledger.digest, identity.tokens
+        try:
+            enrollment.admit(identity, one, _RING, ["new"])
+        except Untrusted:
+            assert (identity.ledger.digest, identity.tokens) == before
+            continue
+        [name] = identity.ledger.members.keys() - _MEMBERS.keys()
+        assert name.isascii()
+        assert name.isprintable()
+        if one.get("token") == _TOKEN:
+            assert name[0] in "nN"
+            assert [issued.uses for issued in identity.tokens] == [1, 0]
+        else:
+            assert (name, one["key"]) == ("new", enrollment.proof_of(_RING.secret))
+
+
+def _signatures(name: str) -> RowSignatures:
+    keys = {host: signer.public for host, signer in _MEMBERS.items()}
+    return RowSignatures(_MEMBERS.get(name, _NEW), keys.get, lambda host: None)
+
+
+def _replica(name: str) -> Replica:
+    made = Replica(name, _EPOCH)
+    made.signatures = _signatures(name)
+    for host in _MEMBERS:
+        made.alive(host)
+    return made
+
+
+@functools.cache
+def _history(name: str) -> tuple[list[bytes], dict[tuple[int, int], wire.Rows]]:
+    """A member's messages and then its state; and its rows at each version."""
+    author, said, rows = _replica(name), [], {(0, 0): wire.Rows()}
+    changes: list[replica.Changes] = [{b"k": b"v", b"l": b"w"}, {b"k": None}, {b"m": b""}]
+    for change in changes:
+        said += author.change(change).broadcasts
+        rows[author.version(name)] = author.rows(name)
+    return [*said, author.states()], rows
+
+
+def _signed_by_a(ours: Replica, data: bytes) -> Iterator[bytes]:
+    """A change with the signature that "a" would make for it, and the same as a state."""
+    with suppress(wire.Malformed):
+        kind, host, epoch, seq, part = wire.read_message(data)
+        rows = {key: value for key, value in {**ours.last_rows(host), **dict(part)}.items() if value is not None}
+        rows.pop(replica.SIGNATURE, None)
+        signature = replica.SIGNATURE, _signatures("a").sign((epoch, seq), rows)
+        yield wire.pack([kind, host, epoch, seq, [*part, signature]])
+        yield wire.pack([[host, epoch, seq, [*rows.items(), signature]]])
+
+
+def signed_rows(data: bytes) -> None:
+    """Messages and states from the member "a". It cannot alter the rows of others, or silence this host."""
+    ours, table = _replica("me"), dict[bytes, bytes | None]()
+    ours.change({b"own": b"row"})
+    for part in data.split(_BREAK)[:8]:
+        for said in (part, *_signed_by_a(ours, part)):
+            for read in (ours.message, ours.merge):
+                with suppress(replica.Malformed):
+                    written = read(said).rows
+                    assert written.keys() <= {"a", "b"}
+                    table |= written.get("b", {})
+        assert ours.rows("b") == _history("b")[1].get(ours.version("b")), "altered rows were accepted"
+    assert {key: value for key, value in table.items() if value is not None} == ours.rows("b")
+    other = _replica("other")
+    other.merge(ours.states())
+    for host in _MEMBERS:
+        assert (other.version(host), other.rows(host)) == (ours.version(host), ours.rows(host))
+    assert other.rows("me") == {b"own": b"row"}
+
+
+def _document() -> dict[str, Any]:
+    text = json.dumps({"format": 1} | vars(_stored()), default=lambda value: base64.b64encode(value).decode())
+    return dict(json.loads(text))
+
+
+def stored_trust(data: bytes) -> None:
+    """The file with a host's keys: the input itself, or a good file with the keys of its JSON object replaced."""
+    with suppress(ValueError, TypeError, RecursionError):
+        data = json.dumps(_document() | json.loads(data)).encode()
+    with tempfile.TemporaryDirectory() as folder:
+        memory = os.path.join(folder, "cluster.json")
+        with open(trust_file.path_beside(memory), "wb") as file:
+            file.write(data)
+        try:
+            stored = trust_file.load(memory)
+            assert stored is not None
+            identity = Identity(memory, stored)
+        except SwitchError:
+            return
+    assert set(identity.ledger.statements.values()) <= set(_STATEMENTS), "an altered statement was accepted"
+    assert identity.signer.public == _ME.public
+    assert identity.admin is None or identity.admin.public == _AUTHORITY.key, "an altered key was accepted"
+    with suppress(Untrusted):  # what was loaded can be used
+        enrollment.admit(identity, {"request": _REQUEST, "token": _TOKEN}, _RING, [])
+
+
+def _seeds() -> dict[Callable[[bytes], None], list[bytes]]:
+    def pack(value: object) -> bytes:
+        return bytes(msgpack.packb(value))
+
+    of_a, of_b = _history("a")[0], _history("b")[0]
+    claims = [
+        b"e" + pack([_A.public, 2, "10.0.0.9", 7942, bytes(8), True]),
+        b"e" + pack([_A.public, 2, "fd00::9", 65534, b"", False, "more"]),
+        b"e" + pack([_B.public, 2, "10.0.0.9", 7942, bytes(8), False]),
+        b"r" + pack([_A.public]),
+        *(one[:-SIGNATURE_SIZE] for one in _NEWS[1:]),
+    ]
+    return {
+        secure_token: [
+            b"\x01a" + bytes(32) + b"\x01\x04" + bytes(6) + _AUTHORITY.pin,
+            token.encode(token.Token("a", _TOKEN, (("fd00::1", 7942),), _AUTHORITY.pin))[4:].encode(),
+        ],
+        certificate: [_AUTHORITY.der, _CERTIFICATE, _REQUEST, _AUTHORITY.export(_ADMIN)],
+        ledger_statements: [*_NEWS, _STATEMENTS[-1], _BREAK.join(_NEWS)],
+        ledger_signed: [*claims, _BREAK.join(claims)],
+        enrollment_message: [
+            pack({"op": "enroll", "request": _REQUEST, "token": _TOKEN}),
+            pack({"token": _EXPIRED, "statements": [b"c"]}),
+            pack({"token": _TOKEN, "name": "node-1"}),
+            pack({"key": enrollment.proof_of(_RING.secret), "name": "A"}),
+        ],
+        signed_rows: [
+            of_a[0],
+            of_b[-1],
+            _BREAK.join(of_b),
+            _BREAK.join(reversed(of_b[:-1])),
+            *(pack([wire.CHANGE, host, _EPOCH, 1, [[b"k", b"x"], [b"l", None]]]) for host in _MEMBERS),
+            pack([wire.HEAD, "me", 2 * _EPOCH, 1]),
+        ],
+        stored_trust: [json.dumps({key: value}).encode() for key, value in _document().items()],
+    }
+
+
+#: Each target, with some input of the right kind.
+SEEDS = _seeds()
