@@ -250,6 +250,9 @@ def _seeds() -> dict[Callable[[bytes], None], list[bytes]]:
         return bytes(msgpack.packb(value))
 
     of_a, of_b = _history("a")[0], _history("b")[0]
+    # The algorithm that precedes the signature is outside the signed part.
+    relabelled = _CERTIFICATE[:-68] + b"\x71" + _CERTIFICATE[-67:]
+    damage = {"authority_secret": base64.b64encode(_A.secret).decode(), "tokens": [[1, 2, 3, 4]]}
     claims = [
         b"e" + pack([_A.public, 2, "10.0.0.9", 7942, bytes(8), True]),
         b"e" + pack([_A.public, 2, "fd00::9", 65534, b"", False, "more"]),
@@ -262,8 +265,8 @@ def _seeds() -> dict[Callable[[bytes], None], list[bytes]]:
             b"\x01a" + bytes(32) + b"\x01\x04" + bytes(6) + _AUTHORITY.pin,
             token.encode(token.Token("a", _TOKEN, (("fd00::1", 7942),), _AUTHORITY.pin))[4:].encode(),
         ],
-        certificate: [_AUTHORITY.der, _CERTIFICATE, _REQUEST, _AUTHORITY.export(_ADMIN)],
-        ledger_statements: [*_NEWS, _STATEMENTS[-1], _BREAK.join(_NEWS)],
+        certificate: [_AUTHORITY.der, _CERTIFICATE, _REQUEST, _AUTHORITY.export(_ADMIN), relabelled],
+        ledger_statements: [*_NEWS, _STATEMENTS[-1], _BREAK.join(_NEWS), ledger.presented(relabelled)],
         ledger_signed: [*claims, _BREAK.join(claims)],
         enrollment_message: [
             pack({"op": "enroll", "request": _REQUEST, "token": _TOKEN}),
@@ -277,9 +280,9 @@ def _seeds() -> dict[Callable[[bytes], None], list[bytes]]:
             _BREAK.join(of_b),
             _BREAK.join(reversed(of_b[:-1])),
             *(pack([wire.CHANGE, host, _EPOCH, 1, [[b"k", b"x"], [b"l", None]]]) for host in _MEMBERS),
-            pack([wire.HEAD, "me", 2 * _EPOCH, 1]),
+            *(pack([wire.HEAD, "me", epoch, 1]) for epoch in (2 * _EPOCH, (1 << 63) - 1)),
         ],
-        stored_trust: [json.dumps({key: value}).encode() for key, value in _document().items()],
+        stored_trust: [json.dumps({key: value}).encode() for key, value in (*_document().items(), *damage.items())],
     }
 
 
