@@ -179,7 +179,6 @@ def ledger_timer(size: int) -> Callable[[], dict[str, float]]:
             report.LEDGER_SIZE: sum(map(len, statements)) / 1000,
             report.LOAD: _milliseconds(lambda: (ledger.merge(statements), ledger.members)),
             report.ADD: _milliseconds(lambda: (ledger.merge(more), ledger.members, ledger.digest)),
-            report.DIGEST: _milliseconds(lambda: ledger.digest),
         }
         assert len(ledger.statements) == 2 * len(ledger.members) == 2 * (size + 1), "a statement was refused"
         return found

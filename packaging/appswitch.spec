@@ -12,6 +12,7 @@ License: Apache-2.0 AND MIT AND LGPL-2.1-or-later
 Provides: bundled(glibc) = $static_libc
 AutoReqProv: no
 Requires: python3 >= $python, glibc >= $libc, $libraries
+Suggests: iproute, nftables, wireguard-tools
 Requires(post): /usr/sbin/groupadd
 
 %description

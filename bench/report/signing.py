@@ -13,7 +13,7 @@ UNSIGNED, SIGNED = VARIANTS = "unsigned", "signed"
 SENT, CHANGE_CHECKS = "a change: bytes that each host sends", "… signatures that each host checks"
 JOIN_SENT, JOIN_CHECKS = "a join: kB of members and rows for the new host", "… signatures that each other host checks"
 NEW_CHECKS, JOIN_TIME = "… signatures that the new host checks", "the new host takes in all rows"
-LEDGER_SIZE, DIGEST = "ledger: kB", "ledger: its digest alone"
+LEDGER_SIZE = "ledger: kB"
 LOAD, ADD = "ledger: load it", "ledger: add a host, recompute members and digest"
 #: Changes a second, as in the section before.
 _RATE = 10
@@ -41,10 +41,8 @@ def with_section(page: str, run: Run) -> str:
         return f"{100 * _RATE * median(taking(rows)) / 1000:.1f} %"
 
     counted = [row(SENT, 0), row(CHANGE_CHECKS, 1), row(JOIN_SENT, 0), row(NEW_CHECKS, 0), row(JOIN_CHECKS, 1)]
-    timed = [row(cell(rows)) for rows in ROWS for cell in (making, taking)] + [
-        *map(row, (JOIN_TIME, LOAD, ADD, DIGEST))
-    ]
-    start, digests = (median(LOAD) + median(JOIN_TIME)) / 1000, HOSTS * median(DIGEST) / 1000
+    timed = [row(cell(rows)) for rows in ROWS for cell in (making, taking)] + [*map(row, (JOIN_TIME, LOAD, ADD))]
+    start = (median(LOAD) + median(JOIN_TIME)) / 1000
     section = f"""
 In a secure cluster a host signs each version of its rows, and all hosts keep a *ledger* with each host's certificate
 and endpoint. For {HOSTS:,} hosts it has {figure(median(LEDGER_SIZE), 0)} kB.
@@ -53,12 +51,11 @@ and endpoint. For {HOSTS:,} hosts it has {figure(median(LEDGER_SIZE), 0)} kB.
 
 {table(["ms of processor time", *VARIANTS], timed)}
 
-Three figures are bad:
+Two figures are bad:
 
 - A signature covers all of a host's rows. {_RATE} changes a second take {core_share(ROWS[0])} of a core on every host
   if their authors have {ROWS[0]:,} rows, but {core_share(ROWS[-1])} if they have {ROWS[-1]:,}.
 - A router that starts checks the whole ledger and all rows. That takes {start:.1f} s.
-- It then compares the ledger's digest with each member's. Computing it {HOSTS:,} times takes {digests:.0f} s.
 
 The simulation has one row on each host and the same seed for both columns; it counts checks instead of making them, and
 leaves out WireGuard and the TLS connections that carry the ledger. Times are those of the real code in one process:

@@ -193,3 +193,6 @@ def test_a_host_cannot_speak_for_another():
     author.told({"a": replica(cluster, "a", epoch=1 << 40).packed("a")})  # it outdoes a former life, and signs that
     reader.merge(author.states())
     assert reader.version("a") == author.version("a") > (1 << 40, 0)
+    author.starts, before = 1, author.version("a")
+    author.told({"a": replica(cluster, "a", epoch=1 << 60).packed("a")})  # no next start could outdo that
+    assert author.version("a") == before

@@ -160,6 +160,7 @@ COMMAND = Command(
 With --node-interface, --advertise or --join, the switch is a member of a cluster, and programs on all its hosts
 find each other. The first host's `up` creates the cluster and its key, and `appswitch token` prints what the others
 need. --join returns when this host is a member; otherwise it says why, leaves nothing behind, and exits with 1.
+--secure creates a cluster whose hosts have certificates, and whose traffic is encrypted (see `appswitch trust`).
 The key and the token are secrets. The switch saves the key in a file of mode 0600, so the next `up` rejoins the
 cluster. It also restores the host's drain and the options of the last start. Give a new value or --reset NAME to
 change one.

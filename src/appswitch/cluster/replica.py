@@ -35,6 +35,8 @@ ROWS, BYTES = 1 << 18, 256 << 20
 PART = 8 << 20
 #: The key under which a signature travels with the rows. It is not one of them.
 SIGNATURE = b"!"
+#: Starts that a host may have had beyond those that it has counted.
+_UNCOUNTED_STARTS = 1 << 20
 _RANDOM_BITS = 32
 _CHANCE = (1 << _RANDOM_BITS) - 1
 
@@ -100,6 +102,9 @@ class Replica:
         self._rows = self._bytes = 0  # of all hosts
         #: Set it before the first change.
         self.signatures: Signatures | None = None
+        #: A number that grows with each start, if the host keeps one. It bounds the former epochs that this one outdoes,
+        #: for anybody can claim one, and an epoch that cannot be outdone would freeze the host's rows.
+        self.starts = 1 << 29
 
     @property
     def epoch(self) -> int:
@@ -347,7 +352,7 @@ class Replica:
     def _contest(self, epoch: int, seq: int, effects: Effects) -> None:
         """Somebody has rows of this host that this router never made: an earlier start's. Outdo them."""
         state = self._states[self._me]
-        if (epoch, seq) > state.version:
+        if (epoch, seq) > state.version and epoch >> _RANDOM_BITS <= self.starts + _UNCOUNTED_STARTS:
             state.epoch, state.seq = first_epoch(epoch, state.epoch), 1
             state.heard = state.version
             self._sign(state)

@@ -23,6 +23,8 @@ from appswitch.trust.signing import KEY_SIZE, Signer, Untrusted, is_signed, raw
 
 _FIRST, _LAST = datetime.datetime(1950, 1, 1), datetime.datetime(9999, 12, 31, 23, 59, 59)
 _WIREGUARD, _TOKEN = "wireguard:", "token:"
+#: DER between the signed part and the signature: the algorithm, and the head of a string of 512 bits.
+_ED25519_SIGNATURE = bytes.fromhex("300506032b6570034100")
 
 
 class Request(NamedTuple):
@@ -78,6 +80,8 @@ class Authority:
             certificate = x509.load_der_x509_certificate(der)
             if not is_signed(self.key, b"", certificate.tbs_certificate_bytes, certificate.signature):
                 raise Untrusted("the certificate is not from this cluster's authority")
+            if der[4:] != certificate.tbs_certificate_bytes + _ED25519_SIGNATURE + certificate.signature:
+                raise ValueError("altered outside its signed part")
             names = _alternative_names(certificate)
             [address] = map(str, names.get_values_for_type(x509.IPAddress))
             if not tunnel.has(address):

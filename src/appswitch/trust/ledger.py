@@ -61,6 +61,7 @@ class Ledger:
         #: The statements that hold, by id.
         self.statements: dict[bytes, bytes] = {}
         self._members: dict[str, Host] | None = None
+        self._digest = b""
 
     @property
     def stage(self) -> int:
@@ -69,7 +70,8 @@ class Ledger:
 
     @property
     def digest(self) -> bytes:
-        return hashlib.sha256(b"".join(sorted(self.statements))).digest()
+        self._digest = self._digest or hashlib.sha256(b"".join(sorted(self.statements))).digest()
+        return self._digest
 
     @property
     def members(self) -> dict[str, Host]:
@@ -101,6 +103,11 @@ class Ledger:
     def endpoint(self, key: bytes) -> Endpoint | None:
         entry = self._entries[_ENDPOINT].get(key)
         return entry.value if entry else None
+
+    def announcements(self, key: bytes) -> int:
+        """The number of a host's last endpoint."""
+        entry = self._entries[_ENDPOINT].get(key)
+        return entry.rank if entry else 0
 
     def about(self, key: bytes) -> list[bytes]:
         """The statements about one host."""
@@ -134,6 +141,7 @@ class Ledger:
                 return False
             del self.statements[id_of(before.statement)]
         self._entries[kind][subject], self.statements[id_of(statement)] = entry, statement
+        self._digest = b""
         if kind in (_CERTIFICATE, _REMOVAL):
             self._members = None
         return True
@@ -176,8 +184,7 @@ class Ledger:
         return presented(self.authority.issue(signer, request, address, token, serial))
 
     def moved(self, signer: Signer, endpoint: Endpoint) -> bytes:
-        before = self._entries[_ENDPOINT].get(signer.public)
-        return _sign(signer, _ENDPOINT, [signer.public, before.rank + 1 if before else 1, *endpoint])
+        return _sign(signer, _ENDPOINT, [signer.public, self.announcements(signer.public) + 1, *endpoint])
 
 
 def presented(der: bytes) -> bytes:

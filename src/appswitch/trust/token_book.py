@@ -28,6 +28,13 @@ class Issued(NamedTuple):
     def id(self) -> str:
         return self.digest[:12]
 
+    @property
+    def is_well_formed(self) -> bool:
+        match self:
+            case (str(digest), int() | float(), int(), str(), int(), bool()):
+                return digest.isascii()
+        return False
+
     def state(self, now: float, burned: Container[str]) -> str:
         """`burned`: the ids of tokens that removed hosts know."""
         if self.revoked or self.id in burned:

@@ -214,6 +214,7 @@ class Router:
             raise SwitchError(removed(secure.identity))
         self._is_in_tunnel, self._seeds = True, secure.seeds()
         self._mirror.replica.signatures = RowSignatures(secure.identity.signer, secure.key_of, self._on_forged_rows)
+        self._mirror.replica.starts = secure.ledger.announcements(secure.identity.host.key)
         for host in self._table.hosts():
             if not ((relay := self._table.relay(host)) and secure.admits(host, relay.address[0])):
                 self._replication.expel(host)

@@ -28,6 +28,10 @@ class Identity:
             host = self.ledger.host(self.signer.public)
             if refused or host is None or host.tunnel_key != signing.tunnel_key(stored.tunnel_secret):
                 raise ValueError
+            if self.admin is not None and self.admin.public != self.ledger.authority.key:
+                raise ValueError
+            if not all(token.is_well_formed for token in self.tokens):
+                raise ValueError
         except (ValueError, TypeError):
             raise SwitchError(
                 f"{trust_file.path_beside(memory)}, which has this host's keys, is damaged: restore it from a backup, "

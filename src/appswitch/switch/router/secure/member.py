@@ -91,7 +91,7 @@ class SecureMember:
             ) from None
         try:
             await self.mesh.repair()
-            self._sign_endpoint()
+            self._sign_endpoint(always=True)  # its number counts the starts
             if problem := await self.apply():
                 raise TunnelError(problem)
         except TunnelError as error:
@@ -147,10 +147,10 @@ class SecureMember:
             await self.apply()
             self._router.start(self.exchange.with_all())
 
-    def _sign_endpoint(self) -> bool:
+    def _sign_endpoint(self, *, always: bool = False) -> bool:
         identity, address = self.identity, self._router.here.address
         now = Endpoint(address, self._gossip_port, self.mesh.session, identity.admin is not None)
-        if not address or now == self.ledger.endpoint(identity.host.key):
+        if not address or (now == self.ledger.endpoint(identity.host.key) and not always):
             return False
         try:
             return self.ledger.add(self.ledger.moved(identity.signer, now))
