@@ -76,7 +76,7 @@ def test_right_sums_do_not_make_a_token(data):
     [
         ("", "is empty"),
         ("swarm-123", "begins with as1-"),
-        ("as2-abc", "another version"),
+        ("as3-abc", "another version"),
         (token.encode(ONE)[:-1], "incomplete or mistyped"),
         (token.encode(ONE) + "a", "incomplete or mistyped"),
         ("as1-", "incomplete or mistyped"),
