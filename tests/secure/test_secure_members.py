@@ -17,6 +17,7 @@ import pytest
 
 from appswitch.cluster import keys
 from appswitch.cluster import token as token_text
+from appswitch.cluster.replica import Replica
 from appswitch.gossip.node import Node
 from appswitch.gossip.settings import NodeSettings
 from appswitch.header import connection
@@ -237,11 +238,16 @@ def test_only_an_admins_policy_counts(hosts, udp_on):
         assert using.is_admitted(host, tcp, header) == (host is admin)
 
 
-class _Silent:
-    """A delegate of the gossip."""
+class _Liar:
+    """A delegate of the gossip. It tells of rows that the first host has never had."""
+
+    def local_state(self, join):
+        forged = Replica("h1", 1 << 40)
+        forged.change({b"rmade-up/": b"\xc3"})
+        return forged.states()
 
     def __getattr__(self, name):
-        return lambda *_: b"\x90"
+        return lambda *_: None
 
 
 def test_a_member_cannot_act_as_an_admin_or_as_another(hosts, udp_on):
@@ -259,7 +265,7 @@ def test_a_member_cannot_act_as_an_admin_or_as_another(hosts, udp_on):
         """With the cluster's key, through the tunnel."""
         secret = keys.derive(using.ring(rogue).secret, keys.GOSSIP)
         settings = NodeSettings(name, (own.host.address, 0), label=label, keys=(secret,))
-        node = Node(settings, _Silent(), rng=Random(), counters=lambda *_: None)
+        node = Node(settings, _Liar(), rng=Random(), counters=lambda *_: None)
         await node.start()
         try:
             assert await node.join([target])
@@ -273,6 +279,7 @@ def test_a_member_cannot_act_as_an_admin_or_as_another(hosts, udp_on):
 
     rogue.namespace.call(lambda: asyncio.run(gossip_as("invented")))
     assert [row["name"] for row in two.members()] == ["h1", "h2", "h3"]
+    assert two.counters()["rows_refused"] == 1
 
     def anonymous(message, version=ssl.TLSVersion.TLSv1_3):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from appswitch.header import connection, datagram
+from appswitch.header import connection, datagram, egress
 from appswitch.model import tunnel
 from appswitch.model.address import pack
 from appswitch.model.party import Party
@@ -73,7 +73,7 @@ def lab(appswitch_command):
     with closing(Hosts(3, appswitch_command)) as made:
         for host in made:  # there, a packet that misses the tunnel would leave in the clear
             host.namespace.ip(f"route add default via 10.77.0.{host.number % 3 + 1}")
-        using.secure(made)
+        using.secure(made, "--egress-gateway")
         yield made
 
 
@@ -151,7 +151,11 @@ def test_a_source_address_tells_which_host_is_calling(lab, udp_on):
     # The first of a kind passes through Python, and the next through the compiled core.
     assert [connects(one, one), connects(one, one), connects(three, one)] == [True, True, False]
     assert [connects(three, None), connects(three, three)] == [False, True]
-    assert counted("header_forged") == [2]
+    with closing(Table(f"{two.run_dir}/table", readonly=True)) as table:
+        place = gateways.gateways(table.records, "h2")[0].connections
+    way_out = egress.row(place, pack(one.address), 9)
+    assert not using.is_admitted(three, way_out, writer.write(ring, way_out, vip, 4000, way_out.vip, 9, (), party(one)))
+    assert counted("header_forged") == [3]
 
     def send(sock, life_of, claimed, to=udp.real):
         life = tunnel.mark(using.identity(life_of).host.address) + bytes(5)

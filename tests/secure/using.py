@@ -55,7 +55,8 @@ def datagram_to(name):
 
 def need_wireguard():
     need("wg")
-    need("wireguard-go")
+    if not Path("/sys/module/wireguard").exists():
+        need("wireguard-go")
 
 
 def name_of(host):

@@ -12,11 +12,12 @@ FOLDER = Path("build/kernels")
 PROCESSORS = {"amd64": "x86_64", "arm64": "aarch64"}
 _PACKAGES = (
     "busybox-static bash dash coreutils util-linux libc-bin kmod curl iproute2 netbase python3 libpython3-dev "
-    "gcc libc6-dev nftables procps grep sed mount"
+    "gcc libc6-dev nftables procps grep sed mount wireguard-tools"
 )
 _TEST_TOOLS = ("pytest", "pytest-timeout", "hypothesis", "dnslib")
 #: The kernel loads them when it needs them, as on an installed system.
 _MODULES = ("tun", "veth", "dummy", "*_diag", "sch_ingress", "cls_bpf", "bridge", "stp", "llc", "nf*", "*crc32c*")
+_WIREGUARD = ("wireguard", "*udp_tunnel", "*curve25519*", "*chacha*", "*poly1305*", "*blake2s*")
 _UNUSED = shutil.ignore_patterns("doc", "man", "locale", "gconv")
 
 
@@ -68,7 +69,7 @@ def _add_modules(root: Path, kernel: Path) -> None:
     modules = next(kernel.glob("**/lib/modules/*"))
     target = root / "lib/modules" / modules.name
     target.mkdir(parents=True)
-    for pattern in ("modules.*", *(f"**/{name}.ko*" for name in _MODULES)):
+    for pattern in ("modules.*", *(f"**/{name}.ko*" for name in (*_MODULES, *_WIREGUARD))):
         for file in modules.glob(pattern):
             shutil.copy(file, target)
 

@@ -102,7 +102,7 @@ class Replica:
         self._rows = self._bytes = 0  # of all hosts
         #: Set it before the first change.
         self.signatures: Signatures | None = None
-        #: A number that grows with each start, if the host keeps one. It bounds the former epochs that this one outdoes,
+        #: A number that grows with each start, if the host keeps one. It bounds the epochs that this one outdoes,
         #: for anybody can claim one, and an epoch that cannot be outdone would freeze the host's rows.
         self.starts = 1 << 29
 
