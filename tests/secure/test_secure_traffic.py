@@ -12,6 +12,8 @@ from appswitch.header import connection, datagram, egress
 from appswitch.model import tunnel
 from appswitch.model.address import pack
 from appswitch.model.party import Party
+from appswitch.table import gateways
+from appswitch.table.store import Table
 from gateway.edge import GATEWAY, OUTSIDE4, Edge, exposed
 from kernel.using import await_transport
 from secure import using

@@ -108,7 +108,7 @@ class Exchange:
         if refused:
             log.warning("rejected %d statements that their authors have not signed", refused)
         if changed:
-            await asyncio.shield(self._apply())
+            await self._apply()
 
     def _require_members(self, host: Host) -> None:
         if not (self._ledger.is_member(host.key) and self._identity.is_member):

@@ -166,7 +166,10 @@ class SecureMember:
                 await self.exchange.with_all([statements.removal(self.identity.signer, self.identity.host.key)])
 
     async def apply(self) -> str | None:
-        """Enforce the ledger, and save it. Returns what has failed."""
+        """Enforce the ledger, and save it. Returns what has failed. A caller that is cancelled does not interrupt it."""
+        return await asyncio.shield(self._apply())
+
+    async def _apply(self) -> str | None:
         async with self._lock:
             if (digest := self.ledger.digest) != self._applied or self.problems.keys() & {"peers", "table", "file"}:
                 await self._enforce()
@@ -231,8 +234,7 @@ class SecureMember:
             if not self.mesh.is_intact() or "tunnel" in self.problems:
                 await self._repair()
             await self.announce()
-            if self.problems:
-                await self.apply()
+            await self.apply()
             if self._resets > 0:
                 await self._reset_connections()
             turn = turn or self.identity.peers
