@@ -16,7 +16,6 @@ import random
 import signal
 import socket
 from collections.abc import Coroutine
-from dataclasses import replace
 from functools import partial
 from typing import Any, NoReturn
 
@@ -35,14 +34,14 @@ from appswitch.model import tunnel
 from appswitch.model.event import of_keys
 from appswitch.model.number import whole
 from appswitch.switch import membership
-from appswitch.switch.member_list import SERF, VERSION, MemberList
+from appswitch.switch.member_list import SERF, VERSION
 from appswitch.switch.membership import Membership
 from appswitch.switch.paths import RunDir, SwitchError
-from appswitch.switch.router import absent_members
 from appswitch.switch.router.host_queries import HostQueries
 from appswitch.switch.router.joining import Failure, Unreachable, join, listening, reconnect
 from appswitch.switch.router.key_changes import KeyChanges
 from appswitch.switch.router.key_renewal import KeyRenewal
+from appswitch.switch.router.members import Members
 from appswitch.switch.router.own_address import OwnAddress
 from appswitch.switch.router.policy_gate import PolicyGate
 from appswitch.switch.router.replication import Replication
@@ -66,8 +65,6 @@ _INHERITANCE = 30.0
 _LOOK = 1.0
 #: Seconds between looks for what hosts have told that are long gone.
 _FORGET = 3600.0
-#: Addresses told to the supervisor, to come back by.
-_REMEMBERED = 8
 #: Seconds from the enforcement of trust to the restart, for replies to leave.
 _RESTART_DELAY = 0.3
 
@@ -93,23 +90,24 @@ class Router:
             self.heard_ring,
             lambda key, count: self._key_renewal.heard(key, count),
         )
+        self._memory, self._is_starting = message.memory, message.starting
+        self._trust = Trust(self._settings, message.memory, self._table, self)
+        self._members = Members(self._settings, self._table, self._mirror, self._trust, self._tell)
+        # If only the router has restarted, the others are probably alive: they get time to answer first.
+        self._members.lists_absent = message.starting
         self._key_names = self._settings.ring.names
         wear = Wear(self._settings.wear)
-        self._key_changes = KeyChanges(self._settings.ring, self._use, self._mirror.rings, self._members, wear)
+        self._key_changes = KeyChanges(self._settings.ring, self._use, self._mirror.rings, self._members.all, wear)
         self._key_renewal = KeyRenewal(
             wear,
             self._key_changes,
             sealed=lambda: self._node.sealed,
             hosts=lambda: sum(member.state != State.LEFT for member in self._node.members()),
-            apart=lambda: bool(self._seeds) and not self._others(),
+            apart=lambda: bool(self._seeds) and not self._members.others(),
             keep=lambda counts: self._tell(messages.WearChanged(counts)),
             tell=lambda key, count: self._replication.spread(self._mirror.set_wear(key, count)),
         )
         self._own_address = OwnAddress(self._settings)
-        self._member_list = MemberList(self._table, name, self._run_dir.table)
-        self._memory, self._is_starting = message.memory, message.starting
-        self._trust = Trust(self._settings, message.memory, self._table, self)
-        self._member_list.tunnel_of = lambda host: one.describe(host) if (one := self._trust.member) else None
         #: Whether the gossip has started, whether it is in the tunnel, and whether programs' traffic is.
         self._is_gossiping = self._is_in_tunnel = self._is_encrypting = False
         #: The supervisor's messages that wait for the gossip to start.
@@ -118,13 +116,10 @@ class Router:
         self._serf = self._in_serf()
         self._ending = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._replication = Replication(self._mirror, self._others, self._refuse, self.start, self._member_changed)
+        self._replication = Replication(
+            self._mirror, self._members.others, self._refuse, self.start, self._member_changed
+        )
         self._gate = PolicyGate(self._table, self._mirror, self._replication, self._settings.label, message.starting)
-        self._told_members: list[tuple[str, int]] = []
-        self._saved_peers = list(self._settings.peers)
-        self._absent = absent_members.AbsentMembers(self._table.records, self._saved_peers)
-        # If only the router has restarted, the others are probably alive: they get time to answer first.
-        self._lists_absent = message.starting
         self._node: Node
 
     # life ------------------------------------------------------------------------------------------------
@@ -181,7 +176,7 @@ class Router:
             ledger=self._replication,
             answerer=self._host_queries.answer,
         )
-        self._replication.node = self._node
+        self._replication.node = self._members.node = self._node
         self._gate.begin(has_seeds=any(seed != address for seed in self._seeds))
         self._replication.begin()
         self.start(self._gate.run())
@@ -243,13 +238,20 @@ class Router:
         timings, count, changed = (
             _TIMINGS[settings.timings],
             self._counters.add,
-            partial(self._member_list.changed, kind=SERF),
+            partial(self._members.listing.changed, kind=SERF),
         )
         return SerfMember(of, settings.name, settings.label, timings, count, rekeyed, changed)
 
     def _hosts_in_serf(self) -> list[tuple[str, int]]:
-        found = ((member, whole(tags.unpack(member.meta).get(PORT_TAG, ""), 1, 65535)) for member in self._others())
-        return [(place[0], port) for member, port in found if port is not None for place in self._outside([member])]
+        found = (
+            (member, whole(tags.unpack(member.meta).get(PORT_TAG, ""), 1, 65535)) for member in self._members.others()
+        )
+        return [
+            (place[0], port)
+            for member, port in found
+            if port is not None
+            for place in self._members.addresses([member])
+        ]
 
     async def join(self, seeds: list[tuple[str, int]], *, rejoin: bool) -> None:
         """Get into the cluster by one of these. Failure says why not. With `rejoin`, all of them may be down."""
@@ -282,7 +284,7 @@ class Router:
             pass
         pokes.bind(self._path)
         loop.add_reader(pokes, self._replication.on_poke, pokes)
-        self._own_address.watch(lambda: self._addresses() or list(self._settings.seeds), self._moved)
+        self._own_address.watch(lambda: self._members.addresses() or list(self._settings.seeds), self._moved)
         self._replication.announce()  # what changed while nobody was there to be poked
         self.start(self._look())
         self.start(self._forget())
@@ -292,33 +294,20 @@ class Router:
         if self._serf is not None:
             self.start(self._serf.keep_joined(self._hosts_in_serf))
         loop.call_later(_INHERITANCE, self._replication.disinherit)
-        loop.call_later(_INHERITANCE, self._member_list.disinherit)
-        loop.call_later(_TIMINGS[self._settings.timings].forget_dead, self._absent.forget)
+        loop.call_later(_INHERITANCE, self._members.listing.disinherit)
+        loop.call_later(_TIMINGS[self._settings.timings].forget_dead, self._members.absent.forget)
 
     async def _keep_trying(self) -> None:
         """Reach the cluster that we were in; from then on the gossip sees to it."""
 
         def attempted() -> None:
-            self._lists_absent = True
+            self._members.lists_absent = True
             self._gate.seeds_tried()
             self._replication.announce()
 
         if self._rejoining or not self._must_join:
             await reconnect(self._node, self._seeds, attempted)
         self._gate.seeds_tried()
-
-    def _others(self) -> list[Member]:
-        own = self._settings.name
-        return [member for member in self._node.members() if member.name != own and member.reachable]
-
-    def _addresses(self) -> list[membership.Address]:
-        return self._outside(self._others())
-
-    def _outside(self, members: list[Member]) -> list[membership.Address]:
-        """Where they are outside the tunnel."""
-        if self._is_in_tunnel and self._trust.member is not None:
-            return self._trust.member.outside([member.name for member in members])
-        return [(member.address, member.port) for member in members]
 
     def start(self, work: Coroutine[Any, Any, object]) -> None:
         task = asyncio.get_running_loop().create_task(self._guard(work))
@@ -404,7 +393,7 @@ class Router:
         return self._key_changes.ring
 
     def live_names(self) -> list[str]:
-        return [member.name for member in self._others()] if self._is_gossiping else []
+        return [member.name for member in self._members.others()] if self._is_gossiping else []
 
     def trust_changed(self, gone: list[str]) -> None:
         if not self._is_gossiping or (stage := self._trust.stage) is None:
@@ -419,7 +408,7 @@ class Router:
         self._list()
 
     async def _answer_about_trust(self, message: messages.TrustRequest) -> None:
-        names = [member.name for member in self._members() if member.state != State.LEFT]
+        names = [member.name for member in self._members.all() if member.state != State.LEFT]
         reply: dict[str, Any] = {"ok": False, "error": "the router has failed: see `appswitch logs`"}
         try:
             reply = await self._trust.answer(message.request, names)
@@ -459,7 +448,7 @@ class Router:
 
     def _member_changed(self, member: Member, event: Event) -> None:
         if event is not Event.UPDATED:
-            self._member_list.changed(member.name)
+            self._members.listing.changed(member.name)
         self._key_changes.look_again()
         asyncio.get_running_loop().call_soon(self._list)
 
@@ -475,31 +464,8 @@ class Router:
             await asyncio.sleep(_FORGET)
             self._mirror.forget_all_but({member.name for member in self._node.members()})
 
-    def _members(self) -> list[Member]:
-        """The members that gossip knows, and as failed those that it has not found since the start."""
-        known = self._node.members()
-        return known + self._absent_members(known) if self._lists_absent else known
-
-    def _absent_members(self, known: list[Member]) -> list[Member]:
-        secure, absent = self._trust.enforced, self._absent.as_failed(known, self._node.departed())
-        if secure is None:
-            return absent
-        hosts = secure.ledger.members
-        return [replace(one, address=hosts[one.name].address) for one in absent if one.name in hosts]
-
     def _list(self) -> None:
-        """Keep the table's list of members, and the addresses to come back by."""
-        foreign = self._serf.members() if self._serf is not None else ()
-        self._member_list.write(self._members(), self._mirror, foreign)
-        live = self._addresses()[:_REMEMBERED]
-        known = self._node.members()
-        standby = {one.name for one in known if one.state == State.LEFT and self._mirror.last_seen(one.name).standby}
-        self._absent.report_standby(standby - {self._settings.name})
-        everybody = known + self._absent_members(known)
-        peers = absent_members.to_save(everybody, self._settings.name, standby)
-        if (live and set(live) != set(self._told_members)) or peers != self._saved_peers:
-            self._told_members, self._saved_peers = live, peers
-            self._tell(messages.MembersChanged(live, peers))
+        self._members.write(self._serf.members() if self._serf is not None else ())
 
 
 def _gossip_keys(ring: Ring) -> tuple[bytes, ...]:

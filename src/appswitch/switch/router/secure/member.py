@@ -166,7 +166,7 @@ class SecureMember:
                 await self.exchange.with_all([statements.removal(self.identity.signer, self.identity.host.key)])
 
     async def apply(self) -> str | None:
-        """Enforce the ledger, and save it. Returns what has failed. A caller that is cancelled does not interrupt it."""
+        """Enforce the ledger, and save it. Returns what has failed. Cancelling the caller does not stop it."""
         return await asyncio.shield(self._apply())
 
     async def _apply(self) -> str | None:
