@@ -165,7 +165,8 @@ def test_a_removed_host_is_out_and_cannot_return(hosts, udp_on):
     assert "h4 has not confirmed" in refusal(admin, "members", "remove", "h3", status=3)
     assert inner.end(0) == "ECONNRESET"
     assert not two.services("outer")
-    assert outer("held.settimeout(0.5); outcome_of(lambda: repeats(held))") is not True
+    with pytest.raises(TimeoutError):  # through a tunnel, it would be refused
+        gone.namespace.call(lambda: socket.create_connection((using.identity(two).host.address, 9), 1))
     assert old_key not in using.ring(two).secrets
 
     away.up()  # with a key that nobody accepts any more

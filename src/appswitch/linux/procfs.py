@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import NamedTuple
 
 
@@ -59,6 +60,16 @@ def standstill(tid: int) -> Standstill | None:
     at = status.index(b"\nvoluntary_ctxt_switches:") + 25
     arguments = tuple(int(word, 16) for word in words[1:7])
     return Standstill(int(words[0]), arguments, int(status[at : status.index(b"\n", at)]))
+
+
+def sockets(tid: int) -> dict[int, int]:
+    """The inode of each socket, by its number. Raises OSError."""
+    found = {}
+    for name in os.listdir(f"/proc/{tid}/fd"):
+        with suppress(FileNotFoundError):
+            if (link := os.readlink(f"/proc/{tid}/fd/{name}")).startswith("socket:["):
+                found[int(name)] = int(link[8:-1])
+    return found
 
 
 def descriptors_of_kind(tid: int, link: str) -> list[int]:

@@ -10,7 +10,7 @@ import termios
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
-from appswitch.linux import libc, namespace, pidfd, program_processes, sock_diag, sockaddr
+from appswitch.linux import libc, namespace, pidfd, procfs, program_processes, sock_diag, sockaddr
 from appswitch.peer.tcp import has_failed
 from appswitch.switch.queries.view import View, ask_programs
 
@@ -43,26 +43,10 @@ def of_programs(view: View, *, everywhere: bool = False) -> Iterator[socket.sock
                 yield sock
 
 
-def socket_numbers(tid: int) -> list[tuple[int, int]]:
-    """The inode and number of each socket of a process; none if it has ended or may not be looked at."""
-    with suppress(OSError):
-        return _sockets(tid)
-    return []
-
-
-def _sockets(tid: int) -> list[tuple[int, int]]:
-    found = []
-    for name in os.listdir(f"/proc/{tid}/fd"):
-        with suppress(FileNotFoundError):
-            if (link := os.readlink(f"/proc/{tid}/fd/{name}")).startswith("socket:["):
-                found.append((int(link[8:-1]), int(name)))
-    return found
-
-
 def _descriptors(tid: int) -> Iterable[int]:
     """The numbers that may be sockets."""
     try:
-        return [number for _, number in _sockets(tid)]
+        return procfs.sockets(tid)
     except OSError:
         # The directory of a process that is not dumpable belongs to root, but pidfd_getfd(2) still works.
         return range(sum(program_processes.status_numbers(tid, b"FDSize:")))

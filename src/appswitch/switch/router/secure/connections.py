@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import glob
-import socket
+import os
 from collections.abc import Container
 from contextlib import suppress
 
 from appswitch.kernel import sockets as kernel_sockets
-from appswitch.linux import pidfd, program_processes, sock_diag
+from appswitch.linux import libc, pidfd, procfs, program_processes, sock_diag
 from appswitch.model import tunnel
 from appswitch.model.address import unpack
 from appswitch.switch.paths import RunDir
-from appswitch.switch.policy import cut_sockets
 from appswitch.table.ends import REMOTE, read_ends
+
+_UNSPEC = bytes(16)
 
 
 def reset_all_but(members: Container[str]) -> int:
@@ -25,13 +26,20 @@ def reset_all_but(members: Container[str]) -> int:
         peers = {inode: unpack(address) for inode, address in sock_diag.tcp_open_to(netlink).items()}
     left = {inode for inode, address in peers.items() if tunnel.has(address) and address not in members}
     for process in program_processes.scan() if left else ():
-        for inode, number in cut_sockets.socket_numbers(process.thread):
-            if inode in left and (fd := pidfd.copy_of(process.thread, number)) >= 0:
-                with suppress(OSError), socket.socket(fileno=fd) as sock:
-                    if (peer := cut_sockets.real_peer(sock)) and unpack(peer[0]) == peers[inode]:
-                        cut_sockets.end(sock, discard=False)
-                        left.remove(inode)
+        with suppress(OSError):  # it has ended
+            for number, inode in procfs.sockets(process.thread).items():
+                if inode in left and _reset(process.thread, number, inode):
+                    left.remove(inode)
     return len(left)
+
+
+def _reset(tid: int, number: int, inode: int) -> bool:
+    if (fd := pidfd.copy_of(tid, number)) < 0:
+        return False
+    try:
+        return os.fstat(fd).st_ino == inode and libc.call("connect", fd, _UNSPEC, len(_UNSPEC)) == 0
+    finally:
+        os.close(fd)
 
 
 def count_clear(run_dir: RunDir) -> int:
