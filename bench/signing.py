@@ -115,7 +115,7 @@ def _replica(name: str, keys: dict[str, bytes] | None) -> Replica:
     if keys is not None:
         signer = _signer(name)
         keys[name] = signer.public
-        replica.signatures = RowSignatures(signer, keys.get, lambda host: None)
+        replica.signatures = RowSignatures(signer, keys.get, lambda *_: None)
     return replica
 
 

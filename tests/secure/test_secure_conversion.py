@@ -26,6 +26,11 @@ for thread in threads: thread.start()
 _END = "running = False; [thread.join() for thread in threads]"
 
 
+def request(host, action, **fields):
+    """One step of a command."""
+    switch_client.request(switch_client.RunDir(str(host.run_dir)), {"op": "trust", "action": action, **fields})
+
+
 def test_no_connection_is_lost(appswitch_command, udp_on, kernel_on):
     using.need_wireguard()
     with closing(Edge(appswitch_command)) as edge, edge.server(OUTSIDE4, 80):
@@ -53,6 +58,9 @@ def test_no_connection_is_lost(appswitch_command, udp_on, kernel_on):
         with edge.capture() as packets:
             assert plain("reaches('web')") is hooked("reaches('fast')") is True
             assert not has_marker(packets())
+        for host in (edge.g1, edge.a):
+            assert " ERROR " not in host.describe()
+            wait_until(lambda host=host: not host.ask("status")["problems"], lambda host=host: str(host.ask("status")))
         assert old_key not in using.ring(edge.a).secrets
         assert "needs a new token" in refusal(edge.b, "up", "--join", edge.token)
         for actor in (web, fast, plain, hooked):
@@ -73,13 +81,10 @@ def test_an_interrupted_conversion_is_resumed(hosts, udp_on, appswitch_command, 
     await_reached(caller, "web")
     caller("held = call('web', 80)")
 
-    def request(action, **fields):
-        switch_client.request(switch_client.RunDir(str(admin.run_dir)), {"op": "trust", "action": action, **fields})
-
     def states():
         return [row["state"] for row in admin.cli("trust", "-o", "json")["hosts"]]
 
-    request("init")
+    request(admin, "init")
     wait_until(lambda: states() == ["enrolled", "waiting", "enrolled"], lambda: str(states()))
     assert "h2 has no certificate" in refusal(admin, "trust", "enforce")
     assert "has an authority already" in refusal(away, "trust", "init")
@@ -87,9 +92,10 @@ def test_an_interrupted_conversion_is_resumed(hosts, udp_on, appswitch_command, 
     old.up("--upgrade")
     wait_until(lambda: states() == ["enrolled"] * 3, lambda: str(states()), PATIENCE)
     using.power_off(away)
-    request("advance", stage=1)
+    request(admin, "advance", stage=1)
     os.kill(using.pid_of(admin, "supervisor"), signal.SIGKILL)
     await_reached(caller, "web")
+    wait_until(lambda: "not complete" in str(old.ask("status")["problems"]), lambda: str(old.ask("status")))
     assert "h3 does not answer" in refusal(admin, "trust", "enforce")
     assert "h3 has not confirmed" in refusal(admin, "trust", "enforce", "--force", status=3)
     assert caller("repeats(held)")
@@ -98,3 +104,14 @@ def test_an_interrupted_conversion_is_resumed(hosts, udp_on, appswitch_command, 
     with lab.capture() as packets:
         await_reached(client(udp_on, away), "web")
         assert not in_the_clear(packets())
+
+
+def test_two_authorities_are_reported(hosts):
+    using.need_wireguard()
+    lab = hosts(2)
+    lab.up(*LEAN)
+    lab.split(lab[:1], lab[1:])
+    lab.at_once(lambda host: request(host, "init"))
+    lab.heal()
+    for host in lab:
+        wait_until(lambda host=host: "has another authority" in str(host.ask("status")["problems"]), str, PATIENCE)

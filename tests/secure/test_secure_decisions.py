@@ -161,7 +161,7 @@ def test_what_an_admin_refuses_to_certify(tmp_path):
 def replica(cluster, name, signer=None, epoch=1):
     made = Replica(name, epoch)
     keys = {host: its.public for host, its in cluster.hosts.items()}
-    made.signatures = RowSignatures(signer or cluster.hosts[name], keys.get, lambda host: None)
+    made.signatures = RowSignatures(signer or cluster.hosts[name], keys.get, lambda *_: None)
     for host in keys:
         made.alive(host)
     return made

@@ -83,6 +83,14 @@ def test_tokens(hosts):
     other.up("--join", token(), "--node-name", "web-1", *LEAN)  # the name is free again
 
 
+def test_a_host_learns_that_its_firewall_keeps_others_out(hosts):
+    _, walled = lab = hosts(2)
+    using.secure(lab)
+    walled.namespace.drop('iifname "appswitch*" tcp dport 9')
+    wait_until(lambda: walled.ask("status")["problems"], lambda: "a problem", PATIENCE)
+    assert "h1 cannot reach this host through the tunnel" in walled.control("doctor", status=1).stdout
+
+
 def test_what_cannot_be_secure_does_not_start(hosts):
     [plain], [user] = hosts(1), hosts(1, mode=MODES[1])
     words = ("up", "--node-interface", "eth0", "--secure")
@@ -191,6 +199,7 @@ def test_a_removed_host_is_out_and_cannot_return(hosts, udp_on):
     gone.namespace.call(lambda: asyncio.run(sync()))
     gone.cli("down", "--force")
     assert "was removed" in refusal(gone, "up")
+    assert "was removed" in gone.control("doctor", status=1).stdout
     gone.cli("leave")
     assert "a host that joined with it was removed" in refusal(gone, "up", "--join", token)
 

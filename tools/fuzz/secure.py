@@ -166,7 +166,7 @@ def enrollment_message(data: bytes) -> None:
 
 def _signatures(name: str) -> RowSignatures:
     keys = {host: signer.public for host, signer in _MEMBERS.items()}
-    return RowSignatures(_MEMBERS.get(name, _NEW), keys.get, lambda host: None)
+    return RowSignatures(_MEMBERS.get(name, _NEW), keys.get, lambda *_: None)
 
 
 def _replica(name: str) -> Replica:

@@ -107,7 +107,8 @@ launched (programs that the compiled launcher has started since the supervisor b
 cluster: {label, name, address, key: {name, worn (from 0 to 1)}, serf: {port, encrypted} or null} or null,
 missing: [{feature (of the kernel), since (when there is such), without (what follows)}],
 unserved (they have outlived their switch and must be restarted): [{pid, uid, name, command}],
-capabilities: [text], problems (what else is wrong): [text], gateway: {roles, addresses, ports, problems} or null,
+capabilities: [text], problems (what else is wrong): [text], trust_problems (those of a secure cluster): [text],
+gateway: {roles, addresses, ports, problems} or null,
 gateway_connections (open now, also in former gateways): {ingress, egress},
 fenced: [{program (id), name, pid, uid, reason}]}; traps, denied and strangers are the counters of that name. A fenced
 program has stalled a worker, and now has its own. range: where names get their addresses.""",

@@ -84,7 +84,10 @@ def _enforce(values: Values) -> int:
                 printable(f"nothing was changed, because {'; '.join(checked['obstacles'])}: ")
                 + "see `appswitch trust`; upgrade or start those hosts, open their ports, or add --force"
             )
-        live = {row["name"] for row in ask(values, {"op": "members"}) if row["state"] == "alive" and row["tunnel"]}
+        members = [row for row in ask(values, {"op": "members"}) if row["kind"] == "switch"]
+        live = {row["name"] for row in members if row["state"] == "alive" and row["tunnel"]}
+        for row in (row for row in members if not row["tunnel"]):
+            warn(printable(f"{row['name']} has no certificate: to return, it needs `appswitch leave` and a new token"))
         secure.request(values, "advance", stage=_ENCRYPTING)
         if not _wait(lambda: secure.request(values, "check")["moved"]) and not force:
             raise SwitchError("some hosts have not moved their services into the tunnel yet: repeat this command")
@@ -154,12 +157,12 @@ COMMAND = Command(
 
 A new cluster needs only `appswitch up --secure`. To convert a running one, upgrade all hosts, run init, compare the
 fingerprints that `appswitch trust` shows on the hosts, and run enforce. Open connections stay. Each step can be
-repeated if it was interrupted.
+repeated if it was interrupted. enforce ends by replacing the cluster's keys with a new one.
 
 Exit code 3: done, but a host has not enrolled or confirmed.
 
 JSON: {stage: off | enrolling | encrypting | enforced, authority (its fingerprint), clear_connections, problems,
-hosts: [{name, state: enrolled | waiting | removed, admin, tunnel, fingerprint, problems}]}.""",
+hosts: [{name, state: enrolled | waiting | removed (or it has left), admin, tunnel, fingerprint, problems}]}.""",
     words=True,
     mixed=True,
 )

@@ -95,7 +95,7 @@ class Egress:
             acceptor.stop()
             self._kept.close(old_key, old)
 
-        self._windows = LastingWindows.begin(windows.epoch)
+        self._windows = windows.copy()
         self._kept.keep(key, [opened[0].fileno(), self._windows.fd])
         self._windows.let_go()
         self._accept(key, opened[0])

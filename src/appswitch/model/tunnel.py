@@ -8,6 +8,7 @@ from appswitch.model.party import Party
 
 #: Reserved by RFC 1112, so that no real network has it. Linux routes it like any other.
 FIRST_OCTET, NETWORK = 247, "247.0.0.0/8"
+DEVICES = "the devices appswitch* (in iptables: appswitch+)"
 _PREFIX = f"{FIRST_OCTET}."
 _HOSTS = (1 << 24) - 2
 

@@ -27,6 +27,13 @@ class LastingWindows(Windows):
         os.pwrite(fd, epoch, 0)
         return cls(fd)
 
+    def copy(self) -> LastingWindows:
+        """With a descriptor again. Raises OSError."""
+        fd = os.memfd_create("appswitch-windows")
+        os.truncate(fd, EPOCH_SIZE + MEMORY)
+        os.pwrite(fd, self._map[:].rstrip(b"\0"), 0)
+        return LastingWindows(fd)
+
     def let_go(self) -> None:
         """Close the descriptor; the memory stays."""
         if self.fd >= 0:

@@ -9,8 +9,9 @@ from appswitch.model import tunnel
 from appswitch.table.generations import Generations
 from appswitch.table.writing import Writer
 
-#: Kinds of records: where hosts enroll while a cluster is converted; what has failed on a host.
-AUTHORITY, PROBLEMS = "authority", "trust-problems"
+#: Kinds of records: where hosts enroll while a cluster is converted; what has failed on a host; whom it cannot
+#: reach through the tunnel.
+AUTHORITY, PROBLEMS, UNREACHED = "authority", "trust-problems", "tunnel-unreached"
 _AUTHORITY = b"authority"
 
 

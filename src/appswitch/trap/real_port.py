@@ -149,12 +149,14 @@ class RealPorts:
 
     def _move_into_tunnel(self, listener: Listener) -> bool:
         """Both ports take the same headers for a while, so that no connect fails. Returns whether that was possible."""
-        node, row = self._hosts.node, listener.row
-        if not (row.epoch and listener.real >= 0 and enters_tunnel(node, row.real[0])):
+        node, row, windows = self._hosts.node, listener.row, listener.windows
+        if not (isinstance(windows, LastingWindows) and listener.real >= 0 and enters_tunnel(node, row.real[0])):
             return False
         if (opened := listen(node, listener.family)) is None:
             return False
         real, address = opened
+        listener.windows = windows.copy()
+        windows.let_go()
         listener.former, listener.former_handle = listener.real, listener.real_handle
         listener.row = replace(row, real=(address, real.getsockname()[1]), version=row.version + 1)
         listener.real = real.detach()

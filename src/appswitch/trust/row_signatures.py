@@ -14,9 +14,11 @@ _VERSION = struct.Struct("!QQ")
 
 
 class RowSignatures:
-    """`key_of` gives a member's public key. `refused` is called with the host of each state that fails."""
+    """`key_of` gives a member's public key. `refused` gets the host and signature of each state that fails."""
 
-    def __init__(self, signer: Signer, key_of: Callable[[str], bytes | None], refused: Callable[[str], None]) -> None:
+    def __init__(
+        self, signer: Signer, key_of: Callable[[str], bytes | None], refused: Callable[[str, bytes], None]
+    ) -> None:
         self._signer, self._key_of, self._refused = signer, key_of, refused
 
     def sign(self, version: tuple[int, int], rows: Mapping[bytes, bytes]) -> bytes:
@@ -28,7 +30,7 @@ class RowSignatures:
             return False
         if is_signed(key, ROWS, _summary(version, rows), signature):
             return True
-        self._refused(host)
+        self._refused(host, signature)
         return False
 
 

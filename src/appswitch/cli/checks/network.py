@@ -14,10 +14,12 @@ from ipaddress import IPv4Network
 from pathlib import Path
 
 from appswitch.cli import plan
-from appswitch.cli.checks import NOTE, OK, PROBLEM, Facts, Finding, Row
+from appswitch.cli.checks import NOTE, OK, PROBLEM, Facts, Finding, Row, of_sentence
 from appswitch.dns import resolv_conf
 from appswitch.model.identity import DEFAULT_RANGE
+from appswitch.model.tunnel import DEVICES
 from appswitch.switch import address_range, membership
+from appswitch.switch.paths import SwitchError
 
 #: Seconds for an answer, and how many members are tried, all at once.
 PATIENCE, MEMBERS = 3, 64
@@ -104,19 +106,32 @@ def ports(facts: Facts) -> Iterator[Finding]:
 
 def tunnel(facts: Facts) -> Iterator[Finding]:
     rows = [row for row in facts.members if row.get("tunnel") and row["state"] != "left"]
-    for row in (row for row in rows if row["tunnel"]["state"] == "down"):
-        if row["own"]:
-            yield Finding(PROBLEM, "this host's tunnel is down", "`appswitch status` says why")
-        else:
-            yield Finding(
-                PROBLEM,
-                f"the tunnel to {row['name']} ({row['tunnel']['endpoint']}) is down",
-                f"check that its switch is up, open TCP and UDP port {row['tunnel']['port']} in the firewall, and "
-                "allow all input on the tunnel devices (appswitch+)",
-            )
+    problems = facts.status.get("trust_problems", ()) if facts.status else _stored_problems(facts)
+    yield from (of_sentence(PROBLEM, sentence) for sentence in problems)
+    for row in (row for row in rows if row["tunnel"]["state"] == "down" and not row["own"]):
+        yield Finding(
+            PROBLEM,
+            f"the tunnel to {row['name']} ({row['tunnel']['endpoint']}) is down",
+            f"check that its switch is up; in its firewall, open TCP and UDP port {row['tunnel']['port']}, and all "
+            f"input on {DEVICES}",
+        )
     if up := [row["name"] for row in rows if row["tunnel"]["state"] == "up" and not row["own"]]:
         more = f" and {len(up) - 8} more" if len(up) > 8 else ""
         yield Finding(OK, f"the tunnel is up to {', '.join(up[:8])}{more}")
+
+
+def _stored_problems(facts: Facts) -> Iterator[str]:
+    """What would keep a secure host's switch from starting."""
+    remembered = _remembered(facts)
+    if remembered is not None and remembered.secure:
+        from appswitch.switch.router.secure import identity  # here, because it loads X.509
+
+        try:
+            known = identity.load(membership.memory_path(facts.run_dir, os.environ, facts.uid), remembered)
+            if known is not None and not known.is_member:
+                yield identity.removed(known)
+        except SwitchError as error:
+            yield str(error)
 
 
 def firewall(facts: Facts) -> Iterator[Finding]:
@@ -140,7 +155,8 @@ def _obstacle(member: Row, real: str | None) -> Finding | None:
     if member["state"] != "alive":
         mend = f"open UDP port {port} in both directions, and compare `appswitch key list`"
         return Finding(PROBLEM, f"{who} answers by TCP, but counts as {member['state']}", mend)
-    if real and (reason := _unreached(member["address"], port := int(real.rpartition(":")[2]))):
+    address, _, text = (real or "").rpartition(":")
+    if real and (reason := _unreached(address.strip("[]"), port := int(text))):
         mend = "start its switch with --port-range LO-HI, and open those ports in the firewall, for TCP and UDP"
         return Finding(PROBLEM, f"a service on {who} does not answer at TCP port {port} ({reason})", mend)
     return None

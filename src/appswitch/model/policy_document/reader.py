@@ -12,6 +12,7 @@ from ipaddress import IPv4Network
 from itertools import islice
 from typing import Any, NamedTuple, TypeVar
 
+from appswitch.model import app_tags
 from appswitch.model.access import Policy
 from appswitch.model.identity import DEFAULT_RANGE
 from appswitch.model.owners import Owner, Owners
@@ -202,6 +203,9 @@ class _Reader:
             )
         doubtful = self._warn_of_keys(table, path, _OWNER_KEYS, effect)
         doubtful |= self._warn_of_keys(by, (*path, "by"), _BY_KEYS, effect)
+        if isinstance(name := table.get("name"), str) and app_tags.split(name)[1]:
+            hint = f"write tag = {values.shown(f'{app_tags.PART}={name}')}"
+            raise self._invalid((*path, "name"), f"{values.shown(name)} is a part of an application: {hint}")
         claimed = self._selector({key: table.get(key) for key in ("name", "ip", "tag")}, path)
         gateway = bool(self._one(table, (*path, "gateway"), values.flag))
         if not (claimed.names or claimed.networks or claimed.tags or gateway or doubtful):

@@ -12,7 +12,6 @@ from appswitch.switch import member_list, published_ports
 from appswitch.switch.policy import exchange, health, owners
 from appswitch.switch.queries.view import Row, View
 from appswitch.table.store import Table
-from appswitch.table.trust import PROBLEMS
 
 _NAMED = 3
 
@@ -32,7 +31,7 @@ def problems(view: View, table: Table, rows: list[Service], status: Row) -> list
         *_some(
             "hosts that do not answer", (name for name in others if others[name] in ("suspect", "failed")), "members"
         ),
-        *(table.records.get(PROBLEMS, "") or ()),
+        *status["trust_problems"],
         *_some(
             "hosts whose tunnel is down",
             (name for name in alive if (members[name].get("tunnel") or {}).get("state") == "down"),

@@ -31,6 +31,7 @@ from appswitch.switch.queries.view import Row, View, iso
 from appswitch.switch.registry import Entry
 from appswitch.table import counters, drained_hosts, gateway_gauges
 from appswitch.table.store import Table
+from appswitch.table.trust import PROBLEMS as TRUST_PROBLEMS
 from appswitch.trap import core, sigpipe
 
 
@@ -91,6 +92,7 @@ def status(view: View, table: Table) -> Row:
             if entry.fenced
         ],
     }
+    found["trust_problems"] = table.records.get(TRUST_PROBLEMS, "") or []
     return found | {"problems": [*view.cluster_problems, *problems(view, table, rows, found)]}
 
 

@@ -9,6 +9,7 @@ from appswitch.channel import messages
 from appswitch.cluster.mirror import Mirror
 from appswitch.gossip.member import Member, State
 from appswitch.gossip.node import Node
+from appswitch.model import tunnel
 from appswitch.switch.member_list import MemberList
 from appswitch.switch.membership import Address, Membership
 from appswitch.switch.router import absent_members
@@ -55,6 +56,8 @@ class Members:
         members = self.others() if members is None else members
         if secure := self._trust.enforced:
             return secure.outside([member.name for member in members])
+        if self._trust.member:  # during a conversion, some gossip in the tunnel already
+            members = [member for member in members if not tunnel.has(member.address)]
         return [(member.address, member.port) for member in members]
 
     def write(self, foreign: Iterable[Member]) -> None:

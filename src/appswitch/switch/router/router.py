@@ -45,7 +45,7 @@ from appswitch.switch.router.members import Members
 from appswitch.switch.router.own_address import OwnAddress
 from appswitch.switch.router.policy_gate import PolicyGate
 from appswitch.switch.router.replication import Replication
-from appswitch.switch.router.secure.member import removed
+from appswitch.switch.router.secure.identity import removed
 from appswitch.switch.router.secure.trust import Trust
 from appswitch.switch.router.serf import PORT_TAG, SerfMember
 from appswitch.table import events, poke
@@ -214,9 +214,12 @@ class Router:
             if not ((relay := self._table.relay(host)) and secure.admits(host, relay.address[0])):
                 self._replication.expel(host)
 
-    def _on_forged_rows(self, host: str) -> None:
+    def _on_forged_rows(self, host: str, signature: bytes) -> None:
         self._refuse()
-        log.warning("rejected rows of host %s, which it has not signed", host)
+        # During a conversion, the last hosts to restart still send unsigned rows.
+        log.log(
+            logging.WARNING if signature else logging.DEBUG, "rejected rows of host %s, which it has not signed", host
+        )
 
     async def _abandon_join(self) -> None:
         """Leave no trace of a join that failed after the cluster had accepted this host."""
@@ -267,7 +270,7 @@ class Router:
                 port = tunnel.port_beside(self._settings.gossip_port)
                 raise Failure(
                     f"no member answers through the tunnel: allow UDP to port {port} of the hosts, and all input on "
-                    "their tunnel devices (appswitch+), then repeat this"
+                    f"{tunnel.DEVICES}, then repeat this"
                 ) from None
             if not rejoin:
                 raise

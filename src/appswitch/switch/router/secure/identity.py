@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 
 from appswitch.switch import trust_file
+from appswitch.switch.membership import Membership
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.trust_file import Stored
 from appswitch.trust import signing
@@ -75,6 +76,24 @@ class Identity:
         stored.statements, stored.tokens = list(self.ledger.statements.values()), list(map(list, self.tokens))
         stored.others = len(self.peers)
         trust_file.save(self._memory, stored)
+
+
+def load(memory: str, settings: Membership) -> Identity | None:
+    """None if this host has no certificate in its cluster, and needs none. Raises SwitchError."""
+    stored = trust_file.load(memory)
+    if stored is not None and stored.label == settings.label and stored.authority:
+        return Identity(memory, stored)
+    if settings.secure:
+        raise SwitchError(
+            f"this host's cluster is secure, but {trust_file.path_beside(memory)} with its keys is missing: restore "
+            "it from a backup, or run `appswitch leave` and join again with a new token"
+        )
+    return None
+
+
+def removed(identity: Identity) -> str:
+    why = "was removed from" if identity.ledger.is_removed(identity.host.key) else "has lost its name to another in"
+    return f"this host {why} the cluster: run `appswitch leave`; to return, join with a new token"
 
 
 def new_keys(label: str) -> Stored:

@@ -19,7 +19,7 @@ from appswitch.switch.paths import SwitchError
 from appswitch.switch.policy.exchange import HEAD
 from appswitch.switch.router.secure import connections, enrollment, tls
 from appswitch.switch.router.secure.exchange import Exchange
-from appswitch.switch.router.secure.identity import Identity
+from appswitch.switch.router.secure.identity import Identity, removed
 from appswitch.switch.router.secure.mesh import DOWN, UNKNOWN, UP, Mesh
 from appswitch.table import changes
 from appswitch.table.store import Table
@@ -133,13 +133,18 @@ class SecureMember:
 
     def describe(self, name: str) -> dict[str, Any] | None:
         """For `appswitch members`."""
-        if (host := self.ledger.members.get(name)) is None:
+        if (host := self.ledger.members.get(name)) is None or not self.identity.is_member:
             return None
         place, state = self.ledger.endpoint(host.key), self.mesh.states.get(host.address, UNKNOWN)
         if host.key == self.identity.host.key:
             state = DOWN if "tunnel" in self.problems else UP
         endpoint, port = (place.address, place.port) if place else (None, None)
         return {"state": state, "endpoint": endpoint, "port": port, "admin": bool(place and place.is_admin)}
+
+    def unreached(self) -> list[str]:
+        """The live members to which the tunnel is down."""
+        live = set(self._router.live_names())
+        return sorted(one.name for one in self._peers if one.name in live and self.mesh.states.get(one.address) == DOWN)
 
     async def announce(self) -> None:
         """Tell all members if this host has moved, restarted its tunnel, or become an admin."""
@@ -153,10 +158,12 @@ class SecureMember:
         if not address or (now == self.ledger.endpoint(identity.host.key) and not always):
             return False
         try:
-            return self.ledger.add(self.ledger.moved(identity.signer, now))
+            self.ledger.add(self.ledger.moved(identity.signer, now))
         except Untrusted:
             self._report("address", f"{address} cannot carry the tunnel: choose another with --node-interface")
             return False
+        self._report("address", None)
+        return True
 
     async def leave(self) -> None:
         """Give up the certificate, so that its name is free again."""
@@ -290,8 +297,3 @@ class SecureMember:
                 {name for name, address in reals if name in self.ledger.members and not tunnel.has(address)}
             ),
         }
-
-
-def removed(identity: Identity) -> str:
-    why = "was removed from" if identity.ledger.is_removed(identity.host.key) else "has lost its name to another in"
-    return f"this host {why} the cluster: run `appswitch leave`; to return, join with a new token"

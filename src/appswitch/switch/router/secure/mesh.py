@@ -35,6 +35,7 @@ class Mesh:
         self._interface = ("", "")
         #: By tunnel address: the result of the last probe.
         self.states: dict[str, str] = {}
+        self._probed: dict[str, float] = {}
 
     def is_intact(self) -> bool:
         if self._interface[0] != (local := self._local()):
@@ -84,7 +85,7 @@ class Mesh:
 
     async def probe(self, address: str) -> bool:
         """Connect to a closed port: a refusal has come through the tunnel. This also starts a handshake."""
-        works = True
+        works, began = True, time.monotonic()
         try:
             async with asyncio.timeout(PROBE_TIMEOUT):
                 _, writer = await asyncio.open_connection(address, _DISCARD_PORT)
@@ -93,5 +94,6 @@ class Mesh:
             pass
         except OSError:
             works = False
-        self.states[address] = UP if works else DOWN
+        if began >= self._probed.get(address, 0.0):  # a timeout must not overrule a later success
+            self.states[address], self._probed[address] = UP if works else DOWN, began
         return works

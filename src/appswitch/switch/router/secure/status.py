@@ -44,16 +44,17 @@ def status(run_dir: RunDir, memory: str, cluster: dict[str, Any] | None) -> dict
             "problems": [str(text) for text in reports.get("" if own else name, ())] if member else [],
         }
 
-    hosts = [
-        row(one.name, "enrolled" if ledger.is_member(one.key) else "removed", one.key) for one in ledger.certified()
-    ]
-    hosts += [
-        row(name, "waiting") for name, one in members.items() if name not in ledger.members and one["state"] != "left"
-    ]
+    last = {one.name: one for one in sorted(ledger.certified(), key=lambda one: one.serial)} | ledger.members
+    hosts = {
+        name: row(name, "enrolled" if name in ledger.members else "removed", one.key) for name, one in last.items()
+    }
+    for name in members.keys() - ledger.members.keys() - {cluster["name"]}:
+        if members[name]["state"] != "left":
+            hosts[name] = row(name, "waiting")
     return {
         "stage": STAGES[ledger.stage],
         "authority": fingerprint(ledger.authority.der),
-        "hosts": sorted(hosts, key=lambda one: (one["name"], one["state"])),
+        "hosts": [hosts[name] for name in sorted(hosts)],
         "clear_connections": connections.count_clear(run_dir),
         "problems": reports.get("", []),
     }

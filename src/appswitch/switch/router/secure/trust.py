@@ -23,11 +23,11 @@ from appswitch.switch.membership import FOUND, Membership
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.router.secure import enrollment
 from appswitch.switch.router.secure.commands import Commands
-from appswitch.switch.router.secure.identity import Identity, new_keys
-from appswitch.switch.router.secure.member import SecureMember, Surroundings, removed
+from appswitch.switch.router.secure.identity import Identity, load, new_keys, removed
+from appswitch.switch.router.secure.member import SecureMember, Surroundings
 from appswitch.switch.trust_file import Stored
 from appswitch.table.store import Table
-from appswitch.table.trust import AUTHORITY, PROBLEMS
+from appswitch.table.trust import AUTHORITY, PROBLEMS, UNREACHED
 from appswitch.trust import ledger, signing
 from appswitch.trust.signing import Untrusted
 
@@ -35,6 +35,7 @@ log = logging.getLogger("appswitch.router")
 
 #: Seconds between attempts to enroll.
 _RETRY_INTERVAL = 3.0
+_MAX_NAMED = 8
 _NOT_SECURE = "this cluster is not secure: convert it with `appswitch trust init` and `appswitch trust enforce`"
 
 
@@ -63,7 +64,6 @@ class Trust:
         Raises SwitchError.
         """
         settings, ring = self._settings, None
-        stored = trust_file.load(self._memory)
         if settings.enrollment == FOUND:
             self._identity = Identity.found(self._memory, self._keys(), settings.name)
             self._identity.ledger.add(ledger.advance(self._identity.require_admin("found"), ledger.ENFORCED))
@@ -75,13 +75,8 @@ class Trust:
                 self._memory, self._keys(), settings.name, (address, tunnel.port_beside(port)), token.pin,
                 {"token": token.secret},
             )  # fmt: skip
-        elif stored is not None and stored.label == settings.label and stored.authority:
-            self._identity = Identity(self._memory, stored)
-        elif settings.secure:
-            raise SwitchError(
-                f"this host's cluster is secure, but {trust_file.path_beside(self._memory)} with its keys is missing: "
-                "restore it from a backup, or run `appswitch leave` and join again with a new token"
-            )
+        else:
+            self._identity = load(self._memory, settings)
         if self._identity is not None and self._identity.host.name != settings.name:
             raise SwitchError(
                 f"this host is certified as {self._identity.host.name}: to rename it, run `appswitch leave`, and join "
@@ -102,7 +97,11 @@ class Trust:
         stored = trust_file.load(self._memory)
         if stored is not None and stored.label == self._settings.label:
             return stored
-        trust_file.check_dispensable(self._memory)
+        if stored is not None and stored.authority_secret and stored.others:
+            raise SwitchError(
+                f"{trust_file.path_beside(self._memory)} has the authority of the cluster {stored.label}, which would "
+                f"be lost: to return to that cluster, restore {self._memory}; otherwise run `appswitch leave --force`"
+            )
         return new_keys(self._settings.label)
 
     async def open(self, wildcard: str, *, wait: bool = True) -> None:
@@ -164,15 +163,34 @@ class Trust:
     def publish(self) -> None:
         """Keep this host's records current: what has failed, and during a conversion where to enroll."""
         member, records = self.member, self._table.records
-        problems = [*member.problems.values()] if member else [self._problem] if self._problem else []
-        offer = None
+        problems = self._problems_of(member) if member else [self._problem] if self._problem else []
+        offer, unreached = None, member.unreached()[:_MAX_NAMED] if member else []
         if member and member.identity.admin and member.ledger.stage < ledger.ENFORCED:
             port = tunnel.port_beside(self._settings.gossip_port)
             offer = [member.ledger.authority.pin, self._router.here.address, port]
         with suppress(OSError):  # the next call retries
-            for kind, value in ((PROBLEMS, problems or None), (AUTHORITY, offer)):
+            for kind, value in ((PROBLEMS, problems or None), (AUTHORITY, offer), (UNREACHED, unreached or None)):
                 if records.get(kind, "") != value:
                     records.put(kind, "", value)
+
+    def _problems_of(self, member: SecureMember) -> list[str]:
+        found, name = [*member.problems.values()], self._settings.name
+        if member.ledger.stage == ledger.ENCRYPTING:
+            found.append(
+                "the conversion to a secure cluster is not complete: run `appswitch trust enforce` on the admin"
+            )
+        if rivals := [host for host, pin, _ in self._offers() if pin != member.ledger.authority.pin]:
+            found.append(
+                f"{rivals[0]} has run `trust init` too, and has another authority: keep one of the two, and on the "
+                "hosts of the other run `appswitch leave --force`, then join again"
+            )
+        records = self._table.records.of_kind(UNREACHED)
+        if callers := [host for host, _, names in records if host and isinstance(names, list) and name in names]:
+            found.append(
+                f"{', '.join(callers[:_MAX_NAMED])} cannot reach this host through the tunnel: in its firewall, open "
+                f"TCP and UDP port {tunnel.port_beside(self._settings.gossip_port)}, and all input on {tunnel.DEVICES}"
+            )
+        return found
 
     async def answer(self, request: Mapping[str, Any], names: list[str]) -> dict[str, Any]:
         """The reply to a client. `names`: of the members that have not left."""
