@@ -117,9 +117,9 @@ def _of_cluster(cluster: Row, members: list[Row]) -> Iterator[Family]:
     counts = Counter(row["state"] for row in members)
     samples = [Sample({"state": state}, counts[state]) for state in _MEMBER_STATES]
     yield Family("cluster_members", "gauge", "Hosts of the cluster, as this one sees them.", samples)
-    if tunnels := Counter(row["tunnel"]["state"] for row in members if row.get("tunnel")):
-        samples = [Sample({"state": state}, tunnels[state]) for state in ("up", "down", "unknown")]
-        yield Family("cluster_tunnels", "gauge", "Hosts of a secure cluster, by the state of their tunnel.", samples)
+    tunnels = Counter(row["tunnel"]["state"] for row in members if row.get("tunnel"))
+    samples = [Sample({"state": state}, tunnels[state]) for state in ("up", "down", "unknown")]
+    yield Family("cluster_tunnels", "gauge", "Hosts of a secure cluster, by the state of their tunnel.", samples)
     if cluster.get("key"):
         yield _gauge(
             "key_wear_ratio",
