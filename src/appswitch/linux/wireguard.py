@@ -187,7 +187,7 @@ class Device:
             os.unlink(self._socket)
 
     def _configure(self, text: str) -> None:
-        _run("wg", "addconf", self.name, "/dev/stdin", text=text)
+        _run("wg", "addconf", self.name, "/proc/self/fd/0", text=text)
 
     def _has_rules(self) -> bool:
         request = bytes([_NFPROTO_IPV4, 0, 0, 0]) + frames.attribute(_NFTA_TABLE_NAME, self.name.encode() + b"\0")
