@@ -184,6 +184,11 @@ def test_egress_and_dns(lab, host, kernel_on):
     assert client("inet_ntoa(dns.recv(512)[-4:])") == "10.9.0.2"
 
 
+def start_stop(host):
+    """In the background, because on Linux 6.1 a program has not ended until its parent has waited for it."""
+    return host.start([*host.command_line([])[:1], "stop", "web"], "stop", host.mode.switch_owner)
+
+
 def test_weights_health_drain_and_stop(host, kernel_on):
     client = kernel_on(host)
     flag = host.work / "sick"
@@ -214,8 +219,8 @@ def test_weights_health_drain_and_stop(host, kernel_on):
     await_shares(heavy=6, light=2)
     assert heavy("close() or [hear('web', 80) for _ in range(8)]") == ["light"] * 8
     groups = [group_of(actor.pid) for actor in (heavy, light)]
-    host.cli("stop", "web")
-    assert [actor.program.wait() for actor in (heavy, light)] == [-15, -15]
+    stop = start_stop(host)
+    assert [each.wait() for each in (heavy.program, light.program, stop)] == [-15, -15, 0]
     wait_until(lambda: not any(group.exists() for group in groups), lambda: f"{groups} to be removed")
 
 
@@ -224,11 +229,11 @@ def test_stop_waits_for_a_connection(host, kernel_on):
     server("web = listen(80); Accepting(web)")
     wait_until(lambda: [row["state"] for row in host.services("web")] == ["up"], lambda: str(host.services()))
     client("sock = call('web', 80)")
-    stop = host.start([*host.command_line([])[:1], "stop", "web"], "stop", host.mode.switch_owner)
+    stop = start_stop(host)
     wait_until(lambda: client("outcome_of(lambda: call('web', 80).close())") == "ECONNREFUSED", lambda: "the drain")
     assert server.still_busy(0.5)
     assert client("sock.send(b'last') and sock.recv(9).decode()") == "last"
-    assert (stop.wait(), server.program.wait()) == (0, -15)
+    assert (server.program.wait(), stop.wait()) == (-15, 0)
 
 
 def test_a_tag_holds_at_once_and_cut_ends_connections(host, kernel_on, udp_on):

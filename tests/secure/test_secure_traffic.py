@@ -82,11 +82,12 @@ def lab(appswitch_command):
 _STREAM = """
 def stream():
     while running:
+        began = time.monotonic()
         with socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK) as new:
             new.connect_ex((address, 80))
         for sock in (held, datagrams):
             outcome_of(lambda: sock.send(b'%s'))
-        time.sleep(0.02)
+        time.sleep(0.02 + 10 * min(0.2, time.monotonic() - began))  # a slow machine must get to other work
 running, address, held, datagrams = True, gethostbyname('kept'), call('kept', 80), datagram_to('kept')
 (streaming := threading.Thread(target=stream, daemon=True)).start()
 """
@@ -220,7 +221,9 @@ def test_the_mtu_and_the_address_may_change(lab, udp_on):
     for host in lab:
         host.namespace.ip("link set eth0 mtu 1300")
     three.namespace.ip(f"address delete {three.address}/24 dev eth0")
-    three.namespace.ip("address add 10.77.0.33/24 dev eth0")
+    three.namespace.ip("address add 10.77.0.33/24 dev eth0 noprefixroute")
+    wait_until(lambda: "has lost its address" in three.describe(), three.describe)
+    three.namespace.ip("route add 10.77.0.0/24 dev eth0")  # later, as DHCP clients do
     for host in (one, three):
         wait_until(lambda host=host: "mtu 1220" in host.namespace.ip(f"link show {device(host)}"), lambda: "the MTU")
     wait_until(

@@ -18,6 +18,8 @@ log = logging.getLogger("appswitch.router")
 NOWHERE = Here("", "")
 #: Seconds between looks for an address while there is none, should the kernel's word be lost.
 _LOOK = 5.0
+#: The same after it has lost one. The route to the members may come later than the next address.
+_RETRY_INTERVAL = 1.0
 _DATAGRAM = 1 << 16
 
 
@@ -28,6 +30,7 @@ class OwnAddress:
         self._settings = settings
         self._watched: socket.socket | None = None
         self._last = ""  # the host's own address that was used last
+        self._retry: asyncio.TimerHandle | None = None
         self.here = NOWHERE
 
     async def find(self, *, wait: Callable[[], bool]) -> None:
@@ -65,6 +68,8 @@ class OwnAddress:
                 pass
         except OSError:
             pass  # all read; or some were lost, which is the same here
+        if self._retry is not None:
+            self._retry.cancel()
         settings = self._settings
         if not settings.interface:
             settings = replace(settings, seeds=tuple(members()))
@@ -75,6 +80,7 @@ class OwnAddress:
             if self.here != NOWHERE:
                 log.warning("this host has lost its address: %s", error)
             found = NOWHERE
+            self._retry = asyncio.get_running_loop().call_later(_RETRY_INTERVAL, self._look, members, changed)
         if found != self.here:
             if found != NOWHERE:
                 log.info("this host is at %s now", found.address)
