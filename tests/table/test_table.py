@@ -155,6 +155,11 @@ def test_counters_are_kept_over_a_restart(tmp_path):
     assert set(counters.read(path)) == set(counters.MEANING)
 
 
+def test_counters_of_a_process_that_is_just_starting_are_zero(tmp_path):
+    (tmp_path / "counters").touch()
+    assert counters.read(str(tmp_path / "counters")) == dict.fromkeys(counters.MEANING, 0)
+
+
 def of(host, instance, **changes):
     return dataclasses.replace(row(instance=instance), host=host, listener="", cookie=0, **changes)
 

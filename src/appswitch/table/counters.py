@@ -115,6 +115,8 @@ class Counters:
 
 
 def read(path: str) -> dict[str, int]:
+    """Raises OSError if the file cannot be read. A starting process's file is still empty: its counters are 0."""
+    size = _U64.size * len(PLACE)
     with open(path, "rb") as file:
-        data = file.read(8 * len(PLACE))
+        data = file.read(size).ljust(size, b"\0")
     return {name: _U64.unpack_from(data, 8 * place)[0] for name, place in PLACE.items()}

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from appswitch.model import tunnel
+from appswitch.table.codec import open_new_database
 from appswitch.table.generations import Generations
 from appswitch.table.writing import Writer
 
@@ -20,7 +21,7 @@ class TrustTable:
 
     def __init__(self, env: Any, writer: Writer, generations: Generations, *, make: bool) -> None:
         self._env, self._writer, self._generations = env, writer, generations
-        self._database = env.open_db(b"trust", create=make)
+        self._database = open_new_database(env, b"trust", make=make)
 
     def authority(self) -> bytes | None:
         """Its public key; None unless trust is enforced."""
@@ -45,6 +46,8 @@ class TrustTable:
                 self._generations.all_changed(txn)
 
     def _get(self, key: bytes) -> bytes | None:
+        if self._database is None:
+            return None
         with self._env.begin() as txn:
             value: bytes | None = txn.get(key, db=self._database)
             return value
