@@ -114,7 +114,7 @@ def test_only_the_switchs_user_asks_for_another():
 
 def test_a_request_for_another_host_is_refused(tmp_path):
     question = json.dumps({"host": "b", "uid": None, "request": {"op": "ps"}}).encode()
-    assert b"not for it" in asyncio.run(HostQueries(RunDir(str(tmp_path)), "a").answer(question))
+    assert b"not for it" in asyncio.run(HostQueries(RunDir(str(tmp_path)), "a", Mock()).answer(question))
 
 
 def test_a_recorded_query_is_not_answered_again():

@@ -85,6 +85,7 @@ def test_one_string_is_all_that_a_host_needs(hosts: Make, mode: Mode) -> None:
             "policy_cut",
             "groups_only",
             "gateway",
+            "tunnel",
         }
         assert {row["kind"] for row in rows} == {"switch"}
         assert {row["version"] for row in rows} == {__version__}

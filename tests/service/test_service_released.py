@@ -245,7 +245,9 @@ def test_command_line(versions: Versions, tmp_path: Path) -> None:
             found = now["options"][option]
             assert set(was.pop("choices")) <= set(found.pop("choices")), f"{name} {option}"
             assert found == was, f"{name} {option}"
-        assert command.items() <= now.items(), name
+        assert now["wrong"] == command["wrong"], name
+        if command["words"]:  # otherwise subcommands may be added: each line with a word was an error
+            assert (now["words"], now["mixed"]) == (True, command["mixed"]), name
     for step, was, found in zip(steps, old["played"], new["played"], strict=True):
         assert found["code"] == was["code"], step
 
