@@ -154,6 +154,20 @@ def test_allow_rules_on_what_anybody_may_claim_get_a_warning():
     assert not list(owner_review.unowned_selectors(read(rules)))
 
 
+def test_mistyped_hosts_and_users_are_reported():
+    def warnings(by):
+        found = owner_review.unknown_grantees(
+            read(owner("name = 'db'", by)), ["Here", "db-1"], {"postgres"}.__contains__
+        )
+        return [text.removeprefix("this owner names ") for _, _, text in found]
+
+    assert warnings("host = ['bd-1', 'db-*']") == ["the host 'bd-1', which is not a member now: did you mean 'db-1'?"]
+    for by in ("user = 'postgers'", "host = 'her*', user = 'postgers'"):
+        assert warnings(by) == ["the user 'postgers', who does not exist on this host"]
+    for by in ("host = 'db-1', user = 'there'", "user = ['postgres', 'post*', 999]", "host = 'HERE'"):
+        assert warnings(by) == []
+
+
 def test_the_kernel_denies_the_outside_to_a_program_without_its_claim():
     def last_range(name):
         client = Identity(name, ROOT.address, (), 0)

@@ -41,6 +41,7 @@ def test_only_the_owner_claims_and_a_program_that_came_first_gives_way(switch, u
     assert "p.toml:9:1: a rule allows by the name 'web', which has no owner" in said.stderr
     assert client("outcome_of(lambda: held.recv(1).decode())") in ("", "ECONNRESET")
     assert "reserves for others: db1, web;" in str(switch.ask("status")["problems"])
+    assert {(row["state"], "line 1 of" in row["state_reason"]) for row in switch.services("db1")} == {("denied", True)}
     assert outcome(client, "10.9.0.1") == DENIED
     assert "line 1 of policy 1" in switch.ask("denials")[-1]["rule"]
 
@@ -84,6 +85,10 @@ def test_only_the_owner_claims_and_a_program_that_came_first_gives_way(switch, u
     switch.cli("policy", "rollback")
     assert client("gethostbyname('mail')") == client("gethostbyname('web')")
     assert outcome(client, "10.9.0.1") == ALLOWED
+    assert {row["state"] for row in switch.services("db1")} == {"up"}
+    warned = apply(switch, owner("name = 'x'", "host = 'nowhere'") + owner("name = 'y'", "user = 'rooot'")).stderr
+    assert "p.toml:1:1: this owner names the host 'nowhere'" in warned
+    assert "p.toml:4:1: this owner names the user 'rooot'" in warned
 
 
 @pytest.mark.slow

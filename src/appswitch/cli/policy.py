@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pwd
 from base64 import b64encode
 from typing import Any
 
@@ -158,6 +159,14 @@ def _text(path: str) -> str:
     return text
 
 
+def _is_user(name: str) -> bool:
+    try:
+        pwd.getpwnam(name)
+    except (KeyError, ValueError):
+        return False
+    return True
+
+
 def _review(values: Values, source: str, text: str, *, live: bool, stored: bool = False) -> Row:
     """Says what it finds, unless JSON is wanted. `live`: there is a switch to compare with."""
     found: Row = {"rules": 0, "tests": 0, "errors": [], "warnings": [], "changes": None, "replaces": None}
@@ -181,6 +190,7 @@ def _review(values: Values, source: str, text: str, *, live: bool, stored: bool 
         if old is not None and old.default == DENY and not document.default_line:
             warnings.append(Problem(1, 1, 'it has no default, so the group rule replaces default = "deny"'))
         warnings += review.unmatched_selectors(document, inventory.programs)
+        warnings += owner_review.unknown_grantees(document, inventory.hosts, _is_user)
         new = inventory.policy(document, source)
         found["changes"], whole = inventory.changes(old, new)
         found["losses"] = inventory.losses(new)

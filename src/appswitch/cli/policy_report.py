@@ -38,6 +38,8 @@ class Inventory:
         self._network = IPv4Network(told.get("range", DEFAULT_RANGE))
         self._claims, self._aliases = (list(map(Party.of, told.get(key, ()))) for key in ("claims", "aliases"))
         self._gateways: list[str] = told.get("gateways", [])
+        #: This one, then the other members.
+        self.hosts: list[str] = told.get("hosts", [])
 
     def policy(self, document: Document, title: str) -> Policy:
         """The document as it would be in force now."""

@@ -56,7 +56,7 @@ COMMAND = Command(
 JSON: [{name, part (as in `ps`), vip, port, protocol (tcp or udp), instance, program (its id there), bound, address,
 listener, transport, balance, tags: [text], engine_tags: [text], since_s, host (null outside a cluster), weight,
 uid (of its owner), published: ["ip:port"],
-state (up, slow, stalled, starting, unhealthy, draining or stopping), state_reason (on its own host, else null),
+state (up, slow, stalled, starting, unhealthy, draining, stopping or denied), state_reason (on its own host, else null),
 gateways: [{host, port, addresses, problem}]}].
 bound is the address that the program gave to bind(); address the real "ip:port" behind the service, null when it has
 none; listener names the Unix socket below the run directory, null for those of other hosts and of UDP; published are

@@ -17,6 +17,8 @@ DRAINING = "draining"
 STOPPING = "stopping"
 #: Of a listener that is closed; never in the table.
 DOWN = "down"
+#: It claims what the policy's owners reserve for others; only in listings.
+DENIED = "denied"
 
 HEALTHY = frozenset({UP, SLOW, STALLED})
 #: These may get new connections.

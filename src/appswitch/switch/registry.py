@@ -200,10 +200,13 @@ class Registry:
         if "numbers" in kept:
             self._numbers = itertools.count(kept["numbers"].document["next"])
 
-    def claim(self, request: Request, *, uid: int, pid: int, hosts: Hosts | None = None) -> Entry:
+    def claim(
+        self, request: Request, *, uid: int, pid: int, hosts: Hosts | None = None, given: Identity | None = None
+    ) -> Entry:
         """Hold an identity for a program to be; Refusal when it would take another's.
 
-        `hosts` tells what is claimed on all hosts of the cluster, if this one is in one.
+        `hosts` tells what is claimed on all hosts of the cluster, if this one is in one. `given` replaces the identity
+        that the request would get.
         """
         if uid not in self._unlimited:
             count = sum(entry.identity.uid == uid for entry in self.entries.values())
@@ -217,7 +220,7 @@ class Registry:
         if request.ip is not None and unpack(request.ip) == reserved:
             raise Refusal(f"{reserved} is the address of AppSwitch's resolver: choose another --ip")
         number = next(self._numbers)
-        identity = assign(
+        identity = given or assign(
             name=request.name,
             ip=request.ip,
             tags=request.tags,

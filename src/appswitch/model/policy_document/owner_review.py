@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from appswitch.model.owners import Owners
@@ -10,7 +10,8 @@ from appswitch.model.party import Party
 from appswitch.model.policy import Verdict
 from appswitch.model.policy_document.reader import Document, Problem
 from appswitch.model.policy_document.review import includes
-from appswitch.model.rules import DENY, Selector
+from appswitch.model.rules import DENY, Selector, is_pattern, like
+from appswitch.model.similar import similar_names
 
 
 class Loss(NamedTuple):
@@ -42,6 +43,22 @@ def _unowned(selector: Selector, names: set[str], tags: set[tuple[str, str]]) ->
     if free:
         return f"the name {free[0]!r}"
     return f"the tag {'='.join(selector.tags[0])!r}" if selector.tags else None
+
+
+def unknown_grantees(document: Document, hosts: Sequence[str], is_user: Callable[[str], bool]) -> Iterator[Problem]:
+    """The hosts and users in `by` that may be mistyped. `hosts`: this one first. `is_user` knows this host's users."""
+    members = [host.lower() for host in hosts]
+    for owner in document.owners if members else ():
+        if owner.by is None:
+            continue
+        for pattern in owner.by.hosts:
+            if not any(like(member, pattern) for member in members):
+                hint = "".join(f": did you mean {near!r}?" for near in similar_names(pattern, members))
+                yield Problem(owner.line, 1, f"this owner names the host {pattern!r}, which is not a member now{hint}")
+        if not owner.by.hosts or any(like(members[0], pattern) for pattern in owner.by.hosts):
+            for user in owner.by.users:
+                if isinstance(user, str) and not is_pattern(user) and not is_user(user):
+                    yield Problem(owner.line, 1, f"this owner names the user {user!r}, who does not exist on this host")
 
 
 def in_force(owners: Owners, claims: Sequence[Party]) -> Owners:

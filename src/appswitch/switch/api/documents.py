@@ -100,7 +100,7 @@ class Service(TypedDict):
     since_s: float
     host: Host
     weight: int
-    state: Annotated[str, "up, slow, stalled, starting, unhealthy, draining or stopping."]
+    state: Annotated[str, "up, slow, stalled, starting, unhealthy, draining, stopping or denied."]
     state_reason: Annotated[str | None, "Known on the instance's own host."]
     uid: int
     gateways: Annotated[list[dict[str, Any]], "Those that publish it: host, addresses, problem."]

@@ -34,6 +34,7 @@ def inventory(view: View, table: Table, uid: int) -> dict[str, Any]:
         "numbers": {number: party.document() for number, party in here.items()},
         "services": [[party.document(), *rest] for party, *rest in services],
         "unanswered": sorted(set(hosts) - answers.keys()),
+        "hosts": [access.host, *hosts],
         "range": str(view.network),
         "claims": [party.document() for party in _claims(table, access)],
         "aliases": [party.document() for party in _aliases(table, access)],

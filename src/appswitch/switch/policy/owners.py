@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from appswitch.model import capabilities
 from appswitch.model.address import pack
+from appswitch.model.container import Container
 from appswitch.model.identity import Identity, Refusal
 from appswitch.model.party import Party
 from appswitch.model.policy import Verdict
@@ -25,6 +26,14 @@ def refusal(table: Table, entry: Entry) -> Verdict | None:
         names.append(entry.container.alias)
         routed = [pack(each.address) for each in entry.container.attachments if each.routed]
     return table.policy.owners().refusal(_party(table, entry.identity), names, routed)
+
+
+def denied_container(table: Table, container: Container | None, entries: Iterable[Entry]) -> Identity | None:
+    """For an exec in a container that has lost a claim, that container's identity. Its health checks must still run."""
+    if container is None or not container.is_exec or not table.policy.owners():
+        return None
+    same = (entry for entry in entries if entry.container and entry.container.id == container.id)
+    return next((entry.identity for entry in same if refusal(table, entry)), None)
 
 
 def check_request(table: Table, request: Request, uid: int) -> None:

@@ -12,12 +12,13 @@ from dataclasses import replace
 from typing import Any
 
 from appswitch import __version__
+from appswitch.cluster.ownership import RowCheck
 from appswitch.linux import features, namespace, priority, procfs, program_cgroup, sock_diag
 from appswitch.model import app_tags, engine_tags
 from appswitch.model.address import unpack
 from appswitch.model.identity import Tags
 from appswitch.model.service import PROTOCOLS, UDP, Service
-from appswitch.model.states import UP
+from appswitch.model.states import DENIED, UP
 from appswitch.switch import capabilities, logfile, member_list, other_hosts, published_ports, unserved_programs
 from appswitch.switch.paths import SwitchError
 from appswitch.switch.policy import exchange
@@ -127,6 +128,13 @@ def services(view: View, table: Table) -> list[Row]:
     rows.sort(key=lambda row: (row.vip, row.port, row.proto, row.since, row.host, row.instance))
     gateways = Gateways(table, own)
     entries = {entry.number: entry for entry in view.entries}
+    claims = RowCheck(table.policy.owners(), table.policy.claimant)
+
+    def state(row: Service) -> Row:
+        if claims.owners and not row.remote and (denial := claims.service(row)):
+            return {"state": DENIED, "state_reason": denial}
+        return {"state": row.state, "state_reason": None if row.state == UP else table.marks.reason(row)}
+
     return [
         {
             "name": row.name,
@@ -145,8 +153,7 @@ def services(view: View, table: Table) -> list[Row]:
             "since_s": round(max(0.0, now - row.since), 1),
             "host": row.host or own,
             "weight": row.weight,
-            "state": row.state,
-            "state_reason": None if row.state == UP else table.marks.reason(row),
+            **state(row),
             "uid": row.uid,
             "gateways": gateways.of_service(row),
             "published": [str(place) for place in published_ports.leading_to(entries.get(row.program), row, rows)],

@@ -132,9 +132,13 @@ class Programs:
             if container and request.options.generator != SECCOMP:
                 raise Refusal("containers can only use the seccomp generator: leave --generator out")
             with closing(Table(self._run_dir.table)) as table:
-                entry = self._claim(table, request, uid, pid)
-                entry.container = container
-                warnings = self._complete(table, entry, client.uid)
+                if denied := owners.denied_container(table, container, self._registry.attached()):
+                    entry, warnings = self._registry.claim(request, uid=uid, pid=pid, given=denied), list[str]()
+                    entry.container = container
+                else:
+                    entry = self._claim(table, request, uid, pid)
+                    entry.container = container
+                    warnings = self._complete(table, entry, client.uid)
             self._take_ports(entry, client.uid)
         except Refusal as refusal:
             raise SwitchError(str(refusal)) from None

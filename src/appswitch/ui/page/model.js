@@ -42,7 +42,7 @@ export function health(instances) {
   const troubled = [...collect(instances.filter((row) => row.state !== "up"), (row) => row.state)];
   const words = ([state, { length }]) => (length === instances.length ? state : `${length}/${instances.length} ${state}`);
   const isDown = !instances.some((row) => ["up", "slow"].includes(row.state));
-  const isIll = instances.some((row) => ["unhealthy", "stalled"].includes(row.state));
+  const isIll = instances.some((row) => ["unhealthy", "stalled", "denied"].includes(row.state));
   return { text: troubled.map(words).sort().join(", "), color: troubled.length ? (isDown && isIll ? "red" : "amber") : "" };
 }
 
