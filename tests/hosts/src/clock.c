@@ -1,11 +1,13 @@
-/* The wall clock, an hour ahead (LD_PRELOAD). Other clocks are as they are. */
+/* The wall clock, AHEAD seconds ahead (LD_PRELOAD). Other clocks are as they are. */
 #define _GNU_SOURCE
 #include <sys/syscall.h>
 #include <sys/time.h>
 #include <time.h>
 #include <unistd.h>
 
+#ifndef AHEAD
 #define AHEAD 3600
+#endif
 
 int clock_gettime(clockid_t which, struct timespec *found)
 {
