@@ -28,7 +28,7 @@ class Simulated(GatewayDialer):
         self.next()
         while self.poll() is State.CONNECTING:
             self.now += 0.25
-        self.took = self.now - self.zero
+        self.took = round(self.now - self.zero, 6)  # the start is the real clock's, so rounding errors vary
 
     def _open(self):
         return self.replied(egress.Reply(egress.HEARD, "", 2))
