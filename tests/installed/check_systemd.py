@@ -2,18 +2,24 @@
 
 import json
 import shlex
-from collections.abc import Iterator
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 
 from installed import systems
 from installed.systems import SOURCES, System, unnoticed
+from support import modes
+from support.hosts import Host
 
 UNITS = "/run/systemd/system"
 SETTINGS = "/etc/appswitch/appswitch.toml"
 AFTER = "[Unit]\nWants=appswitch.service\nAfter=appswitch.service\n"
 WEB = "appswitch run --name web -- python3 -m http.server 80"
 CURL = "--wait-for web:80 -- curl -so /dev/null -w '%{http_code}' http://web/"
+KERNEL_CURL = "appswitch run --generator kernel -- curl -so /dev/null -w '%{http_code}' http://web/"
 
 
 @pytest.fixture(scope="module", params=systems.RELEASES)
@@ -74,6 +80,40 @@ def test_programs_outlive_a_stop_of_the_unit(system: System) -> None:
     assert system(f"systemctl start appswitch; appswitch run {CURL}") == "200"
     system("systemctl stop appswitch; test -d /run/appswitch.standby; systemctl stop test-web")
     system.until("test -e /run/appswitch.standby || echo removed", "removed")
+
+
+def test_a_program_of_the_kernel_generator_stays_in_its_unit(system: System) -> None:
+    command = WEB.replace("run", "run --generator kernel --user www-data", 1)
+    start(system, "web.service", f"{AFTER}[Service]\nExecStart={command}")
+    assert (system(f"appswitch run {CURL}"), system(KERNEL_CURL)) == ("200", "200")
+    assert "/test-web.service/" in system("cat /proc/$(systemctl show -P MainPID test-web)/cgroup")
+    with unnoticed(system):
+        system("systemctl daemon-reload; systemctl restart appswitch; systemctl reload appswitch")
+    system("systemctl restart test-web")
+    system.until(KERNEL_CURL, "200")
+    system("systemctl stop test-web")
+    system.until("appswitch ps -o json; find /sys/fs/cgroup -name 'test-web*'", "[]")
+
+
+def test_a_secure_cluster(system: System, appswitch_command: Callable[[modes.Person], Path]) -> None:
+    with closing(Host(1, modes.MODES[0], appswitch_command)) as admin:
+        admin.namespace.ip(f"link add eth0 type veth peer name eth0 netns {system.pid}")
+        for number, enter in enumerate([admin.namespace.enter(), ["nsenter", "-n", "-t", str(system.pid)]], 1):
+            script = f"addr add 10.77.0.{number}/24 dev eth0\nlink set eth0 up\n"
+            subprocess.run([*enter, "ip", "-batch", "-"], input=script, text=True, check=True)
+        admin.up("--node-interface", "eth0", "--secure")
+        admin.run(["python3", "-m", "http.server", "80"], name="web")
+        system.write(SETTINGS, f'join = "{admin.cli("token", "--uses", "1").strip()}"\n')
+        system(f"chmod 600 {SETTINGS}; systemctl start appswitch")
+        with unnoticed(system):
+            system("systemctl restart appswitch; systemctl reload appswitch; dpkg -i /mnt/*.deb")
+            system("systemctl restart nftables")  # its default configuration flushes all tables
+            system.until("nft list tables | grep -c appswitch", "1")
+        system("systemctl stop appswitch nftables")
+        assert system("ip -o link | grep appswitch; ip route | grep 247; nft list tables", None) == ""
+        system("systemctl start appswitch")  # the token is used up, and not needed
+        assert system(f"appswitch run {CURL}") == "200"
+        system("appswitch leave")
 
 
 @pytest.mark.parametrize("user", ["root", "www-data"])

@@ -18,7 +18,7 @@ DIST = CHECKOUT / "dist"
 SOURCES = Path(__file__).with_name("src")
 RELEASES = ("bookworm", "trixie")
 INSTALL = "apt-get install -qy --no-install-recommends -o Dpkg::Options::=--force-unsafe-io"
-_MORE = "systemd dbus libpam-systemd nginx-light postgresql curl rpm"
+_MORE = "systemd dbus libpam-systemd nginx-light postgresql curl rpm iproute2 nftables wireguard-tools wireguard-go"
 _ENVIRONMENT = {"PATH": PATH, "LANG": "C.UTF-8", "HOME": "/root", "DEBIAN_FRONTEND": "noninteractive"}
 
 
