@@ -1,6 +1,7 @@
 """The kernel generator on one host. `make kernels` runs this file, too."""
 
 import os
+import re
 import socket
 import struct
 import sys
@@ -260,6 +261,26 @@ def test_a_tag_holds_at_once_and_cut_ends_connections(host, kernel_on, udp_on):
                 assert client(f"outcome_of(lambda: {name}.recv(1).decode())") in ("", "ECONNRESET")
             bystander(f"{name}.send(b'?')")
             assert server("held[2].recv(1).decode()") == "?"
+    finally:
+        apply(host, "default = 'group'\n")
+
+
+def test_cut_lists_the_queued_requests_that_it_cannot_discard(host, kernel_on, udp_on):
+    kernel_on(host, "k")("web = listen(80)")
+    direct, allowed, indirect = (
+        make(host, name, ip=f"10.9.1.{number}")
+        for number, (make, name) in enumerate(((kernel_on, "one"), (kernel_on, "kept"), (udp_on, "two")), 1)
+    )
+    direct("call('k', 80).close(); idle = call('k', 80)")
+    for client in (indirect, direct, allowed):
+        client("sock = call('k', 80); sock.send(b'request')")
+    wait_until(
+        lambda: len(re.findall(r"ESTAB +7 ", host.namespace.do("ss", "-Htn"))) == 3, lambda: "the requests to arrive"
+    )
+    try:
+        said = apply(host, "default = 'deny'\n" + rule("allow", "name = 'kept'"), "--cut", status=3).stderr
+        assert sorted(re.findall(r"(10.9.1.\d):\d+ → k:80: .* can still read", said)) == ["10.9.1.1", "10.9.1.3"]
+        assert direct("outcome_of(lambda: idle.recv(1))") == "ECONNRESET"
     finally:
         apply(host, "default = 'group'\n")
 

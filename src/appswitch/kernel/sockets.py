@@ -24,8 +24,11 @@ _PATHS = {
 
 
 class Connection(NamedTuple):
+    """`has_queued_data`: it waits in a listener's queue, and its client has sent something."""
+
     end: End
     transport: str
+    has_queued_data: bool
 
 
 def connections(table_directory: str) -> list[Connection]:
@@ -35,7 +38,8 @@ def connections(table_directory: str) -> list[Connection]:
         server = state.role == layout.SERVER
         if state.program and state.path in _PATHS and (sock.inode or (server and sock.is_unfinished)):
             (kind, transport), addresses = _PATHS[state.path], (state[:2], state[2:4])
-            found.append(Connection(End(sock.cookie, state.program, kind, sock.family, server, *addresses), transport))
+            end = End(sock.cookie, state.program, kind, sock.family, server, *addresses)
+            found.append(Connection(end, transport, not sock.inode and sock.has_unread_data))
     return found
 
 

@@ -16,7 +16,7 @@ _MAPPED = bytes(10) + b"\xff\xff"
 _TRIES = 5
 _ALL = 0xFFFFFFFF
 LISTEN = 1 << 10
-_SYN_SENT, _TIME_WAIT = 1 << 2, 1 << 6
+_SYN_SENT, _TIME_WAIT, _CLOSE_WAIT = 1 << 2, 1 << 6, 1 << 8
 _UNFINISHED = 1 << 1 | 1 << 3 | 1 << 8  # ESTABLISHED, SYN_RECV, CLOSE_WAIT
 _RECEIVE_SHUT = 1
 _DIAG_SHUTDOWN = 6  # UNIX_DIAG_SHUTDOWN
@@ -126,6 +126,7 @@ class Stored(NamedTuple):
     family: int
     inode: int
     is_unfinished: bool
+    has_unread_data: bool
     value: bytes
 
 
@@ -140,7 +141,8 @@ def tcp_storage(netlink: socket.socket, storage: int) -> list[Stored]:
             value = inside.get(kind) or inside.get(kind | _NESTED, b"")
         if value:
             inode, unfinished = int.from_bytes(body[68:72], "little"), bool(1 << body[1] & _UNFINISHED)
-            found.append(Stored(_cookie(body, 44), body[0], inode, unfinished, value))
+            unread = int.from_bytes(body[56:60], "little") - (1 << body[1] == _CLOSE_WAIT)  # a FIN counts as a byte
+            found.append(Stored(_cookie(body, 44), body[0], inode, unfinished, unread > 0, value))
     return found
 
 

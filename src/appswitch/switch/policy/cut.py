@@ -44,10 +44,13 @@ class CutResult(NamedTuple):
 
 
 def cut(view: View, table: Table) -> CutResult:
-    changes.wake(table.directory, CUT)
     sweep = _Sweep(view, table)
     try:
-        sweep.run()
+        try:  # first, because a reset hides them
+            queued = [each.end for each in kernel_sockets.connections(table.directory) if each.has_queued_data]
+        finally:
+            changes.wake(table.directory, CUT)
+        sweep.run(queued)
     except OSError as error:
         sweep.problems.append(f"not all connections were checked: {error.strerror or error}")
     if not changes.wait_until_handled(table.directory, CUT, queue_export.TIMEOUT):
@@ -69,7 +72,8 @@ class _Sweep:
         self._doubts: dict[Key | int, str] = {}
         self.problems: list[str] = []
 
-    def run(self) -> None:
+    def run(self, queued: list[End]) -> None:
+        """`queued`: the requests that wait at listeners of the kernel generator, where nothing can discard them."""
         self._peers = Peers(self._view, self._table, self._entries, cut_sockets.existing(self._view))
         self._read_ends()
         for worker in sorted({entry.worker for entry in self._entries.values()}):
@@ -77,6 +81,7 @@ class _Sweep:
         self._visit_listeners()
         ends = self._read_ends()
         self._peers.ask_hosts_of(ends.values())
+        self._report_requests(end for end in queued if end.program in self._entries)
         # A second, wider pass finds the sockets that moved during the first, and those of programs newer than the view.
         for everywhere in (False, True):
             for sock in cut_sockets.of_programs(self._view, everywhere=everywhere):
@@ -180,9 +185,18 @@ class _Sweep:
         return end.cookie if end.kind in OF_HOST else self._peers.key(end)
 
     def _report(self, end: End, why: str) -> None:
+        self._doubts[self._connection(end)] = f"{self._route(end)}: {why}"
+
+    def _report_requests(self, queued: Iterable[End]) -> None:
+        for end in queued:
+            allowed, doubt = self._judge(end, None)
+            if not allowed:
+                why = doubt or "it is denied"
+                self.problems.append(f"{self._route(end)}: {why}, and its server can still read the queued request")
+
+    def _route(self, end: End) -> str:
         own, peer = self._entries[end.program].identity.label, show(*end.peer)
-        route = f"{peer} → {own}:{end.local[1]}" if end.server else f"{own} → {peer}"
-        self._doubts[self._connection(end)] = f"{route}: {why}"
+        return f"{peer} → {own}:{end.local[1]}" if end.server else f"{own} → {peer}"
 
 
 def _queue_lengths() -> dict[int, int]:

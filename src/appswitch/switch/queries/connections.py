@@ -24,7 +24,7 @@ def connections(view: View) -> list[Row]:
         return []
     names = {entry.number: entry.identity.label for entry in view.entries}
     rows = live_connections(ends, names, lambda kind: _live(view, kind))
-    rows += [_row(end, names[end.program], transport) for end, transport in stored if end.program in names]
+    rows += [_row(end, names[end.program], transport) for end, transport, _ in stored if end.program in names]
     return sorted(rows, key=lambda row: row["program"])
 
 
