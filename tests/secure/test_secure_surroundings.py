@@ -98,6 +98,7 @@ def test_hosts_with_wrong_clocks(hosts, udp_on, tmp_path):
     await_reached(client(udp_on, admin), "two")
     admin.cli("members", "remove", "h2")
     assert not admin.services("two")
+    assert "was removed" in using.refusal(member, "token")  # it has heard that over mutual TLS
 
 
 def test_serf_stays_outside_the_tunnel(hosts, udp_on):
