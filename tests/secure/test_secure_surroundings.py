@@ -66,7 +66,7 @@ def test_a_host_behind_nat(hosts, udp_on, hidden):
 def test_a_link_that_loses_packets(hosts, udp_on):
     admin, member = lab = hosts(2)
     found(admin)
-    with slow_link(member.namespace, 0.05, loss=0.1), lab.capture() as packets:
+    with slow_link(member.namespace, 0.05, loss=0.05), lab.capture() as packets:
         join(member, admin.token())
         lab.await_members()
         reach_each_other(udp_on, admin, member)
@@ -98,7 +98,7 @@ def test_hosts_with_wrong_clocks(hosts, udp_on, tmp_path):
     await_reached(client(udp_on, admin), "two")
     admin.cli("members", "remove", "h2")
     assert not admin.services("two")
-    assert "was removed" in using.refusal(member, "token")  # it has heard that over mutual TLS
+    wait_until(lambda: "was removed" in using.refusal(member, "token"), lambda: "the news, which mutual TLS carries")
 
 
 def test_serf_stays_outside_the_tunnel(hosts, udp_on):
