@@ -94,6 +94,19 @@ def test_a_death_is_not_noticed(switch: Switch, own_actor: Start, role: str) -> 
     assert server("events(six, select.POLLIN, 0)") == 0
 
 
+def test_an_older_epoll_follows_a_socket_that_connects(switch: Switch, own_actor: Start) -> None:
+    """nginx registers a socket before it connects to an upstream."""
+    own_actor("web")("greet(listen(80), 'hello')")
+    client = own_actor()
+    client("e, address = select.epoll(), gethostbyname('web')")
+    kill(switch, "supervisor")
+    for _ in range(2):  # in Python, then in the compiled core
+        client("s = socket(); s.setblocking(False); e.register(s, select.EPOLLIN | select.EPOLLET); e.poll(0)")
+        client("s.connect_ex((address, 80))")
+        assert client("[number for number, _ in e.poll(TIMEOUT)] == [s.fileno()]")
+        client("s.close()")
+
+
 def test_calls_that_wait_outlive_the_worker(switch: Switch, own_actor: Start) -> None:
     """connect() for room in an accept queue, accept() with a time-out, and poll()."""
     server, waiting, timed, polling = own_actor("busy"), own_actor(), own_actor("timed"), own_actor("polling")

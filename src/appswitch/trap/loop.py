@@ -231,6 +231,7 @@ class Loop:
 
     def _recover(self, program: Program) -> None:
         """After a predecessor's death: its listeners from the table, and its unanswered calls made again."""
+        program.epolls.made()  # only the predecessor has seen its epoll_create() calls
         kept = self._kept.pop(program.number, {})
         self._recover_ends(program, kept)
         undelivered = handover.take(self._supervisor, kept)
