@@ -22,7 +22,7 @@ from kernel.using import (
     transport,
     with_checksum,
 )
-from policy.applying import apply, rule
+from policy.applying import apply, owner, rule
 from support import modes
 from support.hosts import Hosts
 from support.program import DEADLINE, wait_until
@@ -261,6 +261,21 @@ def test_a_tag_holds_at_once_and_cut_ends_connections(host, kernel_on, udp_on):
                 assert client(f"outcome_of(lambda: {name}.recv(1).decode())") in ("", "ECONNRESET")
             bystander(f"{name}.send(b'?')")
             assert server("held[2].recv(1).decode()") == "?"
+    finally:
+        apply(host, "default = 'group'\n")
+
+
+def test_a_program_that_loses_its_name_is_cut_off_but_reaches_itself(host, kernel_on, udp_on):
+    server, loser = udp_on(host, "s"), kernel_on(host, "loser")
+    server("web = listen(80)")
+    loser("greet(listen(81), 'itself'); held = call('s', 80)")
+    server("held = take(web)[0]")
+    try:
+        assert not apply(host, owner("name = 'loser'", "user = 1"), "--cut").stderr
+        assert loser("outcome_of(lambda: held.recv(1).decode())") in ("", "ECONNRESET")
+        wait_until(lambda: server("outcome_of(lambda: gethostbyname('loser'))[:4]") != "100.", lambda: "the name to go")
+        loser("greet(listen(82), 'new')")
+        assert loser("hear('127.0.0.1', 81), hear('127.0.0.1', 82), outcome('s', 80)") == ["itself", "new", "EACCES"]
     finally:
         apply(host, "default = 'group'\n")
 

@@ -71,7 +71,8 @@ class Clients:
         """`moved`: the instances whose entry in `backends` has changed since the last call."""
         self._backends = backends
         self._follow_programs()
-        before, self._generations = self._generations, self._table.address_generations()
+        own = [client.identity.vip for client in self.by_number.values()]  # one that has lost its claim reaches itself
+        before, self._generations = self._generations, self._table.address_generations(own)
         changed = {vip for vip, _ in before.items() ^ self._generations.items()}
         changed |= {self._vips.pop(instance) for instance in moved if instance in self._vips}
         access, instances = self._table.policy.access(), cache(self._instances)

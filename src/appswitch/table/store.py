@@ -148,10 +148,10 @@ class Table:
         with self._env.begin() as txn:
             return self._generations.of(vip, txn)
 
-    def address_generations(self) -> dict[bytes, int]:
-        """The generation of each address that a program has claimed, or that an engine has given a container."""
+    def address_generations(self, more: Iterable[bytes] = ()) -> dict[bytes, int]:
+        """The generation of each address that a program has claimed, that a container has, or that is in `more`."""
         with self._env.begin() as txn:
-            addresses = (*self._claims.all_vips(txn), *self.sandboxes.addresses(txn))
+            addresses = (*self._claims.all_vips(txn), *self.sandboxes.addresses(txn), *more)
             return {address: self._generations.of(address, txn) for address in addresses}
 
     # services -------------------------------------------------------------------------------------

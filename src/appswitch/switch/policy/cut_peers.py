@@ -101,7 +101,7 @@ class Peers:
             hosts = (
                 self._hosts_at.get(real[0] if real else b"")
                 or sorted({claim.host for claim in self._table.claims(vip)})
-                or other_hosts.names(self._table)
+                or [_THIS_HOST, *other_hosts.names(self._table)]
             )
             self._load_programs(hosts)
         found = [peer for host in hosts for peer in self._on_host(host, end, vip, real, exact)]
