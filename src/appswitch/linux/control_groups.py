@@ -91,7 +91,11 @@ def has_own(group: Group, run_dir: str) -> bool:
 def dissolve(run_dir: str) -> None:
     """Leave the group of the switch of `run_dir`, if this process is in it, and remove it when all have left."""
     group = own()
-    if group is None or os.path.basename(group.path) != directory_name(run_dir):
+    if group is None:
+        return
+    if os.path.basename(group.path) != directory_name(run_dir):
+        for around in group.outside():  # an earlier switch's, in which the tracers of adopted programs have stayed
+            _remove(f"{around}/{directory_name(run_dir)}")
         return
     made = group.mount + group.path
     try:
