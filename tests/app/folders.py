@@ -14,10 +14,10 @@ from support.switch import pids_with_environment
 class Folder:
     """In its file, SERVE and ASK stand for the two commands of src/part.py."""
 
-    def __init__(self, switch, python, name, text=None, file="app.toml"):
+    def __init__(self, switch, python, name, text=None, file="app.toml", person=None):
         self.switch, self.path = switch, switch.work / name
         self.path.mkdir(parents=True, exist_ok=True)
-        self._person = switch.mode.program_owner
+        self._person = person or switch.mode.program_owner
         self._person.give(self.path)
         self._part = [python, "-S", str(switch.base / "part.py")]
         shutil.copyfile(Path(__file__).parent / "src/part.py", self._part[-1])
@@ -45,6 +45,10 @@ class Folder:
     def ask(self, *targets):
         """What a command inside the application gets from each target."""
         return self.app("run", "--", *self._part, "ask", *targets).stdout.split()
+
+    def asking(self, first, port):
+        """A shell's command that asks a port four times, after another command."""
+        return f"{first}; {' '.join(self._part)} ask {f'{port} ' * 4}"
 
     def ps(self, *words):
         return {row["part"]: row for row in json.loads(self.app("ps", "-o", "json", *words).stdout)}

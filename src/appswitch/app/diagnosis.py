@@ -7,7 +7,7 @@ from appswitch.app.file.document import COMMAND_PART
 from appswitch.app.observation import Observation, Program
 from appswitch.app.state import Record
 from appswitch.app.status import Status
-from appswitch.model.states import DRAINING, UNHEALTHY
+from appswitch.model.states import DENIED, DRAINING, UNHEALTHY
 
 _ORPHANED = "its runner was killed: use `appswitch app up` or `down`"
 
@@ -20,6 +20,8 @@ def of_running(row: Status, copy: str, seen: Observation | None) -> Status:
     if seen is None or program is None:
         why = "the switch is down" if seen is None else "it has lost its switch"
         return row._replace(state=status.DISCONNECTED, detail=f"{why}: use `appswitch app up`", urls=[])
+    if program.denial:
+        return row._replace(state=DENIED, detail=program.denial, urls=[])
     if program.health == UNHEALTHY:
         return row._replace(state=UNHEALTHY, detail=program.health_reason or "")
     if any(each.state == DRAINING for each in seen.of(program)):

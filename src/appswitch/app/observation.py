@@ -17,7 +17,10 @@ FIRST_EPHEMERAL_PORT = 32768
 
 
 class Program(NamedTuple):
-    """A program of this host. `pid`: the one that `run` had. `file`: its tag `app.file`."""
+    """A program of this host. `pid`: the one that `run` had. `file`: its tag `app.file`.
+
+    `denial`: which of its claims the policy reserves for others.
+    """
 
     number: int
     pid: int
@@ -29,6 +32,7 @@ class Program(NamedTuple):
     managed: bool
     health: str | None
     health_reason: str | None
+    denial: str | None = None
 
 
 class Listener(NamedTuple):
@@ -130,7 +134,7 @@ def conflict(plan: Plan, seen: Observation) -> str | None:
     rename = "give this copy another name with --as NAME"
     for program in seen.programs:
         ours = program.file == plan.digest and program.uid == os.geteuid()
-        if program.name not in plan.hosts or ours:
+        if program.name not in plan.hosts or ours or program.denial:
             continue
         if program.uid != os.geteuid():
             return f"the name {program.name} is in use by user {program.uid}: {rename}"

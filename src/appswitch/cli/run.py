@@ -29,6 +29,7 @@ _OURS, _NOT_EXECUTABLE, _NOT_FOUND = 125, 126, 127
 _START = 120.0
 _TRIES = 3
 _KERNEL = "kernel"
+_MANAGED = "app.managed=true"
 
 
 def main(values: Values) -> int:
@@ -207,6 +208,8 @@ def find_or_start_switch(run_dir: str | None, request: wire.Message | None = Non
         return found
     home = client.home(run_dir, os.environ, uid)
     if request is not None:
+        if _MANAGED in (request.get("tags") or ()):  # a new switch would lack the settings of the one that was stopped
+            raise SwitchError("the switch is down: start it with `appswitch up`")
         _check(request)
     _start(home.path)
     found = client.connect(home, uid=uid)

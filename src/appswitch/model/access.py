@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from appswitch.model.address import is_link_local, is_loopback
-from appswitch.model.app_tags import not_needed
+from appswitch.model.app_tags import are_rivals, not_needed
 from appswitch.model.capabilities import CURRENT
 from appswitch.model.engine_tags import separation
 from appswitch.model.identity import Identity, Tags, behind, link_local
@@ -48,6 +48,8 @@ def decide(
     outside = client.outside or server.outside
     if not outside and (reason := not_needed(client.name, client.tags, server.name, server.tags)) is not None:
         return Verdict(False, reason)
+    if client.address == server.address and client.host == server.host and are_rivals(client.tags, server.tags):
+        return Verdict(False, "it belongs to another folder's application")  # as when owners no longer part them
     applies = not (routed or outside or client.address == server.address)
     if applies and (reason := separation(client.tags, server.tags)) is not None:
         return Verdict(False, reason)

@@ -70,6 +70,11 @@ def files(tags: Tags) -> set[str]:
     return {value for key, value in tags if key == FILE}
 
 
+def are_rivals(one: Tags, other: Tags) -> bool:
+    """Whether two programs belong to different application files."""
+    return bool(files(one) and files(other)) and files(one) != files(other)
+
+
 def in_application(name: str | None, tags: Tags) -> bool:
     """Whether the program is a part, or a command that `app run` started."""
     return part_of(name, tags) is not None or bool(files(tags))

@@ -45,7 +45,7 @@ class Runner:
         self._markers = Markers(loop, run_dir, plan.digest, self.stopper, self._note, self._touch)
         self._seen = Observation()
         self._changed_at = self._observe_at = 0.0
-        self._waits_for_switch = False
+        self._waits_for_switch = self._is_switch_down = False
         self._warned: set[object] = set()
         #: Whether `reconcile` has work that no timer announces.
         self.is_dirty = False
@@ -138,12 +138,13 @@ class Runner:
         try:
             self._seen = observation.observe(self._run_dir, self.plan.digest, observation.names_of(self.plan))
         except SwitchError as error:  # it may be restarting
-            self._seen = Observation(self._seen.cluster)
+            self._seen, self._is_switch_down = Observation(self._seen.cluster), True
             self._observe_at = time.monotonic() + rules.poll_interval(_WATCH_TIME)
             for instance in self._all():
                 if instance.state == status.STARTING:
                     instance.detail = f"waiting for the switch ({error})"
             return
+        self._is_switch_down = False
         programs = {program.pid: program for program in self._seen.own(self.plan.digest)}
         for instance in self._all():
             if (child := instance.child) and (program := programs.get(child.pid)):
@@ -238,6 +239,9 @@ class Runner:
                     self._waits_for_switch |= wait.is_remote
                     text = f"waiting {wait.detail}" if wait.state == status.WAITING else f"not started: {wait.detail}"
                     self._set(instance, wait.state, wait.detail, text)
+                elif self._is_switch_down:
+                    self._waits_for_switch = True
+                    self._set(instance, status.WAITING, "for the switch", "waiting for the switch: run `appswitch up`")
                 elif launching >= _MAX_LAUNCHING:
                     instance.state = status.WAITING
                 else:

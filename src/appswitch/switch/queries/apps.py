@@ -9,6 +9,7 @@ from appswitch.model import app_tags
 from appswitch.model.service import PROTOCOLS, UDP
 from appswitch.model.states import CHECK
 from appswitch.switch.paths import SwitchError
+from appswitch.switch.policy import owners
 from appswitch.switch.queries.view import Row, View
 from appswitch.switch.registry import Entry
 from appswitch.table.store import Table
@@ -62,6 +63,7 @@ def _program(table: Table, entry: Entry) -> Row:
     with suppress(OSError):
         place = namespace.of_socket(entry.diags.queries)
     health = table.marks.of(entry.number).get(CHECK)
+    denial = owners.refusal(table, entry)
     return {
         "number": entry.number,
         "pid": entry.pid,
@@ -73,4 +75,5 @@ def _program(table: Table, entry: Entry) -> Row:
         "managed": app_tags.MANAGED in tags,
         "health": health and health.state,
         "health_reason": health and health.reason,
+        "denial": denial and denial.rule,
     }

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import time
+from collections import defaultdict
 from collections.abc import Iterable
 
-from appswitch.model import states
+from appswitch.model import app_tags, states
 from appswitch.model.address import unpack
 from appswitch.model.service import Service
 from appswitch.switch import member_list, published_ports
@@ -28,6 +29,7 @@ def problems(view: View, table: Table, rows: list[Service], status: Row) -> list
             (one.identity.label for one in view.entries if table.policy.owners() and owners.refusal(table, one)),
             "denials",
         ),
+        *_some("names that the applications of two folders have", _contested(view, table), "ps"),
         *_some(
             "hosts that do not answer", (name for name in others if others[name] in ("suspect", "failed")), "members"
         ),
@@ -62,6 +64,15 @@ def problems(view: View, table: Table, rows: list[Service], status: Row) -> list
     if faults := status["counters"]["faults"]:
         found.append(f"errors inside the switch: {faults}; see `appswitch logs --level error`")
     return found
+
+
+def _contested(view: View, table: Table) -> list[str]:
+    """`run` refuses the second. But one that had lost its name to an owner gets it back when the policy changes."""
+    files: defaultdict[str, set[str]] = defaultdict(set)
+    for entry in view.entries:
+        if (own := app_tags.files(entry.identity.tags)) and not owners.refusal(table, entry):
+            files[entry.identity.name_or_address] |= own
+    return [name for name, found in files.items() if len(found) > 1]
 
 
 def _some(what: str, names: Iterable[str], command: str) -> list[str]:
