@@ -10,6 +10,7 @@ import pytest
 
 from gateway.edge import GATEWAY, OUTSIDE4, Edge
 from kernel.using import await_flow, await_transport, need_hooks, real_port, transport, with_checksum
+from policy.applying import apply, rule
 from support.delay import slow_link
 from support.hosts import Hosts
 from support.program import DEADLINE, wait_until
@@ -36,6 +37,28 @@ def connect(host, client, server, name, path):
     server("while (taken := take(web)[0]) and outcome_of(lambda: taken.recv(1)) != b'!': pass")
     plain = lambda story: [[address.removeprefix("::ffff:"), port] for address, port in story]  # noqa: E731
     assert plain(server("story(taken)")) == plain(client("story(sock)"))[::-1]
+
+
+@pytest.mark.parametrize("path", ["kernel", "fallback"])
+def test_cut_tells_apart_the_programs_of_one_virtual_host(pair, kernel_on, udp_on, path):
+    one, two = pair
+    server = (kernel_on if path == "kernel" else udp_on)(two, "shop", tags=["part=api"])
+    client = kernel_on(one, "shop", tags=["part=web"])
+    for host in pair:
+        udp_on(host, "shop", tags=["part=other"])
+    server("web = listen(80, backlog=512)")
+    connect(one, client, server, "localhost", None)
+    await_transport(one, client, "localhost", path)
+    connect(one, client, server, "localhost", None)
+    try:
+        only = "default = 'deny'\n" + rule("allow", "tag = 'part=web'", "tag = 'part=api'")
+        assert not apply(one, only, "--cut").stderr
+        client("sock.send(b'?')")
+        assert server("taken.recv(1).decode()") == "?"
+        apply(one, "default = 'allow'\n" + rule("deny", "tag = 'part=web'", "tag = 'part=api'"), "--cut")
+        assert client("outcome_of(lambda: sock.recv(1).decode())") in ("", "ECONNRESET")
+    finally:
+        apply(one, "default = 'group'\n")
 
 
 def test_each_reaches_each(pair, kernel_on, udp_on):

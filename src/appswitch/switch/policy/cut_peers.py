@@ -104,6 +104,8 @@ class Peers:
                 or [_THIS_HOST, *other_hosts.names(self._table)]
             )
             self._load_programs(hosts)
+        if exact and len(hosts) > 1:  # a socket of the kernel generator does not show its real peer
+            hosts = [host for host in hosts if self._has_other_end(host, end, vip)] or hosts
         found = [peer for host in hosts for peer in self._on_host(host, end, vip, real, exact)]
         found = found or [Peer(Party(address=_certain(vip)), EXITED)]
         may_leave = end.kind == REMOTE and not end.server and entry.options.egress == GATEWAY
@@ -112,6 +114,11 @@ class Peers:
                 return [outside]
             found.append(outside)  # by a gateway that has moved or failed since
         return found
+
+    def _has_other_end(self, host: str, end: End, vip: bytes) -> bool:
+        if host == _THIS_HOST:
+            return bool(self._local_owners(end, vip))
+        return self._programs[host] is not None and bool(self._remote_owners(host, end))
 
     def _on_host(self, host: str, end: End, vip: bytes, real: Address | None, exact: bool) -> list[Peer]:
         programs = self._programs[host]
