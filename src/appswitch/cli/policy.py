@@ -239,8 +239,10 @@ def _change(values: Values, source: str, text: str, note: str, *, stored: bool =
 
 def _roll_out(values: Values, id_: str, unjudged: list[Row]) -> Row:
     """Wait for the other hosts, and report what each has done. `unjudged` is this host's."""
-    synced = ask(values, {"op": "status"}).get("policy", {}).get("synced", True)
-    members = wait_for_members(values, id_)
+    status = ask(values, {"op": "status"})
+    synced, is_secure = status.get("policy", {}).get("synced", True), (status.get("cluster") or {}).get("secure")
+    # A removed host has no tunnel, and does not return.
+    members = [row for row in wait_for_members(values, id_) if row["state"] != "left" or not is_secure or row["tunnel"]]
     others, missing = [row for row in members if row["state"] != "left"], []
     for row in others:
         if reason := why_missing(row, id_):

@@ -84,10 +84,10 @@ def tcp_connecting_to(netlink: socket.socket, address: bytes) -> dict[int, int]:
     return {_cookie(body, 44): struct.unpack_from("=I", body, 68)[0] for body in bodies}
 
 
-def tcp_open_to(netlink: socket.socket) -> dict[int, bytes]:
-    """The other end's address (as IPv6) of each connection that somebody has open, by inode."""
+def tcp_open_to(netlink: socket.socket) -> dict[int, tuple[int, bytes]]:
+    """The cookie and the other end's address (as IPv6) of each connection that somebody has open, by inode."""
     bodies = _tcp_sockets(netlink, _ALL & ~LISTEN)
-    return {inode: _peer(body)[0] for body in bodies if (inode := struct.unpack_from("=I", body, 68)[0])}
+    return {struct.unpack_from("=I", body, 68)[0]: (_cookie(body, 44), _peer(body)[0]) for body in bodies}
 
 
 def _peer(body: bytes) -> tuple[bytes, int]:

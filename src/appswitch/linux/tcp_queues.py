@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import _socket
+import errno
 import fcntl
 import socket
 import sys
@@ -40,5 +41,10 @@ def has_received_fin(sock: _socket.socket) -> bool:
     """
     sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
     sock.setsockopt(socket.IPPROTO_TCP, _TCP_INQ, 1)
-    _, messages, _, _ = sock.recvmsg(1, socket.CMSG_SPACE(4), socket.MSG_PEEK | socket.MSG_DONTWAIT)
+    try:
+        _, messages, _, _ = sock.recvmsg(1, socket.CMSG_SPACE(4), socket.MSG_PEEK | socket.MSG_DONTWAIT)
+    except OSError as error:
+        if error.errno == errno.ENOTCONN:  # another process has disconnected it
+            return False
+        raise
     return any(int.from_bytes(value, sys.byteorder) > unread(sock) for _, _, value in messages)

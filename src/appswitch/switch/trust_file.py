@@ -32,6 +32,7 @@ class Stored:
     tokens: list[list[Any]] = field(default_factory=list)
     #: How many other members there are.
     others: int = 0
+    is_removed: bool = False
 
 
 def path_beside(memory: str) -> str:
@@ -59,8 +60,9 @@ def load(memory: str) -> Stored | None:
         keys = (b64decode(found[key]) for key in ("secret", "tunnel_secret", "authority", "authority_secret"))
         secret, tunnel_secret, authority, authority_secret = keys
         statements, tokens = list(map(b64decode, found["statements"])), list(map(list, found["tokens"]))
+        standing = found["others"], found.get("is_removed", False)
         return Stored(
-            str(found["label"]), secret, tunnel_secret, authority, authority_secret, statements, tokens, found["others"]
+            str(found["label"]), secret, tunnel_secret, authority, authority_secret, statements, tokens, *standing
         )
     except (FileNotFoundError, NotADirectoryError):
         return None

@@ -46,7 +46,7 @@ from appswitch.table.poke import NAME, RECORDS, Poke
 from appswitch.table.policy import PolicyTable
 from appswitch.table.records import Records
 from appswitch.table.sandboxes import Sandboxes
-from appswitch.table.trust import TrustTable
+from appswitch.table.trust import RECORD_KINDS, TrustTable
 from appswitch.table.writing import Writer, no_room
 
 MAP_SIZE = 1 << 30  # address space, not memory: LMDB touches only what is used
@@ -376,6 +376,9 @@ class Table:
         self.set_members(dict.fromkeys(self.members()))
         self.set_own_name("")
         self.trust.put(None, {})
+        for kind in RECORD_KINDS:
+            if self.records.get(kind, "") is not None:
+                self.records.put(kind, "", None)
 
     # programs and names ---------------------------------------------------------------------------
 

@@ -12,7 +12,7 @@ from appswitch.table.writing import Writer
 
 #: Kinds of records: where hosts enroll while a cluster is converted; what has failed on a host; whom it cannot
 #: reach through the tunnel.
-AUTHORITY, PROBLEMS, UNREACHED = "authority", "trust-problems", "tunnel-unreached"
+RECORD_KINDS = AUTHORITY, PROBLEMS, UNREACHED = "authority", "trust-problems", "tunnel-unreached"
 _AUTHORITY = b"authority"
 
 

@@ -11,9 +11,9 @@ _DIGEST_SIZE = 32
 
 
 def admin_secret(memory: str) -> bytes:
-    """Empty unless this host is an admin. Raises SwitchError."""
+    """Empty unless this host is an admin, and still a member. Raises SwitchError."""
     stored = trust_file.load(memory)
-    return stored.authority_secret if stored else b""
+    return stored.authority_secret if stored and not stored.is_removed else b""
 
 
 def prove(secret: bytes, id_: str, packed: bytes) -> bytes:

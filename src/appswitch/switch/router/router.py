@@ -380,6 +380,8 @@ class Router:
 
     async def _join_more(self, seeds: list[tuple[str, int]], *, rejoin: bool) -> None:
         try:
+            if (member := self._trust.member) is not None and not member.identity.is_member:
+                raise Failure(removed(member.identity))
             await self.join(seeds, rejoin=rejoin)
             self._tell(messages.Joined())
         except Failure as error:
@@ -423,6 +425,8 @@ class Router:
 
     async def _answer_about_keys(self, message: messages.KeyRequest) -> None:
         try:
+            if (member := self._trust.member) is not None and not member.identity.is_member:
+                raise KeyRefused(removed(member.identity))
             rows = await self._key_changes.answer(message.action, message.key, force=message.force)
             reply: dict[str, Any] = {"ok": True, "result": rows}
         except KeyRefused as error:

@@ -74,7 +74,7 @@ class Identity:
         stored = self._stored
         stored.authority_secret = self.admin.secret if self.admin else b""
         stored.statements, stored.tokens = list(self.ledger.statements.values()), list(map(list, self.tokens))
-        stored.others = len(self.peers)
+        stored.others, stored.is_removed = len(self.peers), not self.is_member
         trust_file.save(self._memory, stored)
 
 

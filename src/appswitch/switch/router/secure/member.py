@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import random
 import socket
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterable
 from contextlib import suppress
 from typing import Any, Protocol
 
@@ -15,7 +16,7 @@ from appswitch.linux.wireguard import Device, TunnelError
 from appswitch.model import tunnel
 from appswitch.switch import trust_file
 from appswitch.switch.membership import MAX_SEEDS, Address, Here
-from appswitch.switch.paths import SwitchError
+from appswitch.switch.paths import RunDir, SwitchError
 from appswitch.switch.policy.exchange import HEAD
 from appswitch.switch.router.secure import connections, enrollment, tls
 from appswitch.switch.router.secure.exchange import Exchange
@@ -72,6 +73,8 @@ class SecureMember:
         self._applied = b""
         self._peers: list[Host] = identity.peers
         self._resets = _RESET_ROUNDS
+        #: The removed hosts whose connections are being reset, by their addresses outside the tunnel.
+        self._removed: set[str] = set()
         #: The members that have answered since the start.
         self._reached: set[str] = set()
         #: What has failed, by its cause. Each is retried.
@@ -197,6 +200,7 @@ class SecureMember:
         if gone:
             log.info("no longer in the cluster: %s", ", ".join(gone))
             self._resets = _RESET_ROUNDS
+            self._removed |= self._addresses(set(before) - set(self._peers))
         await self._update_peers()
         self._router.trust_changed(gone)
         if gone:
@@ -224,8 +228,15 @@ class SecureMember:
 
     async def _reset_connections(self) -> None:
         members = {host.address for host in (self.identity.host, *self.identity.peers)}
+        run_dir, outside = RunDir(os.path.dirname(self._table.directory)), self._addresses(self.identity.peers)
         with suppress(OSError):
-            self._resets = self._resets - 1 if await asyncio.to_thread(connections.reset_all_but, members) else 0
+            left = await asyncio.to_thread(connections.reset_removed, run_dir, members, self._removed - outside)
+            self._resets = self._resets - 1 if left else 0
+        if self._resets <= 0:
+            self._removed = set()
+
+    def _addresses(self, hosts: Iterable[Host]) -> set[str]:
+        return {place.address for host in hosts if (place := self.ledger.endpoint(host.key))}
 
     def _report(self, cause: str, problem: str | None) -> None:
         if problem is None:

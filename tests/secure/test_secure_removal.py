@@ -1,0 +1,60 @@
+"""What the removal of a host ends, and what that host can still do."""
+
+import socket
+from contextlib import closing
+
+import pytest
+
+from gateway.edge import GATEWAY, Edge, exposed
+from policy.applying import apply
+from secure import using
+from secure.using import LEAN, await_reached, client, refusal, server
+from support.program import DEADLINE, wait_until
+
+
+@pytest.mark.parametrize("is_converted", [False, True], ids=["secure from the start", "older than the tunnel"])
+def test_every_kind_of_connection_is_reset(appswitch_command, udp_on, kernel_on, is_converted):
+    using.need_wireguard()
+    with closing(Edge(appswitch_command)) as edge:
+        edge.begin(g1=(*GATEWAY, *LEAN, *["--secure"] * (not is_converted)), a=LEAN)
+        web = server(udp_on, edge.a, "web", options=exposed(8080))
+        callers = [client(udp_on, edge.g1), client(kernel_on, edge.g1)]  # the second by way of the gateway process
+        for caller in callers:
+            await_reached(caller, "web")
+            caller("held = call('web', 80); repeats(held)")
+        wait_until(lambda: edge.g1.services("web")[0]["gateways"][0]["addresses"], edge.g1.describe)
+        with edge.connect(8080, kind=socket.SOCK_STREAM) as outside:
+            outside.settimeout(DEADLINE)
+            outside.send(b"?")
+            assert outside.recv(1) == b"?"
+            for step in ("init", "enforce") if is_converted else ():
+                edge.g1.cli("trust", step)
+            assert edge.g1.cli("trust", "-o", "json")["clear_connections"] == (3 if is_converted else 0)
+            edge.a.namespace.drop(f"tcp dport {using.TUNNEL_PORT}")  # it does not cooperate
+            edge.g1.cli("members", "remove", edge.a.ask("status")["cluster"]["name"])
+            for caller in callers:
+                assert caller("outcome_of(lambda: held.recv(1).decode())") in ("", "ECONNRESET")
+            with pytest.raises(ConnectionResetError):
+                outside.recv(1)
+        for actor in (web, *callers):
+            actor.close()
+
+
+def test_a_removed_admin_decides_nothing_and_must_leave(hosts):
+    admin, gone = lab = hosts(2)
+    using.secure(lab)
+    admin.cli("trust", "export", backup := str(admin.base / "authority.pem"))
+    gone.cli("trust", "import", backup)
+    wait_until(lambda: admin.cli("trust", "-o", "json")["hosts"][1]["admin"], admin.describe)
+    admin.cli("members", "remove", "h2", "--force")
+    wait_until(lambda: "was removed" in str(gone.ask("status")["problems"]), gone.describe)
+    assert "if they return" not in apply(admin, "default = 'allow'\n").stdout
+    assert "only an admin host" in apply(gone, "default = 'deny'\n", status=1).stderr
+    token = admin.token()
+    for words in (("join", token), ("up", "--join", token), ("key", "add")):
+        assert "was removed" in refusal(gone, *words)
+    gone.cli("leave")
+    assert not gone.ask("status")["problems"]
+    gone.cli("join", token, "--node-name", "h2")
+    lab.await_members()
+    assert [row["host"] for row in gone.cli("policy", "history", "-o", "json")] == ["h1"]
