@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.linux import control_groups
+from appswitch.linux import control_groups, program_processes
 from support import modes
 from support.modes import MYSELF
 from support.program import DEADLINE, wait_until
@@ -95,6 +95,27 @@ def test_the_end_of_the_service_that_started_the_switch_is_nobody_elses(new_swit
     assert switch.processes() == processes
     switch.control("down", "--force", status=0)
     wait_until(lambda: not own.exists(), lambda: "the end of the switch's group")
+
+
+@as_root
+@only("root")
+def test_the_group_of_an_earlier_switch_goes_with_the_next(new_switch: NewSwitch, service: Path) -> None:
+    """The tracer of an adopted program stays in it."""
+    switch = new_switch()
+    own = Path(service.parent, control_groups.directory_name(str(switch.run_dir)))
+    with inside(service):
+        traced = switch.run(["sh", "-c", "echo started; exec sleep 60"], options=["--generator", "ptrace"])
+        traced.wait_output("started")
+        earlier = members(own)
+        switch.cli("down", "--force")
+        earlier += members(own)
+        switch.up()
+    for pid in set(earlier):  # each tries for a while to remove the group
+        wait_until(lambda pid=pid: members(own) == [pid] or not program_processes.find(pid), lambda: str(members(own)))
+    traced.terminate()
+    wait_until(lambda: not members(own), lambda: "the tracer's end")
+    switch.cli("down", "--force")
+    wait_until(lambda: not own.exists(), lambda: "the end of the first switch's group")
 
 
 @as_root
