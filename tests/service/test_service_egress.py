@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from service.acting import Actor, source
+from service.test_service_recovery import kill
 from support.needs import need
 from support.switch import Switch
 
@@ -175,6 +176,18 @@ def test_every_way_to_connect(actor: Start, host4: HostServer, way: str) -> None
     assert client("s.recv(4).decode()") == "host"
     client("s.sendall(b'bye'); s.shutdown(SHUT_WR)")
     assert client("read_all(s)") == "bye"
+
+
+def test_the_next_worker_tells_how_a_connect_has_gone(switch: Switch, own_actor: Start, host4: HostServer) -> None:
+    client = own_actor()
+    with socket.create_server((host4.address, 0), backlog=0) as full, socket.socket() as closed:
+        closed.bind((host4.address, 0))
+        with socket.create_connection(full.getsockname()):
+            client(f"targets = {closed.getsockname()}, {full.getsockname()}")
+            client("socks = [begin_call(*target)[0] for target in targets]; events(socks[0], select.POLLOUT)")
+            kill(switch, "supervisor")
+            codes = client("[errno.errorcode.get(sock.connect_ex(target)) for sock, target in zip(socks, targets)]")
+    assert codes == ["ECONNREFUSED", "EALREADY"]
 
 
 _NUMBERS = source("descriptor_numbers")

@@ -107,6 +107,37 @@ def test_an_older_epoll_follows_a_socket_that_connects(switch: Switch, own_actor
         client("s.close()")
 
 
+_OPTIONS = """
+SET = {(IPPROTO_TCP, TCP_NODELAY): 1, (SOL_SOCKET, SO_KEEPALIVE): 1, (SOL_SOCKET, SO_RCVBUF): 30000}
+LATER = {(IPPROTO_TCP, TCP_KEEPIDLE): 77}
+def options(sock):
+    return [sock.getsockopt(*key) for key in (*SET, *LATER)] + [sock.getsockopt(SOL_SOCKET, SO_RCVTIMEO, 16).hex()]
+l = socket(AF_INET6)
+l.setsockopt(SOL_SOCKET, SO_RCVTIMEO, (50).to_bytes(16, 'little'))
+for key, value in SET.items():
+    l.setsockopt(*key, value)
+l.bind(('::', 80)); l.listen()
+for key, value in LATER.items():
+    l.setsockopt(*key, value)
+"""
+
+
+@pytest.mark.parametrize("transport", ["unix", "tcp"])
+def test_a_listener_keeps_its_options(switch: Switch, own_actor: Start, transport: str) -> None:
+    """HAProxy compares them before it takes a listener over at a reload."""
+    server, client = own_actor("web", options=["--transport", transport]), own_actor()
+    server(_OPTIONS)
+
+    def seen() -> list[object]:
+        client("held = call('web', 80)")
+        return list(server("options(l), options(l.accept()[0]), l.getsockopt(IPPROTO_IPV6, IPV6_V6ONLY)"))
+
+    wanted = [1, 1, 60000, 77, (50).to_bytes(16, "little").hex()]
+    assert seen() == [wanted, wanted, 0]
+    kill(switch, "supervisor")
+    assert seen() == [wanted, wanted, 0]
+
+
 def test_calls_that_wait_outlive_the_worker(switch: Switch, own_actor: Start) -> None:
     """connect() for room in an accept queue, accept() with a time-out, and poll()."""
     server, waiting, timed, polling = own_actor("busy"), own_actor(), own_actor("timed"), own_actor("polling")

@@ -25,7 +25,7 @@ from appswitch.model.service import TCP, Service
 from appswitch.model.states import DOWN, UP
 from appswitch.peer.hosts import Hosts
 from appswitch.table.store import Table
-from appswitch.trap import real_port, receive_windows
+from appswitch.trap import listener_options, real_port, receive_windows
 from appswitch.trap.accepting import Accepting
 from appswitch.trap.events import Events
 from appswitch.trap.program import Failure, Program, cookie_of
@@ -211,6 +211,7 @@ class Listeners:
             if row.cookie not in live:
                 self.drop(listener)
             else:
+                listener_options.recover(listener)
                 self.real_ports.go_on(listener)
         # What is left is of a listen() that was not answered and will be made again, or of a close().
         for key, (first, *rest) in kept.items():

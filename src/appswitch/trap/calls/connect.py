@@ -168,13 +168,15 @@ def _connected_before(worker: Worker, program: Program, call: Call, sock: Borrow
             raise Failure(code)
         end.in_progress = not program.reply(call)
         return True
+    if end.in_progress and end.kind != TCP and _state(sock) in (_TCP_CLOSE, _TCP_SYN_SENT):
+        end.in_progress = False  # an earlier worker began it, and it has failed or is still pending
     if end.in_progress:
         end.in_progress = not program.reply(call)
         return True
     if worker.remote_connects and remote.connect_again(worker, program, call, sock, end):
         return True
     # a TCP socket knows its own state
-    state = sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, 1)[0]
+    state = _state(sock)
     if state == _TCP_CLOSE and end.kind != TCP:
         if (code := sock.getsockopt(SOL_SOCKET, SO_ERROR)) not in (0, errno.ECONNRESET, errno.EPIPE):
             raise Failure(code)  # the result of a non-blocking connect()
@@ -195,6 +197,10 @@ def _connected_before(worker: Worker, program: Program, call: Call, sock: Borrow
         raise Failure(code)
     program.reply(call)
     return True
+
+
+def _state(sock: Borrowed) -> int:
+    return sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, 1)[0]
 
 
 def _disconnect(worker: Worker, program: Program, call: Call, sock: Borrowed, end: End | None) -> None:

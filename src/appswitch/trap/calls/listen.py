@@ -24,8 +24,8 @@ from appswitch.model.address import pack
 from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.tcp import RESET_AT_CLOSE
+from appswitch.trap import listener_options, receive_windows, sigpipe
 from appswitch.trap import options as options_of
-from appswitch.trap import receive_windows, sigpipe
 from appswitch.trap.calls.bind import bind_ephemeral
 from appswitch.trap.namespaces import is_of_host
 from appswitch.trap.program import Borrowed, Failure, Program, as_int, cookie_of
@@ -33,13 +33,6 @@ from appswitch.trap.sockets import KEPT_BY_UNIX, Listener
 from appswitch.trap.worker import Worker
 
 _IPV6_V6ONLY = 26
-_INHERITED = (
-    (SOL_SOCKET, socket.SO_KEEPALIVE, 4),
-    (SOL_SOCKET, socket.SO_LINGER, 8),
-    (SOL_SOCKET, socket.SO_RCVTIMEO, 16),
-    (SOL_SOCKET, socket.SO_SNDTIMEO, 16),
-)
-
 
 #: What accepted sockets have from this listener, their close() as a reset: only TCP can do that.
 _RESETS = (SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
@@ -149,7 +142,9 @@ def _begin(
         if flags & os.O_NONBLOCK:
             fcntl.fcntl(stand_in.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
         options = program.touched_options(cookie_of(sock), sock)
-        inherited = _inherited(sock) + [(*key, options.pop(key)) for key in KEPT_BY_UNIX.intersection(options)]
+        inherited = listener_options.inherited(sock) + [
+            (*key, options.pop(key)) for key in KEPT_BY_UNIX.intersection(options)
+        ]
         inherited = [item for item in inherited if _takes(stand_in, *item) and item[1] != SO_PRIORITY]
         timeout: bytes = sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, 16)
         stand_in.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, timeout if any(timeout) else SHORTEST)
@@ -273,13 +268,3 @@ def name_of(sock: Borrowed) -> tuple[bytes, int]:
     """Our own getsockname(), which is native: this process is not trapped."""
     host, port = sock.getsockname()[:2]
     return pack(host.split("%")[0]), port
-
-
-def _inherited(sock: Borrowed) -> list[tuple[int, int, bytes]]:
-    """What an accepted socket has from its listener (tcp(7)), as far as it is not the default."""
-    found = []
-    for level, name, size in _INHERITED:
-        value: bytes = sock.getsockopt(level, name, size)
-        if any(value):
-            found.append((level, name, value))
-    return found

@@ -16,6 +16,7 @@ from socket import (
     IPPROTO_IP,
     IPPROTO_IPV6,
     IPPROTO_TCP,
+    IPV6_V6ONLY,
     SO_DOMAIN,
     SO_TYPE,
     SOCK_STREAM,
@@ -50,7 +51,7 @@ from appswitch.linux.sockopt import (
 from appswitch.linux.view import release
 from appswitch.peer import handoff
 from appswitch.table.ends import INGRESS, OF_HOST, REMOTE, UNIX, Options
-from appswitch.trap import receive_windows
+from appswitch.trap import listener_options, receive_windows
 from appswitch.trap.calls import waiting
 from appswitch.trap.calls.connect import connect_to
 from appswitch.trap.calls.listen import SHORTEST
@@ -71,6 +72,7 @@ _NODELAY = (IPPROTO_TCP, TCP_NODELAY)
 _RCVTIMEO = ((SOL_SOCKET, SO_RCVTIMEO), (SOL_SOCKET, SO_RCVTIMEO_NEW))
 _PEERNAME, _BUF_LOCK = (SOL_SOCKET, SO_PEERNAME), (SOL_SOCKET, SO_BUF_LOCK)
 _INFO, _TCP_CLOSE_WAIT = (IPPROTO_TCP, TCP_INFO), b"\x08"
+_V6ONLY = (IPPROTO_IPV6, IPV6_V6ONLY)
 _ERROR = (SOL_SOCKET, SO_ERROR)
 _DOMAIN = (SOL_SOCKET, SO_DOMAIN)
 _DEVICES = (b"", b"lo", DEVICE.encode())
@@ -116,6 +118,8 @@ def setsockopt(worker: Worker, program: Program, call: Call) -> None:
         return
     if (level, name) == _NODELAY and length >= 4:
         options[_NODELAY] = int(any(value[:4])).to_bytes(4, "little")
+        if listening and (listener := worker.listeners.get(cookie)):
+            listener_options.keep(listener, _NODELAY, options[_NODELAY])
         program.reply(call)
         return
     if (level, name) == _BINDTODEVICE:
@@ -132,6 +136,8 @@ def setsockopt(worker: Worker, program: Program, call: Call) -> None:
         if (level, name) == _TOS and options.get(_TOS, _UNSET) != taken:
             _set_priority(program, call, taken[0])
         options[level, name] = taken
+        if listening and (listener := worker.listeners.get(cookie)):
+            listener_options.keep(listener, (level, name), taken)
         if listening and (level, name) == receive_windows.OPTION:
             receive_windows.publish(cookie, options)
     program.reply(call)
@@ -146,7 +152,7 @@ def getsockopt(worker: Worker, program: Program, call: Call) -> None:
     if subject is None:
         program.proceed(call)
         return
-    family, listening, options, _ = subject
+    family, listening, options, cookie = subject
     if (level, name) == _DOMAIN:
         _answer_int(program, call, family)
         return
@@ -167,6 +173,8 @@ def getsockopt(worker: Worker, program: Program, call: Call) -> None:
         value = _peer(worker, program, call)
         if len(value) < length:
             raise Failure(errno.EINVAL)
+    elif (level, name) == _V6ONLY and listening and (listener := worker.listeners.known(cookie)):
+        value = int(not listener.row.dual).to_bytes(4, "little")
     elif (level, name) == _BUF_LOCK and value is None:
         value = (((SOL_SOCKET, SO_SNDBUF) in options) | ((SOL_SOCKET, SO_RCVBUF) in options) << 1).to_bytes(4, "little")
     if value is None:

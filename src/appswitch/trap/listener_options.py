@@ -1,0 +1,61 @@
+"""A listener's options outlive its worker on the native socket, which the supervisor keeps."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import closing
+from socket import IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET
+
+from appswitch.linux.sockopt import SO_BUF_LOCK, SO_OOBINLINE, SO_RCVBUF, SO_RCVLOWAT, SO_REUSEADDR, SO_SNDBUF
+from appswitch.linux.view import View, release, view
+from appswitch.trap import receive_windows
+from appswitch.trap.program import read_options
+from appswitch.trap.sockets import KEPT_BY_UNIX, Listener, set_again
+
+_INHERITED = (
+    (SOL_SOCKET, socket.SO_KEEPALIVE, 4),
+    (SOL_SOCKET, socket.SO_LINGER, 8),
+    (SOL_SOCKET, socket.SO_RCVTIMEO, 16),
+    (SOL_SOCKET, socket.SO_SNDTIMEO, 16),
+)
+_TCP = "NODELAY MAXSEG CORK KEEPIDLE KEEPINTVL KEEPCNT DEFER_ACCEPT CONGESTION USER_TIMEOUT FASTOPEN NOTSENT_LOWAT"
+#: The kernel does not tell which options were set, so these are compared with a new socket's.
+_COMPARED = {
+    *((SOL_SOCKET, name) for name in (SO_REUSEADDR, socket.SO_REUSEPORT, SO_OOBINLINE, SO_RCVLOWAT)),
+    *((IPPROTO_IP, name) for name in (socket.IP_TOS, socket.IP_TTL)),
+    *((IPPROTO_IPV6, name) for name in (socket.IPV6_TCLASS, socket.IPV6_UNICAST_HOPS)),
+    *((IPPROTO_TCP, getattr(socket, f"TCP_{name}")) for name in _TCP.split()),
+}
+#: Each with its bit in SO_BUF_LOCK.
+_BUFFERS = {(SOL_SOCKET, SO_SNDBUF): 1, (SOL_SOCKET, SO_RCVBUF): 2}
+
+
+def inherited(sock: View) -> list[tuple[int, int, bytes]]:
+    """What an accepted socket has from its listener (tcp(7)), as far as it is not the default."""
+    values = ((level, name, sock.getsockopt(level, name, size)) for level, name, size in _INHERITED)
+    return [item for item in values if any(item[2])]
+
+
+def keep(listener: Listener, key: tuple[int, int], value: bytes) -> None:
+    """The program has set this option after listen(), and was allowed to."""
+    if listener.native >= 0 and (key in _COMPARED or key in _BUFFERS):
+        with closing(socket.socket(fileno=socket.dup(listener.native))) as native:
+            set_again(native, {key: value})
+
+
+def recover(listener: Listener) -> None:
+    """Give a listener of an earlier worker its options."""
+    if listener.native < 0:
+        return
+    native = view(socket.dup(listener.native))
+    try:
+        with socket.socket(listener.family) as new:
+            defaults = read_options(new, _COMPARED)
+        found = {key: value for key, value in read_options(native, _COMPARED).items() if value != defaults.get(key)}
+        locks = native.getsockopt(SOL_SOCKET, SO_BUF_LOCK)
+        found |= read_options(native, (key for key, bit in _BUFFERS.items() if locks & bit))
+        listener.inherited = inherited(native) + [(*key, found.pop(key)) for key in KEPT_BY_UNIX.intersection(found)]
+    finally:
+        release(native)
+    listener.options = found
+    receive_windows.publish(listener.cookie, found)
