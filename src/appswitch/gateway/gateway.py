@@ -102,14 +102,20 @@ class Process:
     def _on_splice(self, _events: int) -> None:
         """A connection of this host's program, from a worker. It counts as egress."""
         assert self._queue is not None
-        with suppress(BlockingIOError):
-            if isinstance(message := codec.receive(self._queue), messages.Splice):
-                near, far = socket.socket(fileno=message.near), socket.socket(fileno=message.far)
-                if self._context.egress.has_room():
-                    self._context.egress.splices.join(near, far)
-                else:
-                    reset(near)
-                    reset(far)
+        try:
+            message = codec.receive(self._queue)
+        except BlockingIOError:
+            return
+        except EOFError:  # the rest of the switch has been killed
+            self._loop.forget(self._queue.fileno())
+            return
+        if isinstance(message, messages.Splice):
+            near, far = socket.socket(fileno=message.near), socket.socket(fileno=message.far)
+            if self._context.egress.has_room():
+                self._context.egress.splices.join(near, far)
+            else:
+                reset(near)
+                reset(far)
 
     def _on_change(self, _events: int) -> None:
         self._publications.clear()
