@@ -73,6 +73,30 @@ def test_a_link_that_loses_packets(hosts, udp_on):
         assert not has_marker(packets())
 
 
+def test_a_join_outlasts_two_lost_handshakes(hosts):
+    admin, member = lab = hosts(2)
+    found(admin)
+    for host in lab:
+        host.namespace.drop(f"udp dport {TUNNEL_PORT} udp length 156 numgen inc mod 1000 < 2")
+    join(member, admin.token())
+    assert admin.namespace.dropped() == 2
+
+
+def test_datagrams_stop_going_outside_when_a_program_has_their_address(hosts, udp_on):
+    one, two = lab = hosts(2)
+    one.namespace.ip(f"route add default via {two.address}")
+    using.secure(lab)
+    caller = client(udp_on, one)
+    caller(AGAIN)
+    caller("early = datagram_to('10.1.0.2'); early.send(b'?')")
+    wait_until(lambda: one.counters()["egress"], one.describe)
+    server(udp_on, two, "late", ip="10.1.0.2")
+    await_reached(caller, "10.1.0.2")
+    with lab.capture() as packets:
+        assert caller(f"comes_back(early, b'{MARKER}')")
+        assert not has_marker(packets())
+
+
 def clock(folder, years):
     """The environment of a switch whose clock is wrong. That of WireGuard stays right."""
     source, shim = Path(__file__).parents[1] / "hosts/src/clock.c", str(folder / f"clock{years}.so")

@@ -84,10 +84,10 @@ def tcp_connecting_to(netlink: socket.socket, address: bytes) -> dict[int, int]:
     return {_cookie(body, 44): struct.unpack_from("=I", body, 68)[0] for body in bodies}
 
 
-def tcp_open_to(netlink: socket.socket) -> dict[int, tuple[int, bytes]]:
-    """The cookie and the other end's address (as IPv6) of each connection that somebody has open, by inode."""
+def tcp_open_to(netlink: socket.socket) -> dict[int, tuple[int, tuple[bytes, int]]]:
+    """By inode, the cookie and the peer's address (as IPv6) and port of each connection that somebody has open."""
     bodies = _tcp_sockets(netlink, _ALL & ~LISTEN)
-    return {struct.unpack_from("=I", body, 68)[0]: (_cookie(body, 44), _peer(body)[0]) for body in bodies}
+    return {struct.unpack_from("=I", body, 68)[0]: (_cookie(body, 44), _peer(body)) for body in bodies}
 
 
 def _peer(body: bytes) -> tuple[bytes, int]:

@@ -22,7 +22,7 @@ from appswitch.model.egress import OUTSIDE, Nobody, Outside, Virtual, leave
 from appswitch.model.gateway import ALL_DRAINED, NO_WAY_OUT, RESOLVER
 from appswitch.model.identity import Tags, behind
 from appswitch.model.node import Node
-from appswitch.model.party import outsider
+from appswitch.model.party import Party, outsider
 from appswitch.model.resolve import Audited, Decision, Deny, Egress, Reach, Refuse, resolve, where
 from appswitch.model.sandbox import way_out
 from appswitch.model.service import UDP, Place, Service
@@ -270,6 +270,11 @@ class Datagrams:
         to, who = hop.to, program.identity
         if isinstance(to, OtherHost) and not self._remote.is_there(to):
             return False
+        if hop.flow.allowed and isinstance(server := hop.flow.allowed[1], Party) and server.outside:
+            if hop.flow.checked == (version := self._table.version()):
+                return True
+            hop.flow.checked = version
+            return self._table.names_of(packets.stored(packet.destination)) is None  # a program may have it by now
         if not (isinstance(to, Program | OtherHost) and to.failing) or hop.flow.checked == self._table.version():
             return True
         assert who is not None

@@ -31,7 +31,7 @@ class Unreachable(Failure):
     """No member has answered."""
 
 
-async def join(node: Node, seeds: list[tuple[str, int]], name: str) -> bool:
+async def join(node: Node, seeds: list[tuple[str, int]], name: str, timeout: float = JOIN) -> bool:
     """Get into the cluster by one of these; False when this host is the only one of them. Failure says why not.
 
     `name`: this host's.
@@ -42,7 +42,7 @@ async def join(node: Node, seeds: list[tuple[str, int]], name: str) -> bool:
         return False  # our own token: we are the first
     where = " or ".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in others)
     try:
-        async with asyncio.timeout(JOIN):
+        async with asyncio.timeout(timeout):
             answered = await node.join(others)
     except NameTaken as taken:
         raise Failure(

@@ -67,6 +67,8 @@ _LOOK = 1.0
 _FORGET = 3600.0
 #: Seconds from the enforcement of trust to the restart, for replies to leave.
 _RESTART_DELAY = 0.3
+#: Seconds.
+_JOIN_RETRY_TIMEOUT = 6.0
 
 
 class Router:
@@ -262,7 +264,7 @@ class Router:
         if self._is_in_tunnel and self._trust.member is not None:
             seeds = self._trust.member.seeds()
         try:
-            if await join(self._node, seeds, self._settings.name):
+            if await self._contact(seeds, retry=self._is_in_tunnel and not rejoin):
                 self._replication.announce()
                 await self._gate.require(began)
         except Unreachable:
@@ -277,6 +279,14 @@ class Router:
             if new := [seed for seed in seeds if seed not in self._seeds]:
                 self._seeds = [*self._seeds, *new]
                 self.start(reconnect(self._node, new, self._replication.announce))
+
+    async def _contact(self, seeds: list[tuple[str, int]], *, retry: bool) -> bool:
+        """Raises Failure. `retry`: wait for WireGuard's third handshake. It repeats a lost one after 5 s."""
+        if retry:
+            with contextlib.suppress(Unreachable):
+                return await join(self._node, seeds, self._settings.name)
+            return await join(self._node, seeds, self._settings.name, _JOIN_RETRY_TIMEOUT)
+        return await join(self._node, seeds, self._settings.name)
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
         """Attend to the table, the host's addresses and the members from now on."""

@@ -3,20 +3,28 @@
 from __future__ import annotations
 
 import glob
+import json
 import os
 from collections.abc import Collection, Container
 from contextlib import suppress
+from typing import NamedTuple
 
 from appswitch.kernel import sockets as kernel_sockets
-from appswitch.linux import libc, pidfd, procfs, program_processes, sock_diag
+from appswitch.linux import addresses, libc, pidfd, procfs, program_processes, sock_diag, storage
 from appswitch.model import tunnel
 from appswitch.model.address import is_loopback, unpack
 from appswitch.switch.paths import RunDir
-from appswitch.table.ends import REMOTE, read_ends
+from appswitch.table.ends import INGRESS, REMOTE, read_ends
 
 _UNSPEC = bytes(16)
 #: The name of the gateway process, also of one that finishes its connections after an upgrade.
-_GATEWAY = "appswitch-gw"
+_GATEWAY = b"appswitch-gw"
+
+
+class _Peer(NamedTuple):
+    cookie: int
+    address: str
+    port: int
 
 
 def reset_removed(run_dir: RunDir, members: Container[str], removed: Collection[str]) -> int:
@@ -26,9 +34,9 @@ def reset_removed(run_dir: RunDir, members: Container[str], removed: Collection[
     tunnel, to which connections from before a conversion lead.
     """
     peers = _peers()
-    left = {inode for inode, (_, address) in peers.items() if tunnel.has(address) and address not in members}
-    if removed:
-        left |= {inode for inode in _clear(run_dir, peers, removed) if peers[inode][1] in removed}
+    left = {inode for inode, peer in peers.items() if tunnel.has(peer.address) and peer.address not in members}
+    if outside := {inode: peer for inode, peer in peers.items() if peer.address in removed}:
+        left |= _clear(run_dir, outside)
     for pid in procfs.processes() if left else ():
         with suppress(OSError):  # it has ended
             thread = process.thread if (process := program_processes.find(pid)) else pid
@@ -47,34 +55,53 @@ def _reset(tid: int, number: int, inode: int) -> bool:
         os.close(fd)
 
 
-def count_clear(run_dir: RunDir, members: Container[str]) -> int:
-    """How many connections with other hosts do not use the tunnel. `members`: their addresses outside it."""
-    return len(_clear(run_dir, _peers(), members))
+def count_clear(run_dir: RunDir) -> int:
+    """How many connections with other hosts are older than the tunnel."""
+    return len(_clear(run_dir, _peers()))
 
 
-def _peers() -> dict[int, tuple[int, str]]:
-    """The cookie and the peer's address of each connection that leaves this host, by inode."""
+def note_carried(run_dir: RunDir, members: Container[str]) -> None:
+    """Record the gateway's connections with these addresses, at the moment when trust is enforced. Raises OSError.
+
+    Whatever it exchanges with them outside the tunnel later is outside traffic.
+    """
+    peers, inodes = _peers(), set[int]()
+    for pid in procfs.processes():
+        with suppress(OSError), open(f"/proc/{pid}/comm", "rb") as name:
+            if name.read().strip() == _GATEWAY:
+                inodes.update(procfs.sockets(pid).values())
+    if cookies := [peer.cookie for inode, peer in peers.items() if inode in inodes and peer.address in members]:
+        storage.write_atomically(_carried_path(run_dir), json.dumps(cookies).encode())
+
+
+def _carried_path(run_dir: RunDir) -> str:
+    return f"{run_dir.state}/carried-in-the-clear"
+
+
+def _peers() -> dict[int, _Peer]:
+    """The connections that leave this host, by inode."""
     with sock_diag.open_socket() as netlink:
         found = sock_diag.tcp_open_to(netlink)
-    return {inode: (cookie, unpack(peer)) for inode, (cookie, peer) in found.items() if not is_loopback(peer)}
-
-
-def _clear(run_dir: RunDir, peers: dict[int, tuple[int, str]], hosts: Container[str]) -> set[int]:
-    """The inodes of the programs' connections outside the tunnel, and of the gateway's with these hosts."""
-    ends = [end for path in glob.glob(f"{glob.escape(run_dir.state)}/ends-*") for end in read_ends(path)]
-    ends += [each.end for each in kernel_sockets.connections(run_dir.table)]
-    remote, carried = {end.cookie for end in ends if end.kind == REMOTE}, _of_gateways()
+    own = {one.address for one in addresses.assigned()}
     return {
-        inode
-        for inode, (cookie, address) in peers.items()
-        if not tunnel.has(address) and (cookie in remote or (inode in carried and address in hosts))
+        inode: _Peer(cookie, unpack(address), port)
+        for inode, (cookie, (address, port)) in found.items()
+        if not is_loopback(address) and unpack(address) not in own
     }
 
 
-def _of_gateways() -> set[int]:
-    found: set[int] = set()
-    for pid in procfs.processes():
-        with suppress(OSError), open(f"/proc/{pid}/comm", "rb") as name:
-            if name.read().strip() == _GATEWAY.encode():
-                found.update(procfs.sockets(pid).values())
-    return found
+def _clear(run_dir: RunDir, peers: dict[int, _Peer]) -> set[int]:
+    """The inodes of the connections within the cluster that do not use the tunnel."""
+    stored = [end for path in glob.glob(f"{glob.escape(run_dir.state)}/ends-*") for end in read_ends(path)]
+    ends = {end.cookie: end for end in (*stored, *(each.end for each in kernel_sockets.connections(run_dir.table)))}
+    carried = set[int]()
+    with suppress(FileNotFoundError), open(_carried_path(run_dir), "rb") as file:
+        carried.update(json.load(file))
+
+    def is_within(peer: _Peer) -> bool:
+        if (end := ends.get(peer.cookie)) is None:
+            return peer.cookie in carried
+        by_gateway = end.kind == INGRESS and (unpack(end.peer[0]), end.peer[1]) != (peer.address, peer.port)
+        return end.kind == REMOTE or by_gateway
+
+    return {inode for inode, peer in peers.items() if not tunnel.has(peer.address) and is_within(peer)}

@@ -73,8 +73,7 @@ class SecureMember:
         self._applied = b""
         self._peers: list[Host] = identity.peers
         self._resets = _RESET_ROUNDS
-        #: The removed hosts whose connections are being reset, by their addresses outside the tunnel.
-        self._removed: set[str] = set()
+        self._run_dir = RunDir(os.path.dirname(table.directory))
         #: The members that have answered since the start.
         self._reached: set[str] = set()
         #: What has failed, by its cause. Each is retried.
@@ -200,7 +199,6 @@ class SecureMember:
         if gone:
             log.info("no longer in the cluster: %s", ", ".join(gone))
             self._resets = _RESET_ROUNDS
-            self._removed |= self._addresses(set(before) - set(self._peers))
         await self._update_peers()
         self._router.trust_changed(gone)
         if gone:
@@ -211,6 +209,8 @@ class SecureMember:
             return
         hosts, is_new = (self.identity.host, *self._peers), self._table.trust.authority() is None
         try:
+            if is_new:
+                connections.note_carried(self._run_dir, self._addresses(self._peers))
             self._table.trust.put(self.ledger.authority.key, {host.address: host.name for host in hosts})
             self._report("table", None)
         except OSError as error:
@@ -228,12 +228,12 @@ class SecureMember:
 
     async def _reset_connections(self) -> None:
         members = {host.address for host in (self.identity.host, *self.identity.peers)}
-        run_dir, outside = RunDir(os.path.dirname(self._table.directory)), self._addresses(self.identity.peers)
+        others = (host for host in self.ledger.certified() if host.key != self.identity.host.key)
+        gone = self._addresses(others) - self._addresses(self.identity.peers)
         with suppress(OSError):
-            left = await asyncio.to_thread(connections.reset_removed, run_dir, members, self._removed - outside)
-            self._resets = self._resets - 1 if left else 0
-        if self._resets <= 0:
-            self._removed = set()
+            left = await asyncio.to_thread(connections.reset_removed, self._run_dir, members, gone)
+            # A switch that starts adopts its programs, and their connections, a moment later.
+            self._resets = self._resets - 1 if left or gone else 0
 
     def _addresses(self, hosts: Iterable[Host]) -> set[str]:
         return {place.address for host in hosts if (place := self.ledger.endpoint(host.key))}

@@ -51,11 +51,10 @@ def status(run_dir: RunDir, memory: str, cluster: dict[str, Any] | None) -> dict
     for name in members.keys() - ledger.members.keys() - {cluster["name"]}:
         if members[name]["state"] != "left":
             hosts[name] = row(name, "waiting")
-    places = (ledger.endpoint(one.key) for one in ledger.members.values() if one.name != cluster["name"])
     return {
         "stage": STAGES[ledger.stage],
         "authority": fingerprint(ledger.authority.der),
         "hosts": [hosts[name] for name in sorted(hosts)],
-        "clear_connections": connections.count_clear(run_dir, {place.address for place in places if place}),
+        "clear_connections": connections.count_clear(run_dir),
         "problems": reports.get("", []),
     }
