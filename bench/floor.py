@@ -23,8 +23,9 @@ import struct
 import sys
 from collections.abc import Iterator
 
-from appswitch.linux import bpf, pidfd, procmem, seccomp
+from appswitch.linux import pidfd, procmem, seccomp
 from appswitch.linux.arch import NUMBERS
+from appswitch.linux.bpf import classic
 from appswitch.linux.epoll import LastReference
 from appswitch.linux.view import view
 
@@ -39,13 +40,13 @@ _CARRIED = ((socket.SO_KEEPALIVE, 4), (socket.SO_LINGER, 8), (socket.SO_RCVTIMEO
 
 
 def _filter() -> bytes:
-    asm = bpf.Assembler()
+    asm = classic.Assembler()
     asm.load_nr()
     for name in ("connect", "accept"):
         asm.jump_equal(NUMBERS[name], yes="trap")
-    asm.ret(bpf.ALLOW)
+    asm.ret(classic.ALLOW)
     asm.label("trap")
-    asm.ret(bpf.NOTIFY)
+    asm.ret(classic.NOTIFY)
     return asm.assemble()
 
 

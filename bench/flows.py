@@ -14,9 +14,9 @@ from pathlib import Path
 from statistics import median
 
 from appswitch.linux import clock
-from appswitch.model.party import Party
-from appswitch.model.policy import Verdict
-from appswitch.model.resolve import Reach
+from appswitch.model.policy.groups import Verdict
+from appswitch.model.policy.party import Party
+from appswitch.model.routing.resolve import Reach
 from appswitch.model.service import Service
 from appswitch.table.flows import Recorder
 

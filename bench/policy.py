@@ -10,9 +10,9 @@ from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
 
-from appswitch.model.access import decide
-from appswitch.model.party import Party
-from appswitch.model.policy_document.reader import read
+from appswitch.model.policy.document.reader import read
+from appswitch.model.policy.party import Party
+from appswitch.model.policy.verdict import decide
 from appswitch.model.service import TCP
 
 from . import machine

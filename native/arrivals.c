@@ -1,4 +1,4 @@
-/* A connection at a listener's real port whose whole header is there. trap/arrivals.py takes all others, unread. */
+/* A connection at a listener's real port whose whole header is there. trap/inbound/arrivals.py takes all others, unread. */
 #include "core.h"
 
 #include <arpa/inet.h>

@@ -53,7 +53,7 @@ INLINE __u32 next_turn(const struct endpoint *to)
     return 0;
 }
 
-/* As model/balance.py picks. */
+/* As model/routing/balance.py picks. */
 INLINE __u32 pick(const struct route *route, struct end *end)
 {
     if (route->count < 2)

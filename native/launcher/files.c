@@ -4,7 +4,7 @@
 
 enum { MAX_WORD = 256 };
 
-/* Whether this word stays unchanged in JSON, and in Python's messages (model/diagnostics.py). */
+/* Whether this word stays unchanged in JSON, and in Python's messages (text/diagnostics.py). */
 bool is_plain(const char *text)
 {
     for (const char *at = text; *at; at++)

@@ -1,4 +1,4 @@
-/* Finds the switch as switch/client.py does, and accepts only root's or the user's own. */
+/* Finds the switch as control/client.py does, and accepts only root's or the user's own. */
 #include "launcher.h"
 #include <sys/un.h>
 

@@ -1,4 +1,4 @@
-/* The requests to the switch (switch/wire.py). switch/supervisor/launch_requests.py is the other side. */
+/* The requests to the switch (control/wire.py). switch/supervisor/launch_requests.py is the other side. */
 #include "launcher.h"
 #include <arpa/inet.h>
 #include <poll.h>
@@ -171,7 +171,7 @@ void withdraw(struct launch *launch)
     receive(launch->control.sock, &(char){0}, 1, CHECK_SECONDS);
 }
 
-/* Returns when a worker has taken the program over. The messages are those of switch/client.py. */
+/* Returns when a worker has taken the program over. The messages are those of control/client.py. */
 void attach(struct launch *launch)
 {
     const char *run_dir = launch->control.run_dir;

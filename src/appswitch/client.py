@@ -21,9 +21,10 @@ from http.client import HTTPConnection, HTTPException, HTTPResponse
 from typing import Any, TypedDict, TypeVar, Unpack, cast
 from urllib.parse import quote, urlencode
 
-from appswitch.switch import client as control
+from appswitch.control import client as control
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.switch.api import documents
-from appswitch.switch.paths import RunDir, SwitchError
 
 __all__ = ["ApiError", "Client", "GapWarning", "documents"]
 

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from appswitch.model import listen_address
 from appswitch.switch.api import routes, web
+from appswitch.text import listen_address
 from support.program import DEADLINE, wait_until
 
 

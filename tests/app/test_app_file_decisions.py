@@ -12,7 +12,7 @@ from appswitch.app import logs
 from appswitch.app.file import app_toml, env_file, loader, naming, planner
 from appswitch.app.file.document import FileError, shell_command
 from appswitch.app.plan import needed
-from appswitch.switch.paths import SwitchError
+from appswitch.control.errors import SwitchError
 
 PART = '[a]\nrun = "x"\n'
 

@@ -7,12 +7,13 @@ from random import Random
 import pytest
 
 from appswitch.model import app_tags
-from appswitch.model.access import decide
 from appswitch.model.address import pack
-from appswitch.model.identity import DEFAULT_RANGE, Refusal, check_tags
-from appswitch.model.party import Party, outsider
-from appswitch.model.policy_document.reader import Invalid, read
+from appswitch.model.identity import Refusal, check_tags
+from appswitch.model.policy.document.reader import Invalid, read
+from appswitch.model.policy.party import Party, outsider
+from appswitch.model.policy.verdict import decide
 from appswitch.model.service import TCP, UDP
+from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.switch.program_request import Request
 from appswitch.switch.registry import Registry
 from appswitch.trap.options import ProgramOptions

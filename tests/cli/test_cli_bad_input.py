@@ -10,17 +10,19 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.cli import config, options, plan, up
+from appswitch.cli import config, options, up
 from appswitch.cli import main as cli_main
 from appswitch.cli.options import Command, UsageError
-from appswitch.cli.settings import SETTINGS
-from appswitch.model import number
-from appswitch.model.diagnostics import one_line
+from appswitch.cli.settings import plan
+from appswitch.cli.settings.sources import SETTINGS
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.model.identity import Refusal, check_address, check_name, check_tags
 from appswitch.switch import membership
 from appswitch.switch.membership import Wish
-from appswitch.switch.paths import RunDir, SwitchError
 from appswitch.switch.program_request import check_request
+from appswitch.text import number
+from appswitch.text.diagnostics import one_line
 
 COMMANDS: list[Command] = [
     __import__(f"appswitch.cli.{name}", fromlist=["COMMAND"]).COMMAND for name in cli_main.COMMANDS

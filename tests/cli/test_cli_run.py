@@ -190,7 +190,8 @@ def test_inside_itself_it_says_why_not(switch: Switch) -> None:
 def test_other_seccomp_supervisors_are_named_too(switch: Switch, python: str) -> None:
     """The kernel says EBUSY."""
     script = (
-        "import os, sys\nfrom appswitch.linux import seccomp\nfrom appswitch.linux.bpf import ALLOW, Assembler\n"
+        "import os, sys\nfrom appswitch.linux import seccomp\n"
+        "from appswitch.linux.bpf.classic import ALLOW, Assembler\n"
         "asm = Assembler()\nasm.ret(ALLOW)\n"
         "os.set_inheritable(seccomp.install(asm.assemble()), True)\nos.execv(sys.argv[1], sys.argv[1:])"
     )

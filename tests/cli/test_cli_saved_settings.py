@@ -4,9 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.cli import config, options, plan, running_settings, saved_settings, up
-from appswitch.cli.settings import SWITCH_OPTIONS, Settings
-from appswitch.switch.paths import RunDir
+from appswitch.cli import config, options, up
+from appswitch.cli.settings import plan, running
+from appswitch.cli.settings import saved as saved_settings
+from appswitch.cli.settings.sources import SWITCH_OPTIONS, Settings
+from appswitch.control.paths import RunDir
 
 
 def given(folder: Path, text: str) -> Settings:
@@ -50,13 +52,13 @@ def test_every_option_is_restored_and_compared(tmp_path: Path) -> None:
     )
     run_dir, names = RunDir(str(tmp_path)), {option.name[2:] for option in SWITCH_OPTIONS}
 
-    def start(text: str, saved: dict) -> running_settings.Running:
+    def start(text: str, saved: dict) -> running.Running:
         settings, saved, *_ = saved_settings.merge(given(tmp_path, text), saved)
         values = plan.switch(settings, run_dir, 1000).by_option(settings.one("log-level"))
-        return running_settings.Running(run_dir, values, saved, None)
+        return running.Running(run_dir, values, saved, None)
 
     def different(first: str, second: str, *reset: str) -> set[str]:
-        return set(running_settings.compare(start(first, {}), given(tmp_path, second), reset).different)
+        return set(running.compare(start(first, {}), given(tmp_path, second), reset).different)
 
     assert start("", start(everything, {}).options) == start(everything, {})
     assert different("", everything) == different(everything, "", "all") == names

@@ -9,9 +9,9 @@ import pytest
 
 from appswitch.cli import config, options
 from appswitch.cli.options import UsageError
-from appswitch.cli.settings import SETTINGS, Settings, meaning_of
+from appswitch.cli.settings.sources import SETTINGS, Settings, meaning_of
 from appswitch.cluster.token import Token, encode
-from appswitch.switch.paths import SwitchError
+from appswitch.control.errors import SwitchError
 from support import modes
 from support.switch import Switch
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.cli.checks import Facts, host
-from appswitch.switch.paths import RunDir
+from appswitch.control.paths import RunDir
 from service.loads import cluster_of_one
 from support import modes
 from support.command import installed_command

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from appswitch.cluster import replica, rows, wear, wire
+from appswitch.cluster import key_usage, replica, rows, wire
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.replica import Replica
 from appswitch.cluster.wire import CHANGE, HEAD, pack
@@ -109,7 +109,7 @@ def test_states_are_read_up_to_their_limits() -> None:
 
 
 def test_a_keys_wear_is_told_in_steps_and_heard(tmp_path: Path) -> None:
-    step, there, here = wear.LIMIT // 256, wear.Wear({}), wear.Wear({})
+    step, there, here = key_usage.LIMIT // 256, key_usage.Wear({}), key_usage.Wear({})
     there.add("key", step, 1)
     assert there.to_tell("key") == step
     with contextlib.closing(Table(str(tmp_path / "table"))) as table:

@@ -7,11 +7,12 @@ import pytest
 
 from appswitch.gateway.destinations import Destinations
 from appswitch.model.address import pack
-from appswitch.model.container import Attachment
+from appswitch.model.containers.container import Attachment
+from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.gateway import Gateway
-from appswitch.model.identity import DEFAULT_RANGE, Claim
-from appswitch.model.party import Party
-from appswitch.model.sandbox import Sandbox
+from appswitch.model.identity import Claim
+from appswitch.model.policy.party import Party
+from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.switch.policy import owners
 from appswitch.switch.router.policy_gate import PolicyGate
 from appswitch.table import gateways

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.cluster.wear import LIMIT, Wear
+from appswitch.cluster.key_usage import LIMIT, Wear
 
 HOSTS = 4
 

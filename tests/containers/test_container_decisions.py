@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.container import command_line, engines, init, spec, wishes
+from appswitch.container import command_line, engines, init, options, spec
 from appswitch.container.facts import Facts
 from appswitch.model.identity import Refusal
 
@@ -24,7 +24,7 @@ CONFIG = {"process": {"args": ["true"]}, "linux": {}, "mounts": [{"destination":
     ],
 )
 def test_tags_are_those_that_the_user_gave(facts: Facts, tags: list[str]) -> None:
-    assert wishes.decide(facts).request["tags"] == tags
+    assert options.decide(facts).request["tags"] == tags
 
 
 @pytest.mark.parametrize(
@@ -39,7 +39,7 @@ def test_tags_are_those_that_the_user_gave(facts: Facts, tags: list[str]) -> Non
 )
 def test_what_is_ambiguous_or_unknown_is_refused(facts: Facts, sentence: str) -> None:
     with pytest.raises(Refusal, match=sentence):
-        wishes.decide(facts)
+        options.decide(facts)
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ def test_an_image_cannot_hide_a_label_by_json_that_go_reads_otherwise(tmp_path: 
         (tmp_path / name).write_text(text)
     mount = spec.file_mount(f"{tmp_path}/containers/id/hosts", "/etc/hosts")
     with pytest.raises(Refusal, match="image"):
-        wishes.decide(engines.facts("id", tmp_path, {"mounts": [mount]}))
+        options.decide(engines.facts("id", tmp_path, {"mounts": [mount]}))
 
 
 def test_a_container_of_dockers_does_not_run_without_its_labels() -> None:
@@ -108,6 +108,6 @@ def test_a_command_line_that_no_engine_makes_is_refused(line: str) -> None:
 
 def test_the_limit_of_single_ports() -> None:
     ports = ",".join(map(str, range(1, 2049)))
-    assert len(wishes.decide(Facts("a", {"appswitch.ports": ports})).ports) == 2048
+    assert len(options.decide(Facts("a", {"appswitch.ports": ports})).ports) == 2048
     with pytest.raises(Refusal, match="more than 2048"):
-        wishes.decide(Facts("a", {"appswitch.ports": f"{ports},2049"}))
+        options.decide(Facts("a", {"appswitch.ports": f"{ports},2049"}))

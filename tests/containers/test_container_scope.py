@@ -8,14 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.container import native, placement, wishes
+from appswitch.container import native, options, placement
 from appswitch.container.facts import Facts
-from appswitch.model import engine_tags, sandbox, sandbox_changes
-from appswitch.model.access import Access
 from appswitch.model.address import pack
-from appswitch.model.container import Attachment, Container
-from appswitch.model.identity import TAGS_MOST, Identity, Refusal, check_name, check_tags, derived_vip
-from appswitch.model.sandbox import PodFacts, Sandbox
+from appswitch.model.containers import engine_tags, sandbox, sandbox_changes
+from appswitch.model.containers.container import Attachment, Container
+from appswitch.model.containers.sandbox import PodFacts, Sandbox
+from appswitch.model.identity import TAGS_MOST, Identity, Refusal, check_name, check_tags
+from appswitch.model.policy.verdict import Access
+from appswitch.model.virtual_ip import derived_vip
 from appswitch.table import sandboxes, store
 from appswitch.table.codec import pack as packed
 
@@ -30,7 +31,7 @@ def of_project(project: str, labels: dict[str, str] | None = None) -> Facts:
 
 def start(facts: Facts, running: list, *places: Attachment, scoped: bool = True) -> Identity:
     found = Container("id", facts.owner, "", None, sandbox=len(running) + 1, attachments=places)
-    request, container = placement.place(wishes.decide(facts, scoped=scoped), found, running)
+    request, container = placement.place(options.decide(facts, scoped=scoped), found, running)
     name = check_name(request["name"])
     tags = sandbox_changes.tags(check_tags(request["tags"]), container, None).tags
     running.append((Identity(name, derived_vip(name, RANGE), tags, 0), container))
@@ -57,7 +58,7 @@ def test_every_word_of_an_engine_gives_a_name_of_its_own(word: str) -> None:
     names = set()
     for each in (word, word + "_"):
         for facts in (of_project(each.replace("é", "e")), Facts("main", owner=f"pod default/{each}")):
-            names.add(check_name(wishes.decide(facts, scoped=True).request["name"]))
+            names.add(check_name(options.decide(facts, scoped=True).request["name"]))
     assert len(names) == 4
 
 
@@ -67,7 +68,7 @@ def test_every_word_of_an_engine_gives_a_name_of_its_own(word: str) -> None:
 @pytest.mark.parametrize("scoped", [True, False])
 def test_no_label_forges_a_tag_of_the_engine(key: str, scoped: bool) -> None:
     with pytest.raises(Refusal, match="is set by AppSwitch"):
-        wishes.decide(Facts("a", {f"appswitch.tag.{key}": "x"}), scoped=scoped)
+        options.decide(Facts("a", {f"appswitch.tag.{key}": "x"}), scoped=scoped)
 
 
 def test_plain_containers_reach_each_other_exactly_where_docker_lets_them() -> None:
@@ -181,9 +182,9 @@ def test_records_are_found_until_they_go_also_those_that_a_released_version_stor
 
 def test_on_the_hosts_network_a_key_is_refused_and_not_dropped() -> None:
     config = {"process": {}}
-    assert native.decide(wishes.decide(Facts("a")), config, on_host=True, firewalled=False) == native.Mode(native=True)
+    assert native.decide(options.decide(Facts("a")), config, on_host=True, firewalled=False) == native.Mode(native=True)
     with pytest.raises(Refusal, match="host's network"):
-        native.decide(wishes.decide(Facts("a", {"appswitch.tag.group": "1"})), config, on_host=True, firewalled=False)
+        native.decide(options.decide(Facts("a", {"appswitch.tag.group": "1"})), config, on_host=True, firewalled=False)
 
 
 def test_a_pods_label_that_should_be_an_annotation_is_warned_of() -> None:

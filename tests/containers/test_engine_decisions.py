@@ -9,10 +9,11 @@ from typing import Any
 
 import pytest
 
-from appswitch.container import bolt, bridges, command_line, compose, engine_networks, engines, selinux, spec, wishes
+from appswitch.container import bolt, bridges, command_line, compose, engine_networks, engines, selinux, spec
+from appswitch.container import options as wishes
 from appswitch.container.docker_networks import Network
 from appswitch.container.facts import Facts
-from appswitch.model.container import Attachment
+from appswitch.model.containers.container import Attachment
 from appswitch.model.identity import Refusal, check_tags
 
 GROUP, COMPOSE, CRI = "appswitch.tag.group", "com.docker.compose.", "io.kubernetes.cri."

@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
+from appswitch.control import client
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.kubernetes.state import Report, messages
-from appswitch.model.cluster_ip import MAX_LEASE
-from appswitch.switch import client
-from appswitch.switch.paths import RunDir, SwitchError
+from appswitch.model.routing.cluster_ip import MAX_LEASE
 from containers import kubelet
 from containers.kubelet import endpoint
 from containers.machine import Machine

@@ -25,7 +25,7 @@ from appswitch.model.address import pack
 from appswitch.model.node import Node
 from appswitch.table.ends import End
 from appswitch.trap import core_support
-from appswitch.trap.arrivals import Arrivals
+from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.waiting_calls import WaitingCall
 from core import sanitizers
 from hostile.fuzz import PAGE, VIP, Bench, Step, step

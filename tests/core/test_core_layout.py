@@ -12,7 +12,7 @@ CHANGES = {
     "Listeners._by_cookie is missing": ("trap/listeners.py", "._by_cookie", "._renamed"),
     "Program.copy is missing": ("trap/program.py", "def copy(", "def renamed("),
     "Party.outside is not at position 6": (
-        "model/party.py",
+        "model/policy/party.py",
         "    outside: bool",
         "    new: int = 0\n    outside: bool",
     ),

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.model import engine_tags
 from appswitch.model.address import pack
-from appswitch.model.container import Attachment, Container
+from appswitch.model.containers import engine_tags
+from appswitch.model.containers.container import Attachment, Container
+from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import Claim, Identity, Tags
-from appswitch.model.sandbox import Sandbox
 from appswitch.table import names
 from appswitch.table.store import Table
 from policy.applying import enforce, owner

@@ -2,8 +2,8 @@
 
 import os
 
-from appswitch.switch import client
-from appswitch.switch.paths import RunDir
+from appswitch.control import client
+from appswitch.control.paths import RunDir
 from support.program import wait_until
 
 

@@ -9,10 +9,10 @@ from datetime import datetime
 from random import Random
 from unittest.mock import Mock
 
+from appswitch.control.paths import RunDir
 from appswitch.gossip.node import Node
 from appswitch.gossip.settings import NodeSettings
 from appswitch.switch import other_hosts
-from appswitch.switch.paths import RunDir
 from appswitch.switch.router.host_queries import HostQueries
 from flows.asking import flows, request
 from policy.applying import SERVE, apply, outcome

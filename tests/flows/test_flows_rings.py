@@ -9,11 +9,12 @@ from random import Random
 
 import pytest
 
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.linux import clock
 from appswitch.model import event
 from appswitch.model.flow import Flow
 from appswitch.switch import other_hosts
-from appswitch.switch.paths import RunDir, SwitchError
 from appswitch.switch.queries import history, traffic
 from appswitch.switch.queries.view import View
 from appswitch.table import denials, events, flows

@@ -7,7 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.cli import config, options, plan, up
+from appswitch.cli import config, options, up
+from appswitch.cli.settings import plan
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.gateway import limits
 from appswitch.gateway.destinations import Destinations
 from appswitch.gateway.splice import PIPES
@@ -17,10 +20,9 @@ from appswitch.model import publication
 from appswitch.model.address import pack
 from appswitch.model.gateway import Gateway, GatewaySettings
 from appswitch.model.identity import Claim, Refusal
-from appswitch.model.party import Party
+from appswitch.model.policy.party import Party
 from appswitch.model.publication import ALL, Port, Publication
 from appswitch.model.service import TCP, UDP
-from appswitch.switch.paths import RunDir, SwitchError
 from appswitch.switch.program_request import check_request
 from appswitch.table import gateways
 from appswitch.table.records import Record

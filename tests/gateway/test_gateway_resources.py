@@ -12,7 +12,7 @@ from appswitch.header import egress
 from appswitch.header.connection import Sender
 from appswitch.header.keys import KeyRing
 from appswitch.model.address import pack
-from appswitch.model.party import Party
+from appswitch.model.policy.party import Party
 from appswitch.peer.tcp import reset
 from appswitch.table import gateways
 from appswitch.table.store import Table

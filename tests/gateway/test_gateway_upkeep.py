@@ -16,7 +16,7 @@ from appswitch.header.keys import KeyRing
 from appswitch.header.window import SENDERS
 from appswitch.linux.timers import Timers
 from appswitch.model.address import pack
-from appswitch.model.party import Party
+from appswitch.model.policy.party import Party
 from gateway.edge import GATEWAY, exposed
 from gateway.test_gateway_resources import real_port
 from support.hosts import GOSSIP

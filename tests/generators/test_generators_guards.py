@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
+from appswitch.control import wire
 from appswitch.linux import pidfd
 from appswitch.linux.arch import NUMBERS
-from appswitch.switch import wire
 from generators.under import KERNEL, PTRACE, Actors, GeneratorSwitch, actors_of, tracer_of
 from support import modes
 from support.modes import Person

@@ -12,13 +12,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.container import wishes
+from appswitch.container import options as wishes
 from appswitch.header.keys import KeyRing
-from appswitch.model import balance, health
+from appswitch.model import health
 from appswitch.model.accept_queue import AcceptQueue
 from appswitch.model.draining import Request
 from appswitch.model.identity import Refusal
 from appswitch.model.program_spec import ProgramSpec
+from appswitch.model.routing import balance
 from appswitch.model.service import Service
 from appswitch.peer.hosts import Hosts
 from appswitch.table.counters import Counters

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from appswitch.model.address import pack, unpack
-from appswitch.model.identity import derived_vip
+from appswitch.model.virtual_ip import derived_vip
 from appswitch.table.store import Table
 from hosts.test_cluster_joining import await_members, cluster, members
 from service.acting import Actor

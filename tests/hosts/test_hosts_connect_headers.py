@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.model.service import Service
-from appswitch.trap import arrivals
+from appswitch.trap.inbound import arrivals
 from hosts.by_hand import KEY, Caller, counters, fate, row_of, rows_of, tell, up
 from service.acting import Actor
 from support import modes

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from appswitch.cluster import key_usage
 from appswitch.cluster import token as tokens
-from appswitch.cluster import wear
 from appswitch.cluster.ring import name_of
 from service.acting import Actor
 from support.hosts import PATIENCE, Host, Hosts
@@ -162,7 +162,7 @@ def test_another_key_comes_before_one_is_worn_out(hosts: Callable[..., Hosts], a
     wait_until(lambda: "wear" in remembered(two), lambda: "a count to be kept")
     # Two has counted almost half of what the key may seal, and is started anew.
     two.control("down", status=0)
-    count = wear.RENEWAL - 1
+    count = key_usage.RENEWAL - 1
     Path(f"{two.run_dir}.cluster").write_text(json.dumps(remembered(two) | {"wear": {old: count}}))
     two.up()
     for host in (one, two):

@@ -5,12 +5,13 @@ from random import Random
 import pytest
 
 from appswitch.kernel import layout, routes
-from appswitch.model.access import Access, Policy
 from appswitch.model.address import pack
-from appswitch.model.egress import virtual_spans
-from appswitch.model.identity import DEFAULT_RANGE, Identity, Refusal
-from appswitch.model.rule_index import RuleIndex, compile_rules
-from appswitch.model.rules import Rule, Selector
+from appswitch.model.identity import Identity, Refusal
+from appswitch.model.policy.rule_index import RuleIndex, compile_rules
+from appswitch.model.policy.rules import Rule, Selector
+from appswitch.model.policy.verdict import Access, Policy
+from appswitch.model.routing.egress import virtual_spans
+from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.switch.program_request import check_request
 
 CLIENT = Identity("web", pack("10.1.1.1"), (), 0)

@@ -8,11 +8,11 @@ from contextlib import ExitStack
 from ipaddress import ip_address
 from random import Random
 
-from appswitch.model.access import Policy, decide
 from appswitch.model.address import pack
-from appswitch.model.party import Party, outsider
-from appswitch.model.policy_document.reader import read
-from appswitch.model.rule_index import RuleIndex
+from appswitch.model.policy.document.reader import read
+from appswitch.model.policy.party import Party, outsider
+from appswitch.model.policy.rule_index import RuleIndex
+from appswitch.model.policy.verdict import Policy, decide
 from policy.applying import apply, rule
 
 NAMES, PORTS, OUTSIDE = ("a1", "a2", "b1"), (80, 81, 90), ("10.77.0.2", "10.77.0.130", "fd77::2")

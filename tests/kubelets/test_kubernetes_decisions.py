@@ -9,16 +9,16 @@ from typing import Any
 import pytest
 
 from appswitch.cluster.token import Token
+from appswitch.control import wire
 from appswitch.kubernetes import host, install, joining, pods, services, state
 from appswitch.kubernetes.state import GROUPS, PODS, POLICIES, READERS, SERVICES, SLICES, State, Update
-from appswitch.model import cluster_ip
-from appswitch.model.cluster_ip import MAX_LEASE, ClusterIp, NoListener
-from appswitch.model.container import Attachment
+from appswitch.model.containers.container import Attachment
+from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import check_tags
-from appswitch.model.policy import Verdict
-from appswitch.model.resolve import Deny, Egress
-from appswitch.model.sandbox import Sandbox
-from appswitch.switch import wire
+from appswitch.model.policy.groups import Verdict
+from appswitch.model.routing import cluster_ip
+from appswitch.model.routing.cluster_ip import MAX_LEASE, ClusterIp, NoListener
+from appswitch.model.routing.resolve import Deny, Egress
 
 Object = dict[str, Any]
 KEY = "10.96.0.1 80"

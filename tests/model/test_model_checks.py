@@ -2,12 +2,13 @@
 
 import pytest
 
-from appswitch.model import identity, policy
+from appswitch.model import identity, virtual_ip
 from appswitch.model.address import pack, unpack
 from appswitch.model.claims import settle
-from appswitch.model.egress import Nobody, Outside, Virtual, leave
 from appswitch.model.identity import Claim, Identity, Refusal
-from appswitch.model.resolve import resolve
+from appswitch.model.policy import groups
+from appswitch.model.routing.egress import Nobody, Outside, Virtual, leave
+from appswitch.model.routing.resolve import resolve
 from appswitch.model.service import Service
 
 VIP = pack("10.0.0.1")
@@ -21,7 +22,7 @@ def test_tags_are_measured_in_bytes() -> None:
 
 
 def test_the_resolver_is_inside_the_range() -> None:
-    assert identity.resolver_address(identity.check_range("10.8.0.0/16")) == "10.8.0.53"
+    assert virtual_ip.resolver_address(virtual_ip.check_range("10.8.0.0/16")) == "10.8.0.53"
 
 
 def test_no_form_of_a_virtual_address_leaves_the_host() -> None:
@@ -33,9 +34,9 @@ def test_no_form_of_a_virtual_address_leaves_the_host() -> None:
 
 def test_a_refusal_says_which_side_has_no_group() -> None:
     grouped = (("group", "1"),)
-    assert policy.check(grouped, ()) == policy.Verdict(False, "client has group 1, service has none")
-    assert policy.check((), grouped) == policy.Verdict(False, "service has group 1, client has none")
-    assert policy.check((("tier", "web"),), ()).allowed
+    assert groups.check(grouped, ()) == groups.Verdict(False, "client has group 1, service has none")
+    assert groups.check((), grouped) == groups.Verdict(False, "service has group 1, client has none")
+    assert groups.check((("tier", "web"),), ()).allowed
 
 
 def test_the_hosts_own_networks_inside_the_range_are_outside() -> None:
@@ -57,8 +58,8 @@ def test_addresses_with_another_meaning_are_no_virtual_ones() -> None:
 
 def join(name: str | None, *claims: Claim) -> Identity:
     """What user 1000 gets, who wants the address that these have."""
-    network = identity.check_range("10.8.0.0/16")
-    return identity.assign(name=name, ip=VIP, tags=(), uid=1000, live={VIP: claims}, network=network, seed=b"")
+    network = virtual_ip.check_range("10.8.0.0/16")
+    return virtual_ip.assign(name=name, ip=VIP, tags=(), uid=1000, live={VIP: claims}, network=network, seed=b"")
 
 
 def test_a_user_joins_roots_program_beside_his_own_but_no_other_users() -> None:

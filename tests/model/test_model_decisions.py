@@ -6,11 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.model import balance, policy
 from appswitch.model.address import ANY, ANY4, LOOPBACK4, LOOPBACK6, is_loopback, pack
-from appswitch.model.egress import Nobody, Outside, Virtual, leave
 from appswitch.model.identity import Identity
-from appswitch.model.resolve import Deny, Egress, Reach, Refuse, arrives, resolve
+from appswitch.model.policy import groups
+from appswitch.model.routing import balance
+from appswitch.model.routing.egress import Nobody, Outside, Virtual, leave
+from appswitch.model.routing.resolve import Deny, Egress, Reach, Refuse, arrives, resolve
 from appswitch.model.service import Service
 from appswitch.model.states import SLOW, STALLED, UP
 
@@ -47,15 +48,15 @@ def who(vip=CLIENT, tags=()):
 def test_groups_must_share_a_value_and_one_sided_is_refused(client, service):
     ours, theirs = {v for _, v in client}, {v for _, v in service}
     expected = bool(ours & theirs) or not (ours or theirs)
-    verdict = policy.check(client, service)
+    verdict = groups.check(client, service)
     assert verdict.allowed == expected
     assert expected or all(value in verdict.rule for value in ours | theirs)
-    assert policy.check(service, client).allowed == expected
+    assert groups.check(service, client).allowed == expected
 
 
 @given(GROUPS)
 def test_tags_other_than_group_decide_nothing(tags):
-    assert policy.check((*tags, ("zone", "a")), (*tags, ("zone", "b"))).allowed
+    assert groups.check((*tags, ("zone", "a")), (*tags, ("zone", "b"))).allowed
 
 
 def test_a_service_is_reached_under_its_address_with_the_client_s():
@@ -94,12 +95,12 @@ def test_what_nobody_has_is_outside_and_what_somebody_has_is_refused():
 
 @pytest.mark.parametrize("key", ["Group", "GROUP", "gruop", "grup", "groups", "grpup", "Grroup"])
 def test_a_key_that_is_nearly_group_is_a_slip(key):
-    assert policy.is_slip(key)
+    assert groups.is_slip(key)
 
 
 @pytest.mark.parametrize("key", ["group", "group1", "group-a", "zone", "grope", "user", "grp", "regroup", "g"])
 def test_a_key_of_its_own_is_none(key):
-    assert not policy.is_slip(key)
+    assert not groups.is_slip(key)
 
 
 def test_policy_leaves_out_instances_and_denies_when_none_is_left():

@@ -6,30 +6,30 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.model import address, identity
+from appswitch.model import address, identity, virtual_ip
 from appswitch.model.identity import Claim, Refusal
 
-NETWORK = identity.check_range(identity.DEFAULT_RANGE)
+NETWORK = virtual_ip.check_range(virtual_ip.DEFAULT_RANGE)
 NAMES = st.from_regex(r"[a-z0-9]([a-z0-9-]{0,20}[a-z0-9])?", fullmatch=True).filter(lambda n: not n.isdigit())
 
 
 def assign(**changes):
     request = {"name": None, "ip": None, "tags": (), "uid": 1000, "live": {}, "network": NETWORK, "seed": b"1"}
-    return identity.assign(**(request | changes))
+    return virtual_ip.assign(**(request | changes))
 
 
 @given(NAMES)
 def test_a_name_has_one_address_everywhere(name):
     vip = assign(name=name).vip
-    assert vip == assign(name=name, uid=7, seed=b"another host").vip == identity.derived_vip(name, NETWORK)
+    assert vip == assign(name=name, uid=7, seed=b"another host").vip == virtual_ip.derived_vip(name, NETWORK)
     assert ipaddress.ip_address(address.unpack(vip)) in NETWORK
-    assert address.unpack(vip) != identity.resolver_address(NETWORK)
+    assert address.unpack(vip) != virtual_ip.resolver_address(NETWORK)
 
 
 @given(NAMES, st.integers(0, 5))
 def test_a_derived_address_stays_clear_of_the_switch_s_own(name, attempt):
-    low = int(NETWORK.network_address) + identity.RESERVED
-    value = int.from_bytes(identity.derived_vip(name, NETWORK, attempt)[12:], "big")
+    low = int(NETWORK.network_address) + virtual_ip.RESERVED
+    value = int.from_bytes(virtual_ip.derived_vip(name, NETWORK, attempt)[12:], "big")
     assert low <= value < int(NETWORK.broadcast_address)
 
 
@@ -37,19 +37,19 @@ def colliding_names(network):
     seen = {}
     for number in range(100_000):
         name = f"n{number}"
-        other = seen.setdefault(identity.derived_vip(name, network), name)
+        other = seen.setdefault(virtual_ip.derived_vip(name, network), name)
         if other != name:
             return other, name
     raise AssertionError("no collision in a range this small")
 
 
 def test_of_two_colliding_names_the_first_to_live_keeps_the_address():
-    network = identity.check_range("10.0.0.0/22")
+    network = virtual_ip.check_range("10.0.0.0/22")
     first, second = colliding_names(network)
     one = assign(name=first, network=network)
     live = {one.vip: [Claim(first, one.vip, 1000)]}
     two = assign(name=second, network=network, live=live)
-    assert two.vip == identity.derived_vip(second, network, 1) != one.vip
+    assert two.vip == virtual_ip.derived_vip(second, network, 1) != one.vip
     live[two.vip] = [Claim(second, two.vip, 1000)]
     assert assign(name=first, network=network, live=live).vip == one.vip
     assert assign(name=second, network=network, live=live).vip == two.vip
@@ -133,4 +133,4 @@ def test_a_tag_may_have_several_values():
 @pytest.mark.parametrize("text", ["10.0.0.0/23", "10.0.0.1/8", "::/8", "x"])
 def test_what_cannot_be_a_range(text):
     with pytest.raises(Refusal):
-        identity.check_range(text)
+        virtual_ip.check_range(text)

@@ -4,12 +4,13 @@ from random import Random
 
 import pytest
 
+from appswitch.control import capabilities
 from appswitch.dns import message as m
 from appswitch.dns.answers import Expecting, Forward, Linked, decide
 from appswitch.model import http_errors
 from appswitch.model.http_host import MAX_HEAD, BadRequest, host_of
-from appswitch.model.identity import DEFAULT_RANGE, Refusal, check_range, derived_vip
-from appswitch.switch import capabilities
+from appswitch.model.identity import Refusal
+from appswitch.model.virtual_ip import DEFAULT_RANGE, check_range, derived_vip
 from appswitch.switch.program_request import check_request
 from appswitch.switch.registry import Registry
 from appswitch.trap.options import ProgramOptions

@@ -5,12 +5,14 @@ import json
 import pytest
 
 from appswitch.cli import options, run
-from appswitch.container import wishes
-from appswitch.model import duration, run_arguments
-from appswitch.model.identity import DEFAULT_RANGE, Refusal, check_range
+from appswitch.container import options as wishes
+from appswitch.model import run_arguments
+from appswitch.model.identity import Refusal
+from appswitch.model.virtual_ip import DEFAULT_RANGE, check_range
 from appswitch.switch.container_runtime import _request_like
 from appswitch.switch.program_request import check_request
 from appswitch.switch.registry import Registry
+from appswitch.text import duration
 
 INHERITED = {"name": "web", "balance": "hash", "weight": "7", "transport": "tcp", "egress": "deny"}
 INHERITED |= {"wait-for": "db:5432", "wait-timeout": "1m30s"}

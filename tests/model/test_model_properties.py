@@ -8,14 +8,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, multiple, rule
 
-from appswitch.model import address, identity, policy
-from appswitch.model.balance import METHODS
+from appswitch.model import address, identity, virtual_ip
 from appswitch.model.identity import Claim, Identity, Refusal
-from appswitch.model.resolve import Egress, Reach, Refuse, resolve, where
+from appswitch.model.policy import groups
+from appswitch.model.routing.balance import METHODS
+from appswitch.model.routing.resolve import Egress, Reach, Refuse, resolve, where
 from appswitch.model.service import Service
 
 # So few addresses and names that names collide and users meet all the time.
-NETWORK = identity.check_range("10.0.0.0/22")
+NETWORK = virtual_ip.check_range("10.0.0.0/22")
 NAMES = st.sampled_from([f"n{number}" for number in range(60)])
 USERS = st.sampled_from([0, 1000, 1001])
 SHARED = ("n1", "n2*")
@@ -47,12 +48,12 @@ class Lives(RuleBasedStateMachine):
         before = self.claims()
         request = {"name": name, "ip": ip, "tags": (), "uid": uid, "live": before, "network": NETWORK, "seed": seed}
         try:
-            who = identity.assign(**request, shared=SHARED)  # type: ignore[arg-type]
+            who = virtual_ip.assign(**request, shared=SHARED)  # type: ignore[arg-type]
         except Refusal:
             assert any(claim.uid != uid or claim.name == name for claims in before.values() for claim in claims)
             return multiple()
         # The same question has the same answer, on every host that knows the same.
-        assert identity.assign(**request, shared=SHARED) == who  # type: ignore[arg-type]
+        assert virtual_ip.assign(**request, shared=SHARED) == who  # type: ignore[arg-type]
         assert (who.name, who.uid) == (name, uid)
         assert ip is None or who.vip == ip
         assert who.named == (name is not None or ip is not None)
@@ -112,7 +113,7 @@ def test_a_checked_name_is_checked_already_and_is_a_dns_name(text: str) -> None:
 
 @given(ANY_TEXT)
 def test_checks_refuse_in_words_or_give_a_value(text: str) -> None:
-    for check in (identity.check_address, identity.check_range, lambda one: identity.check_tags([one])):
+    for check in (identity.check_address, virtual_ip.check_range, lambda one: identity.check_tags([one])):
         try:
             said: object = check(text)
         except Refusal as refusal:
@@ -209,7 +210,7 @@ def check_decision(client: Identity, destination: bytes, found: list[Service], *
     for row in found:
         may = (
             (own or row.state == "up")
-            and policy.check(client.tags, row.tags).allowed
+            and groups.check(client.tags, row.tags).allowed
             and (own or not (row.alone or address.is_loopback(row.bound)))
             and row.takes(where(client, destination)[1])
         )

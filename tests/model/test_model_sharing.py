@@ -5,7 +5,8 @@ import ipaddress
 import pytest
 
 from appswitch.model.address import pack
-from appswitch.model.identity import DEFAULT_RANGE, Claim, Refusal, assign
+from appswitch.model.identity import Claim, Refusal
+from appswitch.model.virtual_ip import DEFAULT_RANGE, assign
 
 
 def test_a_shared_name_is_no_way_into_the_address_of_another_name():

@@ -2,7 +2,7 @@
 
 import pytest
 
-from appswitch.model.similar import similar_names
+from appswitch.text.similar import similar_names
 
 
 @pytest.mark.parametrize(

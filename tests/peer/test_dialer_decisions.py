@@ -8,7 +8,7 @@ from errno import ECONNREFUSED, ECONNRESET, EHOSTUNREACH, EMFILE, ETIMEDOUT
 import pytest
 
 from appswitch.header import egress
-from appswitch.model.balance import endpoint
+from appswitch.model.routing.balance import endpoint
 from appswitch.model.service import Place
 from appswitch.peer.dialer import CONNECT_TIMEOUT, Dialer, State
 from appswitch.peer.hosts import Hosts

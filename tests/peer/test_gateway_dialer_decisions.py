@@ -8,7 +8,7 @@ from errno import ECONNREFUSED, EHOSTUNREACH, ENETUNREACH, ENOBUFS, ETIMEDOUT
 import pytest
 
 from appswitch.header import egress
-from appswitch.model.balance import endpoint
+from appswitch.model.routing.balance import endpoint
 from appswitch.model.service import Place
 from appswitch.peer.dialer import State
 from appswitch.peer.gateway_dialer import DESTINATION_TIMEOUT, GatewayDialer

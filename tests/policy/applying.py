@@ -2,7 +2,7 @@
 
 import subprocess
 
-from appswitch.model.policy_document.reader import read
+from appswitch.model.policy.document.reader import read
 from appswitch.table.store import Table
 from service.acting import Actor
 from support.switch import Switch

@@ -5,14 +5,15 @@ from ipaddress import IPv4Network
 import pytest
 
 from appswitch.kernel import layout, routes
-from appswitch.model.access import Access, caller, decide
 from appswitch.model.address import LOOPBACK4, pack
-from appswitch.model.egress import virtual_spans
-from appswitch.model.identity import DEFAULT_RANGE, Identity, derived_vip, link_local
-from appswitch.model.party import Party, outsider
-from appswitch.model.policy_document import owner_review, review
-from appswitch.model.policy_document.reader import MAX_OWNERS, Invalid, read, read_stored
+from appswitch.model.identity import Identity, link_local
+from appswitch.model.policy.document import owner_review, review
+from appswitch.model.policy.document.reader import MAX_OWNERS, Invalid, read, read_stored
+from appswitch.model.policy.party import Party, outsider
+from appswitch.model.policy.verdict import Access, caller, decide
+from appswitch.model.routing.egress import virtual_spans
 from appswitch.model.service import TCP
+from appswitch.model.virtual_ip import DEFAULT_RANGE, derived_vip
 from appswitch.switch.policy.cut_verdict import Peer, outcomes
 from policy.applying import owner, rule
 

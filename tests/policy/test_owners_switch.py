@@ -5,10 +5,10 @@ from ipaddress import IPv4Network
 
 import pytest
 
+from appswitch.control import wire
 from appswitch.model.address import unpack
-from appswitch.model.container import Attachment, Container
-from appswitch.model.identity import derived_vip
-from appswitch.switch import wire
+from appswitch.model.containers.container import Attachment, Container
+from appswitch.model.virtual_ip import derived_vip
 from policy.applying import ALLOWED, DENIED, SERVE, apply, outcome, owner, rule
 from policy.test_policy_switch import SHARED, only
 from support import modes

@@ -8,10 +8,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from appswitch.model.access import Access, Policy
-from appswitch.model.party import Party
-from appswitch.model.policy_document.reader import read
-from appswitch.model.rule_index import RuleIndex
+from appswitch.model.policy.document.reader import read
+from appswitch.model.policy.party import Party
+from appswitch.model.policy.rule_index import RuleIndex
+from appswitch.model.policy.verdict import Access, Policy
 from appswitch.switch.policy.cut_verdict import Peer, outcomes
 from appswitch.table import changes
 from policy.applying import DENIED, apply, rule

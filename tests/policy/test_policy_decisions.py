@@ -8,11 +8,11 @@ from random import Random
 
 import pytest
 
-from appswitch.model.access import decide
 from appswitch.model.address import pack, unpack
-from appswitch.model.party import Party, outsider
-from appswitch.model.policy_document import review
-from appswitch.model.policy_document.reader import read
+from appswitch.model.policy.document import review
+from appswitch.model.policy.document.reader import read
+from appswitch.model.policy.party import Party, outsider
+from appswitch.model.policy.verdict import decide
 from appswitch.model.service import TCP, UDP
 from policy.applying import rule
 

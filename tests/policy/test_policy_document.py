@@ -9,12 +9,12 @@ from textwrap import dedent
 
 import pytest
 
-from appswitch.cli import settings_file
-from appswitch.cli.policy import _text
-from appswitch.model.party import Party
-from appswitch.model.policy_document import review
-from appswitch.model.policy_document.reader import Invalid, read, read_stored
-from appswitch.switch.paths import SwitchError
+from appswitch.cli.policy.command import _text
+from appswitch.cli.settings import file
+from appswitch.control.errors import SwitchError
+from appswitch.model.policy.document import review
+from appswitch.model.policy.document.reader import Invalid, read, read_stored
+from appswitch.model.policy.party import Party
 from policy.applying import rule
 
 PAGE = (Path(__file__).parents[2] / "docs/policy.md").read_text()
@@ -99,7 +99,7 @@ def test_dots_in_strings_and_comments_are_no_keys():
 def test_the_settings_file_has_the_same_limit(tmp_path):
     (tmp_path / "c").write_text("a." * 100 + "a = 1")
     with pytest.raises(SwitchError, match="at most 16 parts"):
-        settings_file.read(str(tmp_path / "c"), must=True)
+        file.read(str(tmp_path / "c"), must=True)
 
 
 @pytest.mark.parametrize("lenient", [read_stored, partial(read, allow_unknown_keys=True)])

@@ -8,14 +8,15 @@ from random import Random
 import msgpack
 import pytest
 
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.header import connection, datagram
 from appswitch.header.party import parse_party
 from appswitch.header.refused import Malformed, Misdirected
 from appswitch.header.window import Windows
 from appswitch.model.address import pack
-from appswitch.model.party import Party, outsider
-from appswitch.model.policy_versions import KEPT, Peer, Version, is_synced
-from appswitch.switch.paths import RunDir, SwitchError
+from appswitch.model.policy.party import Party, outsider
+from appswitch.model.policy.versions import KEPT, Peer, Version, is_synced
 from appswitch.switch.policy import exchange, history
 from appswitch.switch.policy.store import Store
 from appswitch.switch.queries.view import View

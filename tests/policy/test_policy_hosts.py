@@ -4,7 +4,7 @@ import socket
 from contextlib import ExitStack
 from random import Random
 
-from appswitch.model.policy_document.reader import read
+from appswitch.model.policy.document.reader import read
 from appswitch.table.store import Table
 from policy.applying import ALLOWED, DENIED, SERVE, apply, outcome, rule
 from support.program import wait_until

@@ -5,16 +5,16 @@ from random import Random
 
 import pytest
 
-from appswitch.cli.policy_observed import late_hosts, of_connections, of_flow, passed_flows
-from appswitch.model.access import decide
+from appswitch.cli.policy.observed import late_hosts, of_connections, of_flow, passed_flows
 from appswitch.model.address import pack
 from appswitch.model.flow import VERDICTS, matches
 from appswitch.model.identity import check_tags
-from appswitch.model.party import Party, outsider
-from appswitch.model.policy_document import review
-from appswitch.model.policy_document.reader import read
-from appswitch.model.policy_document.suggest import Peer, Seen, suggest
-from appswitch.model.policy_document.values import PROTOCOLS
+from appswitch.model.policy.document import review
+from appswitch.model.policy.document.reader import read
+from appswitch.model.policy.document.suggest import Peer, Seen, suggest
+from appswitch.model.policy.document.values import PROTOCOLS
+from appswitch.model.policy.party import Party, outsider
+from appswitch.model.policy.verdict import decide
 from appswitch.switch.queries.view import iso
 
 

@@ -2,7 +2,7 @@
 
 import socket
 
-from appswitch.model.policy_document.reader import read
+from appswitch.model.policy.document.reader import read
 from policy.applying import ALLOWED, DENIED, SERVE, apply, outcome
 from support.program import wait_until
 from support.switch import TIMEOUT

@@ -13,14 +13,14 @@ from appswitch.channel.messages import AttachDevice
 from appswitch.header import datagram
 from appswitch.header.datagram import Datagram
 from appswitch.linux import device
-from appswitch.model.access import Access
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
+from appswitch.model.policy.verdict import Access
 from appswitch.model.service import Place
-from appswitch.relay import packets, who_takes
+from appswitch.relay import packets, receiver_queries
 from appswitch.relay.packets import Packet, Reason
 from appswitch.relay.program import Program
-from appswitch.relay.who_takes import PATIENCE, TakerQuestions
+from appswitch.relay.receiver_queries import PATIENCE, TakerQuestions
 
 SERVER, CLIENT = "10.0.0.2", "10.0.0.1"
 PLACES = {name: Place((f"192.0.2.{number}", 5), name.encode() * 8) for number, name in enumerate("bcd")}
@@ -149,10 +149,10 @@ def test_an_answer_that_does_not_come_leaves_nothing_behind(cluster: Cluster, pr
 
 
 def test_what_waits_is_bounded(cluster: Cluster, program: Program, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(who_takes, "_OPEN", 2)
-    monkeypatch.setattr(who_takes, "_HELD", 3)
-    monkeypatch.setattr(who_takes, "_HELD_BYTES", 2000)
-    monkeypatch.setattr(who_takes, "_HOSTS", 2)
+    monkeypatch.setattr(receiver_queries, "_OPEN", 2)
+    monkeypatch.setattr(receiver_queries, "_HELD", 3)
+    monkeypatch.setattr(receiver_queries, "_HELD_BYTES", 2000)
+    monkeypatch.setattr(receiver_queries, "_HOSTS", 2)
     assert [cluster.ask(program, port) for port in (1000, 1001, 1002)] == [True, True, False]
     assert len(cluster.sent) == 4
     for payload in (bytes(10), bytes(10), bytes(10)):

@@ -9,8 +9,8 @@ import pytest
 
 from appswitch.linux import vnet
 from appswitch.linux.vnet import FINISHED, MOST, Unfinished
-from appswitch.relay import batches, burst, packets
-from appswitch.relay.flows import Change
+from appswitch.relay import batches, fast_path, packets
+from appswitch.relay.conntrack import Change
 from appswitch.relay.readdress import readdressed
 from relay.test_relay_datagrams import A, B, Bench, datagram
 from relay.wire import CLIENT, SERVER
@@ -165,7 +165,7 @@ def test_order_is_kept_with_what_must_be_looked_at(bench: Bench) -> None:
 
 
 def test_a_batch_has_no_more_than_fits(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(burst, "_LARGEST", 500)
+    monkeypatch.setattr(fast_path, "_LARGEST", 500)
     one, two = begun(bench)
     for number in range(13):
         one.send(frame(b"%02d" % number * 50))
@@ -225,7 +225,7 @@ def test_a_program_that_leaves_takes_its_way_along(bench: Bench) -> None:
     begun(bench)
     flows = bench.relay._datagrams
     assert flows is not None
-    assert isinstance(flows.burst(bench.relay._programs[1]), burst.Burst)
+    assert isinstance(flows.burst(bench.relay._programs[1]), fast_path.Burst)
     program = bench.relay._programs[1]
     bench.relay._detach(program)
     assert flows.burst(program) is None

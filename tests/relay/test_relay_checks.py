@@ -5,9 +5,9 @@ import struct
 from types import SimpleNamespace
 
 from appswitch.header.datagram import DATA, Datagram
-from appswitch.model.access import Access
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
+from appswitch.model.policy.verdict import Access
 from appswitch.relay import packets
 from appswitch.relay.packets import Reason
 from appswitch.relay.program import Program

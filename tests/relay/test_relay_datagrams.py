@@ -14,7 +14,7 @@ from appswitch.linux import device
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.relay import packets
-from appswitch.relay.flows import MOST
+from appswitch.relay.conntrack import MOST
 from appswitch.relay.host_socket import OtherHost
 from appswitch.relay.relay import DRAIN, FRESH, Relay
 from appswitch.table import store

@@ -5,7 +5,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.relay.flows import Flows
+from appswitch.relay.conntrack import Flows
 
 
 def flows(most: int = 8, **more: Any) -> tuple[Flows, list[object]]:

@@ -11,8 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.linux import bpf_objects, device, features, libc, netlink
-from appswitch.linux.bpf_objects import Map
+from appswitch.linux import device, features, libc, netlink
+from appswitch.linux.bpf import objects
+from appswitch.linux.bpf.objects import Map
 from appswitch.relay import packets
 from appswitch.relay.offload import code
 from appswitch.relay.offload.hub import Door, Hub
@@ -300,11 +301,11 @@ def test_a_map_has_bounds() -> None:
 
 def test_a_program_that_does_as_it_likes_is_refused() -> None:
     with pytest.raises(OSError, match="Permission denied"):
-        bpf_objects.load("bad", struct.pack("=BBhi", 0x95, 0, 0, 0))  # R0 was never set
+        objects.load("bad", struct.pack("=BBhi", 0x95, 0, 0, 0))  # R0 was never set
     table = Map("test", code.KEY.size, code.VALUE.size, 2)
-    good = bpf_objects.load("good", code.crosses(table.fd))
+    good = objects.load("good", code.crosses(table.fd))
     with pytest.raises(OSError, match="No such device"):
-        bpf_objects.attach(good, 0x7FFFFFFF, bpf_objects.INGRESS)
+        objects.attach(good, 0x7FFFFFFF, objects.INGRESS)
     os.close(good)
     os.close(table.fd)
-    bpf_objects.try_all()
+    objects.try_all()

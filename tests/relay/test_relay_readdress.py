@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from appswitch.relay import packets
-from appswitch.relay.flows import Change
+from appswitch.relay.conntrack import Change
 from appswitch.relay.packets import Reason
 from appswitch.relay.readdress import complaint, readdressed
 

@@ -1,6 +1,6 @@
 """Which conversations take the way past the relay: pure."""
 
-from appswitch.relay.flows import Flow, Flows
+from appswitch.relay.conntrack import Flow, Flows
 from appswitch.relay.offload.code import KEY
 from appswitch.relay.offload.shortcuts import Entry, Shortcuts, map_key
 

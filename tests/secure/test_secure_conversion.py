@@ -4,7 +4,7 @@ import os
 import signal
 from contextlib import closing
 
-from appswitch.switch import client as switch_client
+from appswitch.control import client as switch_client
 from gateway.edge import GATEWAY, OUTSIDE4, Edge
 from kernel.using import await_transport
 from secure import using

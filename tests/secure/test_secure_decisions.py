@@ -13,7 +13,7 @@ from appswitch.cluster.ring import Ring
 from appswitch.model import tunnel
 from appswitch.switch.router.secure import enrollment
 from appswitch.switch.router.secure.identity import Identity, new_keys
-from appswitch.trust import certificates, ledger, token_book
+from appswitch.trust import certificates, issued_tokens, ledger
 from appswitch.trust.certificates import Authority, Request
 from appswitch.trust.ledger import ENFORCED, Endpoint, Ledger
 from appswitch.trust.row_signatures import RowSignatures
@@ -111,11 +111,11 @@ def test_a_name_an_address_and_a_tunnel_key_belong_to_one_host():
 
 def test_tokens():
     secret = os.urandom(16)
-    token = token_book.Issued(token_book.digest_of(secret), expires=100.0, max_uses=2, hosts="web-*")
+    token = issued_tokens.Issued(issued_tokens.digest_of(secret), expires=100.0, max_uses=2, hosts="web-*")
 
     def admits(token, secret=secret, name="Web-1", now=99.0, burned=(), again=False):
         try:
-            return token_book.admitting([token], secret, name, now, burned, again=again) == token
+            return issued_tokens.admitting([token], secret, name, now, burned, again=again) == token
         except Untrusted as error:
             return str(error)
 
@@ -127,7 +127,7 @@ def test_tokens():
     assert "was removed" in admits(token, burned=[token.id], again=True)
     assert "only hosts named web-*" in admits(token, name="db")
     with pytest.raises(Untrusted, match="256 valid tokens"):
-        token_book.with_new([token] * token_book.MAX_TOKENS, token, 99.0, ())
+        issued_tokens.with_new([token] * issued_tokens.MAX_TOKENS, token, 99.0, ())
     text = token_text.encode(whole := token_text.Token("label", secret, (("fd00::1", 7942),), bytes(range(32))))
     assert token_text.decode(f" {text.upper()}\r\n") == whole
     with pytest.raises(token_text.TokenError):

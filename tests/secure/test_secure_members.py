@@ -23,8 +23,8 @@ from appswitch.gossip.settings import NodeSettings
 from appswitch.header import connection
 from appswitch.model.address import pack
 from appswitch.model.gateway import Gateway
-from appswitch.model.party import outsider
-from appswitch.model.policy_versions import Version, id_of
+from appswitch.model.policy.party import outsider
+from appswitch.model.policy.versions import Version, id_of
 from appswitch.model.service import Place
 from appswitch.switch import trust_file
 from appswitch.switch.policy import exchange, signatures

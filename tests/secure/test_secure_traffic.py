@@ -11,7 +11,7 @@ import pytest
 from appswitch.header import connection, datagram, egress
 from appswitch.model import tunnel
 from appswitch.model.address import pack
-from appswitch.model.party import Party
+from appswitch.model.policy.party import Party
 from appswitch.table import gateways
 from appswitch.table.store import Table
 from gateway.edge import GATEWAY, OUTSIDE4, Edge, exposed

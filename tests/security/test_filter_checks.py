@@ -5,7 +5,7 @@ import socket
 import pytest
 
 from appswitch.linux.arch import NUMBERS
-from appswitch.linux.bpf import ALLOW, NOTIFY
+from appswitch.linux.bpf.classic import ALLOW, NOTIFY
 from security.test_no_way_past_filter import run
 
 

@@ -14,8 +14,8 @@ from pathlib import Path
 import build_launcher
 import pytest
 
+from appswitch.control import wire
 from appswitch.launch import launcher
-from appswitch.switch import wire
 from support import modes
 from support.command import installed_command
 from support.launcher import FELL_BACK, launcher_of, without_python

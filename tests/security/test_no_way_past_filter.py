@@ -9,7 +9,7 @@ import pytest
 
 from appswitch.launch import filter
 from appswitch.linux.arch import AUDIT_ARCH, NUMBERS
-from appswitch.linux.bpf import ALLOW, ERRNO, NOTIFY
+from appswitch.linux.bpf.classic import ALLOW, ERRNO, NOTIFY
 
 FILTER = list(struct.iter_unpack("HBBI", filter.build()))
 FOREIGN_ARCHES = (0x40000003, 0x40000028, 0xC000003E ^ 0xC00000B7 ^ AUDIT_ARCH, 0)

@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.switch import client, paths, unserved_programs, wire
-from appswitch.switch.paths import RunDir, SwitchError
+from appswitch.control import client, paths, wire
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
+from appswitch.switch import unserved_programs
 from appswitch.switch.supervisor.control import CLIENTS_OF_USER
 from support.modes import MYSELF, ORDINARY
 from support.switch import Switch

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from appswitch.switch import wire
+from appswitch.control import wire
 from service.acting import SOURCES
 from support.ports import quiet_ports
 from support.program import DEADLINE, Program, wait_until

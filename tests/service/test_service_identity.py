@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from appswitch.model.address import unpack
-from appswitch.model.identity import DEFAULT_RANGE, derived_vip
+from appswitch.model.virtual_ip import DEFAULT_RANGE, derived_vip
 from service.acting import Actor, start_actor
 from support.needs import need
 from support.switch import Switch

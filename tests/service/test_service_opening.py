@@ -11,11 +11,12 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.control import wire
+from appswitch.control.client import Connection
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.model.http_host import MAX_HEAD
-from appswitch.switch import wire
-from appswitch.switch.client import Connection
-from appswitch.switch.paths import RunDir, SwitchError
-from appswitch.trap.opened_arrivals import MAX_WAITING, TIMEOUT
+from appswitch.trap.inbound.opened_arrivals import MAX_WAITING, TIMEOUT
 from service.acting import Actor, start_actor
 from service.test_service_exposing import come, listening, one_mode, port, published, refused, until_free
 from service.test_service_recovery import kill, status

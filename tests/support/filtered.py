@@ -6,7 +6,7 @@ import os
 import sys
 
 from appswitch.linux import arch, libc
-from appswitch.linux.bpf import ALLOW, Assembler
+from appswitch.linux.bpf.classic import ALLOW, Assembler
 
 NUMBERS = arch.NUMBERS | {"unshare": 272 if arch.MACHINE == "x86_64" else 97}
 _SET_MODE_FILTER, _PR_SET_NO_NEW_PRIVS, _KILL_PROCESS = 1, 38, 0x80000000

@@ -14,9 +14,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from appswitch.control.client import TIMEOUT, Connection
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.linux.features import ENVIRONMENT as WITHOUT
-from appswitch.switch.client import TIMEOUT, Connection
-from appswitch.switch.paths import RunDir, SwitchError
 
 from .modes import Mode, Person
 from .program import DEADLINE, Program, wait_until

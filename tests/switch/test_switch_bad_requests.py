@@ -16,7 +16,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from appswitch.switch import wire
+from appswitch.control import wire
 from appswitch.switch.queries import queries
 from appswitch.switch.supervisor import cluster, descriptors
 from support import modes

@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from appswitch.channel import codec, messages
-from appswitch.model.container import Attachment, Container
+from appswitch.model.containers.container import Attachment, Container
 from appswitch.model.exposure import Place
 from appswitch.model.identity import Identity
 

@@ -6,9 +6,9 @@ import signal
 import sys
 from pathlib import Path
 
+from appswitch.control import wire
 from appswitch.linux import pidfd, procfs, timerfd
 from appswitch.linux.arch import NUMBERS
-from appswitch.switch import wire
 from support.program import wait_until
 from support.switch import Switch
 from switch.test_switch_lifecycle import NewSwitch, asked_directly, connect, ends, one_mode

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from appswitch.switch import wire
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
 from appswitch.switch.loop import Loop
-from appswitch.switch.paths import SwitchError
 from appswitch.switch.supervisor import control
 from appswitch.switch.supervisor.control import PATIENCE, Client, Control
 

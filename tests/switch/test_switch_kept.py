@@ -12,7 +12,7 @@ import pytest
 from appswitch.channel import codec
 from appswitch.channel.messages import Keep
 from appswitch.model.exposure import Place
-from appswitch.switch.kept import Item, below
+from appswitch.switch.fd_store import Item, below
 from appswitch.switch.loop import Loop
 from appswitch.switch.program_request import check_request
 from appswitch.switch.registry import Entry, Registry

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.switch import wire
+from appswitch.control import wire
 from support import modes
 from support.modes import MYSELF, ORDINARY, Person
 from support.program import DEADLINE, wait_until

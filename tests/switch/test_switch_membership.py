@@ -12,9 +12,9 @@ import pytest
 
 from appswitch.cluster.ring import Ring
 from appswitch.cluster.serf import SerfSettings
+from appswitch.control.errors import SwitchError
 from appswitch.switch import address_range, membership
 from appswitch.switch.membership import Membership
-from appswitch.switch.paths import SwitchError
 from appswitch.switch.router import joining
 
 SERF = SerfSettings(bytes(16), (bytes(32), bytes(16)), 7947, (("10.0.0.9", 7946),))

@@ -6,9 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.switch import client, daemon, paths
+from appswitch.control import client, paths
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
+from appswitch.switch import daemon
 from appswitch.switch.cleanup import remove_run_dir
-from appswitch.switch.paths import RunDir, SwitchError
 
 UID = os.geteuid()
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from appswitch.control.paths import RunDir
 from appswitch.switch.loop import Loop
-from appswitch.switch.paths import RunDir
 from appswitch.switch.queries.view import View
 from appswitch.switch.supervisor.forks import Forks
 from appswitch.switch.supervisor.query_processes import QueryProcesses

@@ -8,7 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from appswitch.model.address import pack, unpack
-from appswitch.model.identity import Claim, Refusal, derived_vip
+from appswitch.model.identity import Claim, Refusal
+from appswitch.model.virtual_ip import derived_vip
 from appswitch.switch.program_request import COMMAND_KEPT, check_request
 from appswitch.switch.registry import Registry
 

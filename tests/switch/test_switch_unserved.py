@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
-from appswitch.switch import daemon, paths
+from appswitch.control import paths
+from appswitch.control.paths import RunDir
+from appswitch.switch import daemon
 from appswitch.switch.cleanup import remove_run_dir
-from appswitch.switch.paths import RunDir
 from appswitch.switch.unserved_programs import match
 from appswitch.table import store
 from support import modes

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.switch import wire
+from appswitch.control import wire
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import pytest
 
 from appswitch.model.address import pack
 from appswitch.model.flow import Flow
-from appswitch.model.party import Party
+from appswitch.model.policy.party import Party
 from appswitch.table import flows
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table

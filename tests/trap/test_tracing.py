@@ -14,7 +14,7 @@ from appswitch.linux import sockaddr
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.seccomp import Call
 from appswitch.model.address import pack
-from appswitch.trap.tracing import sink, words
+from appswitch.trap.tracing import formatting, sink
 
 WEB = sockaddr.encode(socket.AF_INET, pack("100.64.1.2"), 80)
 SIX = sockaddr.encode(socket.AF_INET6, pack("2001:db8::1"), 443)
@@ -54,7 +54,7 @@ def name_of(address: bytes) -> str | None:
 )
 def test_calls_in_words(name: str, arguments: tuple[int, ...], given: bytes, written: bytes, text: str) -> None:
     call = Call(1, 2, 0, NUMBERS[name], 0, 0, *arguments, *([0] * (6 - len(arguments))))
-    assert words.call_text(call, given, written, name_of) == text
+    assert formatting.call_text(call, given, written, name_of) == text
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Published ports, as far as they can be looked at without a program (trap/published_arrivals.py)."""
+"""Published ports, as far as they can be looked at without a program (trap/inbound/published_arrivals.py)."""
 
 import logging
 import socket
@@ -10,7 +10,7 @@ import pytest
 from appswitch.model.address import pack
 from appswitch.model.exposure import PATIENCE, Exposure
 from appswitch.model.identity import Identity
-from appswitch.trap.published_arrivals import PublishedPorts
+from appswitch.trap.inbound.published_arrivals import PublishedPorts
 
 
 def test_a_program_that_does_not_serve_what_it_publishes_is_told_of_in_time(caplog: pytest.LogCaptureFixture) -> None:

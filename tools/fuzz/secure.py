@@ -21,13 +21,13 @@ import msgpack
 from appswitch.cluster import replica, token, wire
 from appswitch.cluster.replica import Replica
 from appswitch.cluster.ring import Ring
+from appswitch.control.errors import SwitchError
 from appswitch.model import tunnel
 from appswitch.switch import trust_file
-from appswitch.switch.paths import SwitchError
 from appswitch.switch.router.secure import enrollment, tls
 from appswitch.switch.router.secure.identity import Identity
 from appswitch.switch.trust_file import Stored
-from appswitch.trust import certificates, ledger, signing, token_book
+from appswitch.trust import certificates, issued_tokens, ledger, signing
 from appswitch.trust.certificates import Authority, Request
 from appswitch.trust.ledger import Endpoint, Ledger
 from appswitch.trust.row_signatures import RowSignatures
@@ -63,7 +63,7 @@ _NEWS = [ledger.presented(_CERTIFICATE), ledger.removal(_ADMIN, _B.public), ledg
 
 
 def _stored() -> Stored:
-    tokens = [[token_book.digest_of(_TOKEN), 1e18, 1, "n*"], [token_book.digest_of(_EXPIRED), 0.0, 0, "*"]]
+    tokens = [[issued_tokens.digest_of(_TOKEN), 1e18, 1, "n*"], [issued_tokens.digest_of(_EXPIRED), 0.0, 0, "*"]]
     return Stored("fuzz", _ME.secret, _ME.secret, _AUTHORITY.der, _ADMIN.secret, list(_STATEMENTS), tokens, 2)
 
 

@@ -36,10 +36,10 @@ from appswitch.header.keys import KeyRing as HeaderRing
 from appswitch.header.refused import Refused as HeaderRefused
 from appswitch.header.window import Windows
 from appswitch.model.address import pack
-from appswitch.model.policy_document import reader, review
+from appswitch.model.policy.document import reader, review
 from appswitch.model.service import Service
 from appswitch.relay import packets
-from appswitch.relay.flows import Change
+from appswitch.relay.conntrack import Change
 from appswitch.relay.readdress import complaint, readdressed
 
 from . import secure

@@ -7,8 +7,8 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import NoReturn
 
+from appswitch.control.paths import RunDir
 from appswitch.launch import confine, launcher
-from appswitch.switch.paths import RunDir
 
 
 def run_command(run_dir: RunDir, options: Sequence[str], command: Sequence[str]) -> list[str]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from appswitch.app import status
 from appswitch.app.file.document import COMMAND_PART
-from appswitch.app.observation import Observation, Program
+from appswitch.app.readiness import Observation, Program
 from appswitch.app.state import Record
 from appswitch.app.status import Status
 from appswitch.model.states import DENIED, DRAINING, UNHEALTHY

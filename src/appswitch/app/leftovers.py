@@ -7,12 +7,13 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 
 from appswitch.app import plan
-from appswitch.app.observation import Program, observe
 from appswitch.app.process_tree import STEP_INTERVAL, ProcessTree
+from appswitch.app.readiness import Program, observe
 from appswitch.app.state import Record
 from appswitch.app.status import ORPHANED, Status
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.linux import program_processes
-from appswitch.switch.paths import RunDir, SwitchError
 
 #: Seconds that the switch gets to notice that programs have ended.
 _FORGET_TIMEOUT = 3.0

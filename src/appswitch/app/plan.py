@@ -7,9 +7,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from appswitch.app.file.document import EXTERNAL, LISTEN, ONCE
+from appswitch.control.errors import SwitchError
 from appswitch.model import app_tags
-from appswitch.model.similar import similar_names
-from appswitch.switch.paths import SwitchError
+from appswitch.text.similar import similar_names
 
 MANAGED_OPTION = f"--tag={app_tags.MANAGED}=true"
 #: Variables that every part gets.

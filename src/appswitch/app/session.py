@@ -13,8 +13,8 @@ from appswitch.app.logs import Line
 from appswitch.app.runner.clients import MAX_MESSAGE
 from appswitch.app.state import Record, StateDir
 from appswitch.app.status import Status
-from appswitch.switch import wire
-from appswitch.switch.paths import SwitchError
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
 
 _RETRY_INTERVAL, _LOCK_TIMEOUT, _STATUS_TIMEOUT = 0.02, 120.0, 5.0
 

@@ -18,8 +18,9 @@ from typing import NamedTuple
 
 from appswitch.app import plan
 from appswitch.app.status import Status
-from appswitch.switch import paths
-from appswitch.switch.paths import RunDir, SwitchError
+from appswitch.control import paths
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 
 
 class Record(NamedTuple):

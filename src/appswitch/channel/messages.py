@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from appswitch.channel.codec import Fd, Message
-from appswitch.model.container import Container
+from appswitch.model.containers.container import Container
 from appswitch.model.exposure import Place
 from appswitch.model.identity import Identity, Tags
 from appswitch.model.node import Node

@@ -10,17 +10,19 @@ from importlib import import_module
 
 import appswitch
 from appswitch import __version__
-from appswitch.cli import plan, running_settings
 from appswitch.cli.main import tell, warn
 from appswitch.cli.options import Values
-from appswitch.cli.running_settings import Comparison, Running
-from appswitch.cli.saved_settings import shown
-from appswitch.cli.settings import NODE_OPTIONS, Settings
+from appswitch.cli.settings import plan
+from appswitch.cli.settings import running as running_settings
+from appswitch.cli.settings.running import Comparison, Running
+from appswitch.cli.settings.saved import shown
+from appswitch.cli.settings.sources import NODE_OPTIONS, Settings
 from appswitch.cluster import token
-from appswitch.switch import client
-from appswitch.switch.kept import EARLIER, FORMAT
+from appswitch.control import client
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
+from appswitch.switch.fd_store import EARLIER, FORMAT
 from appswitch.switch.membership import SavedOption
-from appswitch.switch.paths import RunDir, SwitchError
 
 #: What a switch consists of: an upgrade must not find out too late that one of these cannot be imported.
 _NEEDED = ("switch.daemon", "switch.router.router", "relay.relay", "trap.loop")

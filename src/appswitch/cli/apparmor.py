@@ -9,8 +9,8 @@ from pathlib import Path
 
 from appswitch.cli.main import show, tell
 from appswitch.cli.options import Command, UsageError, Values
+from appswitch.control.errors import SwitchError
 from appswitch.linux import apparmor
-from appswitch.switch.paths import SwitchError
 
 _PROFILES = Path("/etc/apparmor.d")
 

@@ -8,8 +8,8 @@ from typing import Any, TypeVar
 
 from appswitch.cli import which_switch
 from appswitch.cli.options import Values
-from appswitch.switch import client, paths
-from appswitch.switch.paths import SwitchError
+from appswitch.control import client, paths
+from appswitch.control.errors import SwitchError
 
 T = TypeVar("T")
 

@@ -11,8 +11,8 @@ from appswitch.cli.ask import ask
 from appswitch.cli.candidates import FILES, HOSTS, PROGRAMS, TAGS, Candidates
 from appswitch.cli.main import COMMANDS, show
 from appswitch.cli.options import Command, Option, UsageError, Values, either
+from appswitch.control.errors import SwitchError
 from appswitch.model import app_tags
-from appswitch.switch.paths import SwitchError
 
 SHELLS = ("bash", "zsh", "fish")
 #: Seconds that a shell waits for the switch at most.

@@ -6,20 +6,23 @@ import hashlib
 import os
 from collections.abc import Mapping
 
-from appswitch.cli import plan, saved_settings, settings_file
 from appswitch.cli.main import warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, suggestion
 from appswitch.cli.output import report
-from appswitch.cli.settings import BY_NAME, DEFAULT, Setting, Settings, meaning_of, read_value, variable_of
-from appswitch.cli.settings import SETTINGS as SETTINGS
-from appswitch.cli.settings_file import File
+from appswitch.cli.settings import file as settings_file
+from appswitch.cli.settings import plan, saved
+from appswitch.cli.settings.file import File
+from appswitch.cli.settings.sources import BY_NAME, DEFAULT, Setting, Settings, meaning_of, read_value, variable_of
+from appswitch.cli.settings.sources import SETTINGS as SETTINGS
 from appswitch.cluster.serf import OFF
 from appswitch.cluster.serf import PORT as SERF_PORT
+from appswitch.control import client
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.model.gateway import CONNECTIONS
-from appswitch.model.identity import DEFAULT_RANGE
-from appswitch.switch import client, membership
+from appswitch.model.virtual_ip import DEFAULT_RANGE
+from appswitch.switch import membership
 from appswitch.switch.membership import GOSSIP_PORT, LAN
-from appswitch.switch.paths import RunDir, SwitchError
 
 CONFIG = Option("--config", "FILE", "settings in TOML (default: see `appswitch config --help`)")
 _DEFAULTS = {"range": DEFAULT_RANGE, "gossip-port": str(GOSSIP_PORT), "timings": LAN}
@@ -136,7 +139,7 @@ def main(values: Values) -> int:
     except SwitchError as error:
         warn(str(error))
     else:
-        collected = saved_settings.merge(collected, last.options if last else {}).settings
+        collected = saved.merge(collected, last.options if last else {}).settings
     plan.check_here(collected)
     source = "flag --run-dir" if values.one("--run-dir") else "environment APPSWITCH_RUN_DIR"
     if not values.one("--run-dir") and not os.environ.get("APPSWITCH_RUN_DIR"):

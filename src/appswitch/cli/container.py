@@ -12,9 +12,9 @@ from pathlib import Path
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.container import install
 from appswitch.container.engine_settings import ENGINES, edited, installed
+from appswitch.control import client, paths
+from appswitch.control.errors import SwitchError
 from appswitch.model.identity import Refusal
-from appswitch.switch import client, paths
-from appswitch.switch.paths import SwitchError
 
 _WAIT, _WAIT_MOST = 20, 600
 _SCOPED = "Names are scoped by Compose project and Kubernetes namespace, and networks keep containers apart."

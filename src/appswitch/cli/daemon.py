@@ -14,11 +14,13 @@ from pathlib import Path
 from appswitch.cli import config
 from appswitch.cli.main import warn
 from appswitch.cli.options import RUN_DIR, Command, Values
-from appswitch.cli.settings import Settings
+from appswitch.cli.settings.sources import Settings
 from appswitch.cli.starting import own_command
+from appswitch.control import client, paths
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.linux import journal, storage
-from appswitch.switch import client, logfile, membership, paths
-from appswitch.switch.paths import RunDir, SwitchError
+from appswitch.switch import logfile, membership
 
 _RESTART = signal.SIGUSR2
 #: Among the numbers of signals: the switch has ended.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 
-from appswitch.cli import config, plan
+from appswitch.cli import config
 from appswitch.cli.ask import ask
 from appswitch.cli.checks import (
     NOTE,
@@ -24,9 +24,10 @@ from appswitch.cli.checks import (
 from appswitch.cli.main import leave_out_features
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Values
 from appswitch.cli.output import report
+from appswitch.cli.settings import plan
+from appswitch.control import client
+from appswitch.control.errors import SwitchError
 from appswitch.launch import confine
-from appswitch.switch import client
-from appswitch.switch.paths import SwitchError
 
 _CHECKS = (
     *(host.kernel, generators.generators, host.permissions, host.switch, trial.run, host.disk, policy.policy),

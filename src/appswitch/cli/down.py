@@ -7,7 +7,7 @@ import os
 from appswitch.cli.ask import switch
 from appswitch.cli.main import tell
 from appswitch.cli.options import RUN_DIR, Command, Option, Values
-from appswitch.switch.paths import SwitchError
+from appswitch.control.errors import SwitchError
 
 
 def main(values: Values) -> int:

@@ -6,13 +6,13 @@ from appswitch.cli.ask import ask
 from appswitch.cli.fanout import Fanout, Row
 from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, suggestion
 from appswitch.cli.output import report
+from appswitch.control.errors import SwitchError
 from appswitch.model import app_tags
 from appswitch.model.address import pack, unpack
 from appswitch.model.draining import STOP, Request
 from appswitch.model.identity import Refusal, check_name
-from appswitch.model.number import whole
 from appswitch.model.states import DEFAULT_GRACE
-from appswitch.switch.paths import SwitchError
+from appswitch.text.number import whole
 
 OPTIONS = (
     Option("--program", "N", "the program with this number on this host, or on --host"),

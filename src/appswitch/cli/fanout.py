@@ -9,7 +9,7 @@ from appswitch.cli.ask import ask
 from appswitch.cli.main import complain, warn
 from appswitch.cli.options import Values, suggestion
 from appswitch.cli.output import printable
-from appswitch.switch.paths import SwitchError
+from appswitch.control.errors import SwitchError
 
 Row = dict[str, Any]
 

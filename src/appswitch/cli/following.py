@@ -10,9 +10,9 @@ from appswitch.cli.ask import ask
 from appswitch.cli.listing import Columns, Row
 from appswitch.cli.main import show, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, either, suggestion
-from appswitch.model.documents import indented
 from appswitch.model.flow import LIMIT, LIMIT_MOST
-from appswitch.model.number import whole
+from appswitch.text.documents import indented
+from appswitch.text.number import whole
 
 FOLLOW = Option("--follow", "", "keep printing new ones until Ctrl-C", short="-f")
 OPTIONS = (

@@ -8,8 +8,8 @@ from collections import Counter
 from appswitch.cli.ask import ask
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, UsageError, Values
 from appswitch.cli.output import age, age_since, health, local_time, report_all
+from appswitch.control.listings import user_name
 from appswitch.model import app_tags
-from appswitch.switch.listings import user_name
 
 
 def main(values: Values) -> int:

@@ -9,7 +9,7 @@ from appswitch.cli.ask import switch
 from appswitch.cli.config import CONFIG, collect
 from appswitch.cli.main import tell
 from appswitch.cli.options import RUN_DIR, Command, UsageError, Values
-from appswitch.cli.settings import NODE_OPTIONS
+from appswitch.cli.settings.sources import NODE_OPTIONS
 
 
 def main(values: Values) -> int:

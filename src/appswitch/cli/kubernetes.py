@@ -11,12 +11,13 @@ from pathlib import Path
 
 from appswitch.cli.main import tell
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
-from appswitch.cli.settings import BY_NAME, variable_of
+from appswitch.cli.settings.sources import BY_NAME, variable_of
+from appswitch.control import client, paths
+from appswitch.control.errors import SwitchError
 from appswitch.kubernetes import install
 from appswitch.kubernetes.joining import Joiner
 from appswitch.kubernetes.state import State
-from appswitch.switch import client, membership, paths
-from appswitch.switch.paths import SwitchError
+from appswitch.switch import membership
 
 _CONTAINERD = "/run/containerd/containerd.sock"
 

@@ -6,8 +6,9 @@ import os
 
 from appswitch.cli.main import tell
 from appswitch.cli.options import RUN_DIR, Command, Option, Values
-from appswitch.switch import client, membership, trust_file
-from appswitch.switch.paths import SwitchError
+from appswitch.control import client
+from appswitch.control.errors import SwitchError
+from appswitch.switch import membership, trust_file
 
 _FORCE = Option("--force", help="leave even if this host is an admin, and so delete its copy of the authority")
 

@@ -12,8 +12,8 @@ from appswitch.cli import output
 from appswitch.cli.main import show
 from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, either, suggestion
 from appswitch.model import app_tags
-from appswitch.model.documents import indented
 from appswitch.model.flow import matches
+from appswitch.text.documents import indented
 
 Row = dict[str, Any]
 

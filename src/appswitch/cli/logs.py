@@ -13,8 +13,10 @@ from appswitch.cli.listing import pause
 from appswitch.cli.main import show, warn
 from appswitch.cli.options import RUN_DIR, Command, Option, Values
 from appswitch.cli.output import printable
-from appswitch.switch import client, logfile, paths
-from appswitch.switch.paths import RunDir, SwitchError
+from appswitch.control import client, paths
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
+from appswitch.switch import logfile
 
 
 def main(values: Values) -> int:

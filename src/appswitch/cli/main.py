@@ -11,10 +11,10 @@ from collections.abc import Callable, Sequence
 
 from appswitch.cli import options, which_switch
 from appswitch.cli.options import VARIABLES, Command, UsageError
+from appswitch.control import paths
+from appswitch.control.errors import SwitchError
 from appswitch.linux import arch, features
-from appswitch.model import diagnostics
-from appswitch.switch import paths
-from appswitch.switch.paths import SwitchError
+from appswitch.text import diagnostics
 
 #: Command → what it is for. Each has its module here, with a `COMMAND`.
 COMMANDS = {
@@ -137,7 +137,7 @@ def _tell_mistyped_variables(command: Command) -> None:
     """Not by `run`, whose standard error is its program's; the `up` that it starts does."""
     there = {name for name in os.environ if name.startswith(VARIABLES)} - OTHER_VARIABLES
     if there and command.name != "run":
-        from appswitch.cli.settings import mistyped  # here, for few have any
+        from appswitch.cli.settings.sources import mistyped  # here, for few have any
 
         for sentence in mistyped(there, OTHER_VARIABLES):
             warn(sentence)

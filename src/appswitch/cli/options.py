@@ -5,14 +5,14 @@ Small, and without named tuples, because `appswitch run` waits for its import.
 
 from collections.abc import Callable, Iterable, Sequence
 
-from appswitch.model.command_line import HELP as HELP
-from appswitch.model.command_line import RUN_DIR as RUN_DIR
-from appswitch.model.command_line import RUN_DIR_HELP as RUN_DIR_HELP
-from appswitch.model.command_line import Option as Option
-from appswitch.model.command_line import UnknownOption, parse
-from appswitch.model.command_line import UsageError as UsageError
-from appswitch.model.command_line import Values as Values
-from appswitch.model.command_line import either as either
+from appswitch.text.command_line import HELP as HELP
+from appswitch.text.command_line import RUN_DIR as RUN_DIR
+from appswitch.text.command_line import RUN_DIR_HELP as RUN_DIR_HELP
+from appswitch.text.command_line import Option as Option
+from appswitch.text.command_line import UnknownOption, parse
+from appswitch.text.command_line import UsageError as UsageError
+from appswitch.text.command_line import Values as Values
+from appswitch.text.command_line import either as either
 
 #: What the names of AppSwitch's variables in the environment begin with.
 VARIABLES = "APPSWITCH_"
@@ -73,7 +73,7 @@ def read(command: Command, argv: Sequence[str]) -> Values | None:
 
 def suggestion(word: str, known: Iterable[str], prefix: str = "") -> str:
     """` (did you mean …?)` if one of the known words is like it, else nothing; `prefix`: what all begin with."""
-    from appswitch.model.similar import similar_names  # only mistakes should pay for importing difflib
+    from appswitch.text.similar import similar_names  # only mistakes should pay for importing difflib
 
     rests = {name.removeprefix(prefix).lower(): name for name in known}
     like = similar_names(word.removeprefix(prefix)[:80].lower(), rests)

@@ -10,7 +10,7 @@ from typing import Any
 
 from appswitch.cli.main import show
 from appswitch.cli.options import Values
-from appswitch.model.documents import indented
+from appswitch.text.documents import indented
 
 #: Last columns that are never cut.
 _TEXTS = ("VALUE", "RULE", "PROBLEM", "DETAIL")

@@ -7,11 +7,11 @@ from appswitch.cli.ask import ask
 from appswitch.cli.listing import PART_CELLS, Columns, Row
 from appswitch.cli.options import Command, Option, UsageError, Values
 from appswitch.cli.output import age_since
+from appswitch.control import listings
+from appswitch.control.errors import SwitchError
 from appswitch.model.address import pack, unpack
 from appswitch.model.identity import behind
-from appswitch.model.number import whole
-from appswitch.switch import listings
-from appswitch.switch.paths import SwitchError
+from appswitch.text.number import whole
 
 _PROGRAMS = Columns(
     "ID PID USER NAME VIP TAGS PORTS GENERATOR AGE COMMAND",

@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING
 
 from appswitch.cli.main import complain, leave_out_features, warn
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
+from appswitch.control import capabilities, client, wire
+from appswitch.control.client import Connection
+from appswitch.control.errors import SwitchError
 from appswitch.launch import confine
 from appswitch.launch.namespace_setup import Plan, source4
 from appswitch.model import run_arguments
 from appswitch.model.program_spec import ProgramSpec
-from appswitch.switch import capabilities, client, wire
-from appswitch.switch.client import Connection
-from appswitch.switch.paths import SwitchError
 
 if TYPE_CHECKING:
     from appswitch.launch.check_runner import Runner

@@ -10,7 +10,7 @@ from appswitch.cli.ask import switch
 from appswitch.cli.main import warn
 from appswitch.cli.options import Values
 from appswitch.cli.output import printable
-from appswitch.switch.paths import SwitchError
+from appswitch.control.errors import SwitchError
 
 #: Seconds for connections that are being set up the old way.
 SETTLE_TIME = 1.5

@@ -12,8 +12,8 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from appswitch.cli import which_switch
+from appswitch.control import paths
 from appswitch.linux import control_groups
-from appswitch.switch import paths
 
 _LINGER = "/var/lib/systemd/linger"
 _LIMITS = (resource.RLIMIT_CPU, resource.RLIMIT_FSIZE, resource.RLIMIT_AS, resource.RLIMIT_DATA)

@@ -7,7 +7,7 @@ from typing import Any
 from appswitch.cli.ask import ask
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, Values
 from appswitch.cli.output import age, report
-from appswitch.switch import capabilities, listings
+from appswitch.control import capabilities, listings
 from appswitch.switch.unserved_programs import REMEDY
 from appswitch.table import counters
 from appswitch.trap import core

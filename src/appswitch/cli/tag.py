@@ -10,9 +10,9 @@ from appswitch.cli.fanout import Fanout
 from appswitch.cli.main import warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import printable, report
+from appswitch.control.errors import SwitchError
 from appswitch.model import app_tags
-from appswitch.model.policy import slips
-from appswitch.switch.paths import SwitchError
+from appswitch.model.policy.groups import slips
 
 
 def main(values: Values) -> int:

@@ -12,8 +12,8 @@ from appswitch.cli.main import show, tell, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import report
 from appswitch.cluster import token
-from appswitch.model import duration
-from appswitch.model.number import whole
+from appswitch.text import duration
+from appswitch.text.number import whole
 
 _LIMITS = (
     Option("--ttl", "TIME", "how long it is valid, at most 10 years (default: 24h)"),

@@ -20,8 +20,8 @@ from rich.table import Table
 from rich.text import Text
 
 from appswitch.cli.top_table import COLUMNS, Row, in_order, is_troubled, rate, state
-from appswitch.model.diagnostics import one_line
-from appswitch.switch.paths import SwitchError
+from appswitch.control.errors import SwitchError
+from appswitch.text.diagnostics import one_line
 
 _EVERY = 1.0
 #: Lines that hold no service: the summary, warnings, the header, the keys.

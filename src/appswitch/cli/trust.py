@@ -14,8 +14,9 @@ from appswitch.cli.ask import ask
 from appswitch.cli.main import show, tell, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import printable, report
-from appswitch.model import saved_text, tunnel
-from appswitch.switch.paths import SwitchError
+from appswitch.control.errors import SwitchError
+from appswitch.model import tunnel
+from appswitch.text import saved_text
 
 _FORCE = Option("--force", help="enforce even if some hosts are not ready; those without a certificate are cut off")
 _ENCRYPTING, _ENFORCED = 1, 2

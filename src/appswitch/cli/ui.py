@@ -10,11 +10,11 @@ import webbrowser
 from appswitch.cli.main import tell
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.client import Client
-from appswitch.model.listen_address import LOOPBACK
-from appswitch.model.number import whole
-from appswitch.switch import paths
+from appswitch.control import paths
+from appswitch.control.errors import SwitchError
 from appswitch.switch.api.web import Server
-from appswitch.switch.paths import SwitchError
+from appswitch.text.listen_address import LOOPBACK
+from appswitch.text.number import whole
 from appswitch.ui.site import Site
 
 

@@ -7,16 +7,20 @@ import os
 import time
 from dataclasses import replace
 
-from appswitch.cli import already_up, config, plan, saved_settings, starting
+from appswitch.cli import already_up, config, starting
 from appswitch.cli.main import leave_out_features, tell
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
-from appswitch.cli.settings import JOIN, NODE_OPTIONS, SETTINGS, SWITCH_OPTIONS
+from appswitch.cli.settings import plan
+from appswitch.cli.settings import saved as saved_settings
+from appswitch.cli.settings.sources import JOIN, NODE_OPTIONS, SETTINGS, SWITCH_OPTIONS
+from appswitch.control import client
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.launch import confine
 from appswitch.linux import features, own_arguments, probe
 from appswitch.linux.features import FEATURES
-from appswitch.switch import address_range, client, daemon, membership, unserved_programs
+from appswitch.switch import address_range, daemon, membership, unserved_programs
 from appswitch.switch.cleanup import remove_run_dir
-from appswitch.switch.paths import RunDir, SwitchError
 
 #: Seconds that another switch, on its way up or down, is waited for.
 _PATIENCE = 15.0

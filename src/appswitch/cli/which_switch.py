@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 
 from appswitch.cli.options import RUN_DIR, SWITCH, UsageError, Values
-from appswitch.switch import client, paths
-from appswitch.switch.paths import RunDir, SwitchError
+from appswitch.control import client, paths
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 
 #: Whoever runs one of these may miss a service of the other switch.
 _TELLING = ("run", "resolve", "status", "services")

@@ -7,10 +7,10 @@ from typing import Any
 
 from appswitch.cluster import rows
 from appswitch.model.address import pack, unpack
+from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import Claim
-from appswitch.model.owners import Owners
-from appswitch.model.party import Party
-from appswitch.model.sandbox import Sandbox
+from appswitch.model.policy.owners import Owners
+from appswitch.model.policy.party import Party
 from appswitch.model.service import Service
 from appswitch.table import gateways, sandboxes
 

@@ -22,8 +22,8 @@ from typing import Any
 import msgpack
 
 from appswitch.cluster.ring import Ring
-from appswitch.model.balance import METHODS, ROUND_ROBIN
 from appswitch.model.identity import TAGS_MOST, Claim, Tags
+from appswitch.model.routing.balance import METHODS, ROUND_ROBIN
 from appswitch.model.service import Place, Service
 from appswitch.model.states import SLOW, STALLED, UP
 from appswitch.table import records

@@ -10,7 +10,7 @@ from typing import Any
 
 from appswitch.cluster.ring import KeyRefused, parse
 from appswitch.cluster.underlay import can_be_reached
-from appswitch.model.number import whole
+from appswitch.text.number import whole
 
 #: Serf's own.
 PORT = 7946

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from appswitch.container.facts import Facts
-from appswitch.model.container import PROJECT
+from appswitch.model.containers.container import PROJECT
 from appswitch.model.identity import Refusal
 
 _PREFIX = "com.docker.compose."

@@ -9,8 +9,8 @@ from pathlib import Path
 
 from appswitch.container import bridges, docker_networks, podman
 from appswitch.container.facts import Facts
-from appswitch.model.container import Attachment
-from appswitch.model.sandbox import PODS
+from appswitch.model.containers.container import Attachment
+from appswitch.model.containers.sandbox import PODS
 
 #: Names with a meaning of their own, and the engine that may use each.
 _RESERVED = {"bridge": "docker", podman.DEFAULT_NETWORK: "podman", PODS: "cri"}

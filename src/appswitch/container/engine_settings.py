@@ -8,7 +8,7 @@ import tomllib
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from appswitch.model.toml_limits import check_limits
+from appswitch.text.toml_limits import check_limits
 
 _BEGIN, _END = "# begin: appswitch container install", "# end: appswitch container install"
 _OURS = re.compile(f"{_BEGIN}\n.*?{_END}\n?", re.DOTALL)

@@ -11,7 +11,7 @@ from pathlib import Path
 from appswitch.container import compose, docker, podman
 from appswitch.container.facts import Facts
 from appswitch.container.spec import Document
-from appswitch.model.container import POD
+from appswitch.model.containers.container import POD
 from appswitch.model.identity import Refusal
 
 _CRI = "io.kubernetes.cri."

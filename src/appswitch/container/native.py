@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from appswitch.container.options import Wishes
 from appswitch.container.spec import Document
-from appswitch.container.wishes import Wishes
 from appswitch.model.identity import Refusal
 
 HOST_NETWORK = (

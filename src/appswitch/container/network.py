@@ -14,7 +14,7 @@ from appswitch.launch import confine, namespace_setup
 from appswitch.linux import addresses, other_namespace, ports, routes, sock_diag
 from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.sockopt import SO_NETNS_COOKIE
-from appswitch.model.container import Attachment
+from appswitch.model.containers.container import Attachment
 
 _SYSCTL_FOLDERS = ("/proc/sys/net/core", "/proc/sys/net/ipv4", "/proc/sys/net/ipv6", "/proc/sys/net/unix")
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from appswitch.container.wishes import Wishes, is_name
-from appswitch.model import engine_tags, policy
+from appswitch.container.options import Wishes, is_name
 from appswitch.model.address import unpack
-from appswitch.model.container import Container
+from appswitch.model.containers import engine_tags
+from appswitch.model.containers.container import Container
 from appswitch.model.identity import Identity, Refusal, check_address, check_name, check_tags
+from appswitch.model.policy import groups
 
 #: What the hostname leads to in a container that has no address of its own.
 _OWN_LOOPBACK = "127.0.1.1"
@@ -82,7 +83,7 @@ def _rival(request: dict[str, Any], container: Container, running: Running) -> C
     """A container whose service it would join by chance."""
     name, tags = check_name(request["name"]), check_tags(request["tags"])
     for who, other in running:
-        if other.owner != container.owner and who.name == name and policy.check(tags, who.tags).allowed:
+        if other.owner != container.owner and who.name == name and groups.check(tags, who.tags).allowed:
             return other
     return None
 

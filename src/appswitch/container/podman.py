@@ -11,7 +11,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import NamedTuple
 
-from appswitch.container import bolt, images, wishes
+from appswitch.container import bolt, images, options
 from appswitch.container.facts import Facts
 from appswitch.container.spec import Document
 from appswitch.model.identity import Refusal
@@ -43,7 +43,7 @@ def facts(container: str, store: Path, annotations: Document) -> Facts:
     if record is None:
         raise Refusal(f"Podman's record of this container is not in {store}: run it without --transient-store")
     image = store.with_name(store.name.replace("-containers", "-images")) / record.get("image", "")
-    if record.get("image") and wishes.ours(annotations):
+    if record.get("image") and options.ours(annotations):
         _check_annotations(image / "manifest", annotations)
     found = Facts(record["names"][0], annotations, folder=str(store / container / "userdata"), engine="podman")
     config = _config(store.parent, container)
@@ -77,7 +77,7 @@ def _check_annotations(manifest: Path, annotations: Document) -> None:
     except ValueError:
         raise Refusal("the image's manifest is not UTF-8, so its annotations cannot be read: build it again") from None
     for key, value in of_image.items():
-        if value and wishes.ours({key: ""}):
+        if value and options.ours({key: ""}):
             raise Refusal(
                 f"the image has the annotation {key[:80]}, and an image may not choose its identity: "
                 f"give another value, or none with --annotation {key[:80]}="

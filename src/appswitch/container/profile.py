@@ -10,7 +10,7 @@ import errno
 from typing import Any
 
 from appswitch.linux.arch import MACHINE, NUMBERS
-from appswitch.linux.bpf import Assembler
+from appswitch.linux.bpf.classic import Assembler
 
 MARK, _ARGUMENT = 0x61707377, 5
 _CALLS = {

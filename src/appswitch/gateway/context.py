@@ -14,7 +14,7 @@ from appswitch.gateway.direction import Direction
 from appswitch.gateway.loop import Loop
 from appswitch.linux import sock_diag
 from appswitch.model.gateway import GatewaySettings
-from appswitch.model.party import Party, outsider
+from appswitch.model.policy.party import Party, outsider
 from appswitch.model.service import Service
 from appswitch.peer.header_reader import Callback
 from appswitch.peer.hosts import Hosts

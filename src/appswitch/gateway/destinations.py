@@ -6,9 +6,9 @@ from collections.abc import Collection
 
 from appswitch.gateway.context import Context
 from appswitch.linux.routes import is_routed
-from appswitch.model.egress import OUTSIDE, Virtual, is_local
 from appswitch.model.identity import behind
-from appswitch.model.party import Party, outsider
+from appswitch.model.policy.party import Party, outsider
+from appswitch.model.routing.egress import OUTSIDE, Virtual, is_local
 
 
 class Destinations:

@@ -15,7 +15,7 @@ from functools import partial
 from appswitch.gateway import accepting
 from appswitch.gateway.context import Context, outward_socket
 from appswitch.gateway.destinations import Destinations
-from appswitch.gateway.kept import Kept
+from appswitch.gateway.stored_sockets import Kept
 from appswitch.gateway.waiting_client import WaitingClient
 from appswitch.header import egress, proxy2
 from appswitch.header.connection import EPOCH_SIZE, Header, verify
@@ -25,7 +25,7 @@ from appswitch.model.service import TCP, Place
 from appswitch.peer import listening
 from appswitch.peer.dialer import LAST_TIMEOUT
 from appswitch.peer.header_reader import Inbound
-from appswitch.peer.replay_memory import LastingWindows
+from appswitch.peer.replay_windows import LastingWindows
 from appswitch.peer.source_check import check_source
 from appswitch.peer.tcp import is_established, is_under_way, reset
 

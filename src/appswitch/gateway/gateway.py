@@ -22,7 +22,7 @@ from appswitch.gateway.egress import Egress
 from appswitch.gateway.egress_datagrams import EgressDatagrams
 from appswitch.gateway.ingress import Ingress
 from appswitch.gateway.ingress_datagrams import IngressDatagrams
-from appswitch.gateway.kept import Kept
+from appswitch.gateway.stored_sockets import Kept
 from appswitch.header.datagram import DATA, Datagram
 from appswitch.linux import addresses, priority, signalfd
 from appswitch.linux.timers import Timer

@@ -19,7 +19,7 @@ from appswitch.linux import clock
 from appswitch.model.address import pack, unpack
 from appswitch.model.exposure import seen_as
 from appswitch.model.flow import to_instance
-from appswitch.model.party import outsider
+from appswitch.model.policy.party import outsider
 from appswitch.model.service import Service
 from appswitch.peer import handoff, tcp
 from appswitch.peer.dialer import LAST_TIMEOUT, Dialer, State

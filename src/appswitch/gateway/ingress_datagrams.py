@@ -17,15 +17,15 @@ from appswitch.gateway.context import Context
 from appswitch.gateway.target import Target
 from appswitch.header.datagram import ANSWER, DATA, NOBODY, Datagram
 from appswitch.model.address import pack, unpack
-from appswitch.model.affinity import must_leave
-from appswitch.model.egress import is_local
 from appswitch.model.exposure import seen_as
 from appswitch.model.flow import to_instance
 from appswitch.model.identity import behind
-from appswitch.model.party import outsider
+from appswitch.model.policy.party import outsider
+from appswitch.model.routing.affinity import must_leave
+from appswitch.model.routing.egress import is_local
 from appswitch.model.service import Service
 from appswitch.model.states import OPEN
-from appswitch.relay.flows import free_port
+from appswitch.relay.conntrack import free_port
 from appswitch.relay.host_socket import OtherHost, PeerRelays
 from appswitch.relay.pins import Pins, digest
 from appswitch.table.codec import host_id

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from appswitch.gateway.context import Context
 from appswitch.gateway.ingress_port import Admit, IngressPort
-from appswitch.gateway.kept import Kept
+from appswitch.gateway.stored_sockets import Kept
 from appswitch.gateway.target import Target
 from appswitch.linux.addresses import Assigned
 from appswitch.linux.timers import Timer

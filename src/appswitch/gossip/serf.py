@@ -22,7 +22,7 @@ from appswitch.gossip.refused import Refused
 from appswitch.gossip.seal import KEY_SIZES
 from appswitch.gossip.settings import Address
 from appswitch.gossip.wire import MSGPACK_ERRORS, Fields, malformed, unpack
-from appswitch.model.packed import scalars
+from appswitch.text.packed import scalars
 
 #: Of Serf's delegate protocol: lowest, highest, current.
 VERSIONS = (2, 5, 4)

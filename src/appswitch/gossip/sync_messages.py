@@ -27,7 +27,7 @@ from appswitch.gossip import tags, wire
 from appswitch.gossip.digest import DEPTH, DIGEST, NODES, SALT, Item, Node
 from appswitch.gossip.refused import Refused
 from appswitch.gossip.wire import Fields, Known, malformed
-from appswitch.model.packed import scalars
+from appswitch.text.packed import scalars
 
 #: In the meta of those who understand this.
 TAG = {"exchange": "1"}

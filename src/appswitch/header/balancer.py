@@ -7,7 +7,7 @@ from typing import NamedTuple
 from appswitch.header import proxy2
 from appswitch.header.refused import Malformed, Missing, Truncated
 from appswitch.model.address import pack
-from appswitch.model.number import whole
+from appswitch.text.number import whole
 
 _TEXT, _TEXT_MOST = b"PROXY ", 107
 _LOCAL, _PROXY = 0x20, 0x21

@@ -19,10 +19,10 @@ from appswitch.header.party import parse_party, party_bytes
 from appswitch.header.refused import Malformed, Misdirected, Replayed, Stale, Unauthenticated
 from appswitch.header.window import Windows
 from appswitch.model.address import is_loopback
+from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import TAGS_MOST, Tags
-from appswitch.model.party import Party
-from appswitch.model.resolve import arrives
-from appswitch.model.sandbox import Sandbox
+from appswitch.model.policy.party import Party
+from appswitch.model.routing.resolve import arrives
 from appswitch.model.service import Service
 
 EPOCH_SIZE = SENDER_SIZE = 8

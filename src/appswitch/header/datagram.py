@@ -32,7 +32,7 @@ from appswitch.header.party import parse_party, party_bytes
 from appswitch.header.refused import Malformed, Replayed, Stale, Unauthenticated
 from appswitch.header.window import Windows
 from appswitch.model.identity import Tags
-from appswitch.model.party import Party
+from appswitch.model.policy.party import Party
 
 VERSION, WITH_PARTY = 1, 2
 #: From a client to a service, and back; nobody has the port; policy forbids it; a question, and what became of it.

@@ -8,7 +8,7 @@ import msgpack
 
 from appswitch.header.refused import Malformed
 from appswitch.model.identity import Tags
-from appswitch.model.party import Party, outsider
+from appswitch.model.policy.party import Party, outsider
 
 #: Bytes: enough for the longest name, user and host.
 PARTY_MOST = 800

@@ -22,13 +22,14 @@ from appswitch.kernel.directory import Directory
 from appswitch.kernel.flows import FlowReader
 from appswitch.kernel.hooks import Hooks
 from appswitch.kernel.probes import Probes
-from appswitch.linux import bpf_maps, priority, signalfd
+from appswitch.linux import priority, signalfd
+from appswitch.linux.bpf import maps
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.routes import is_routed
 from appswitch.linux.timers import Timer
 from appswitch.model import tunnel
-from appswitch.model.egress import Virtual
 from appswitch.model.node import Node
+from appswitch.model.routing.egress import Virtual
 from appswitch.table import changes, compiled
 from appswitch.table.counters import Counters
 from appswitch.table.store import Table
@@ -52,8 +53,8 @@ class Compiler:
         first = codec.receive(control)
         assert isinstance(first, messages.StartCompiler)
         self._hooks, self._node = Hooks(first.hooks), first.node
-        self._ends = bpf_maps.id_of(self._hooks.ends.fd)
-        self._bell = bpf_maps.Bell(self._hooks.bell.fd)
+        self._ends = maps.id_of(self._hooks.ends.fd)
+        self._bell = maps.Bell(self._hooks.bell.fd)
         self._probes = Probes(self._loop, self._hooks, self._compile_soon)
         self._directory = Directory(table, self._hooks, self._probes)
         self._clients = Clients(table, self._hooks, virtual_range, self._keep_lease)

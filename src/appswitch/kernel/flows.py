@@ -11,10 +11,10 @@ from appswitch.kernel.directory import Backend, Instance
 from appswitch.kernel.hooks import Hooks
 from appswitch.model import flow as flows
 from appswitch.model.address import unpack
-from appswitch.model.egress import OUTSIDE, Nobody, Virtual, leave
 from appswitch.model.flow import Flow
-from appswitch.model.party import outsider
-from appswitch.model.resolve import Audited, Deny, Egress, Reach, where
+from appswitch.model.policy.party import outsider
+from appswitch.model.routing.egress import OUTSIDE, Nobody, Virtual, leave
+from appswitch.model.routing.resolve import Audited, Deny, Egress, Reach, where
 from appswitch.model.service import TCP
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table

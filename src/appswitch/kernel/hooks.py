@@ -13,7 +13,8 @@ from pathlib import Path
 
 from appswitch.kernel import layout
 from appswitch.kernel.layout import U32, U64, Gate, SocketState
-from appswitch.linux import bpf_loader, bpf_maps
+from appswitch.linux.bpf import loader
+from appswitch.linux.bpf import maps as bpf_maps
 from appswitch.linux.ports import bind_in
 from appswitch.linux.sockopt import NO_DEVICE, SO_BINDTOIFINDEX, SO_NETNS_COOKIE
 from appswitch.model.identity import Identity
@@ -61,8 +62,8 @@ def load() -> list[int]:
             }
         finally:
             os.close(routes)
-        code = {name: text for elf in objects for name, text in bpf_loader.programs(elf, maps).items()}
-        programs = [opened(bpf_loader.load(f"as_{name}", code[name], *types)) for name, types in _PROGRAMS.items()]
+        code = {name: text for elf in objects for name, text in loader.programs(elf, maps).items()}
+        programs = [opened(loader.load(f"as_{name}", code[name], *types)) for name, types in _PROGRAMS.items()]
         on_failure.pop_all()
     return [*maps.values(), *programs]
 
@@ -85,7 +86,7 @@ class Hooks:
         """
         for name, (_, where) in _PROGRAMS.items():
             if name != "gate":
-                bpf_loader.attach(self._code[name], cgroup, where)
+                loader.attach(self._code[name], cgroup, where)
         gate = Gate(0, kind=layout.FALLBACK_GATE, program=number)
         port = self.listen(fallback, SocketState(), gate, socket.SOMAXCONN, "127.0.0.1")
         namespace = U64.unpack(fallback.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8))[0]
@@ -94,7 +95,7 @@ class Hooks:
 
     def attach_for_probes(self, cgroup: int) -> None:
         """Sockets that are made in this group can send the option."""
-        bpf_loader.attach(self._code["sockops"], cgroup, _PROGRAMS["sockops"][1])
+        loader.attach(self._code["sockops"], cgroup, _PROGRAMS["sockops"][1])
 
     def state(self, sock: _socket.socket) -> SocketState:
         return SocketState.of(self.ends.get(U32.pack(sock.fileno())))

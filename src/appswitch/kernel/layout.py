@@ -1,6 +1,6 @@
 """The keys and values of the maps. native/bpf/shared.h has the same structures, and says what the fields mean.
 
-Running programs keep their hooks across an upgrade: a change here needs a new `switch.kept.FORMAT`.
+Running programs keep their hooks across an upgrade: a change here needs a new `switch.fd_store.FORMAT`.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ import struct
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from appswitch.linux import bpf_maps
-from appswitch.linux.bpf_maps import NO_PREALLOC, Shape
+from appswitch.linux.bpf import maps
+from appswitch.linux.bpf.maps import NO_PREALLOC, Shape
 from appswitch.model.address import ANY
 
 MAX_BACKENDS, MAX_RANGES, MAX_KEYS = 32, 256, 4
@@ -39,19 +39,19 @@ _END = struct.Struct("=16sI16sIQqIH6B4x")
 _GATE = struct.Struct("=QQII16s16s")
 _ROUTE = struct.Struct(f"=HHHBBII{12 * MAX_BACKENDS}s")
 
-ROUTES = Shape(bpf_maps.HASH, ROUTE_KEY.size, _ROUTE.size, MAX_ROUTES, NO_PREALLOC)
+ROUTES = Shape(maps.HASH, ROUTE_KEY.size, _ROUTE.size, MAX_ROUTES, NO_PREALLOC)
 MAPS = {
-    "identities": Shape(bpf_maps.CGROUP_STORAGE, U64.size, IDENTITY.size),
-    "settings": Shape(bpf_maps.ARRAY, U32.size, SETTINGS.size, 1),
-    "ends": Shape(bpf_maps.SOCKET_STORAGE, U32.size, _END.size, 0, NO_PREALLOC | bpf_maps.CLONE),
-    "programs": Shape(bpf_maps.HASH_OF_MAPS, U32.size, U32.size, 4096, NO_PREALLOC),
-    "turns": Shape(bpf_maps.LRU_HASH, 20, U32.size, 8192),
-    "backends": Shape(bpf_maps.HASH, U64.size, BACKEND.size, 1 << 16, NO_PREALLOC),
-    "gates": Shape(bpf_maps.HASH, U32.size, _GATE.size, 1 << 16, NO_PREALLOC),
-    "arrivals": Shape(bpf_maps.LRU_HASH, CALLER.size, ARRIVAL.size, 1 << 15),
-    "used_macs": Shape(bpf_maps.LRU_HASH, U64.size, 1, 1 << 18),
-    "flows": Shape(bpf_maps.HASH, FLOW.size, U64.size, 1 << 14, NO_PREALLOC),
-    "bell": Shape(bpf_maps.RING, 0, 0, mmap.PAGESIZE),
+    "identities": Shape(maps.CGROUP_STORAGE, U64.size, IDENTITY.size),
+    "settings": Shape(maps.ARRAY, U32.size, SETTINGS.size, 1),
+    "ends": Shape(maps.SOCKET_STORAGE, U32.size, _END.size, 0, NO_PREALLOC | maps.CLONE),
+    "programs": Shape(maps.HASH_OF_MAPS, U32.size, U32.size, 4096, NO_PREALLOC),
+    "turns": Shape(maps.LRU_HASH, 20, U32.size, 8192),
+    "backends": Shape(maps.HASH, U64.size, BACKEND.size, 1 << 16, NO_PREALLOC),
+    "gates": Shape(maps.HASH, U32.size, _GATE.size, 1 << 16, NO_PREALLOC),
+    "arrivals": Shape(maps.LRU_HASH, CALLER.size, ARRIVAL.size, 1 << 15),
+    "used_macs": Shape(maps.LRU_HASH, U64.size, 1, 1 << 18),
+    "flows": Shape(maps.HASH, FLOW.size, U64.size, 1 << 14, NO_PREALLOC),
+    "bell": Shape(maps.RING, 0, 0, mmap.PAGESIZE),
 }
 
 
@@ -112,6 +112,6 @@ def range_route(addresses: tuple[bytes, bytes], ports: tuple[int, int], action: 
 
 
 def balanced_route(ids: Sequence[int], bounds: Sequence[int], step: int, *, random: bool, has_others: bool) -> bytes:
-    """`bounds` and `step`: of `model.balance.shares`. `has_others`: the worker could fail over to more instances."""
+    """`bounds` and `step`: of `balance.shares`. `has_others`: the worker could fail over to more instances."""
     backends = b"".join(map(U64.pack, ids)).ljust(8 * MAX_BACKENDS, b"\0") + b"".join(map(U32.pack, bounds))
     return _ROUTE.pack(BALANCE, 0, len(ids), random, has_others, bounds[-1], step, backends)

@@ -12,13 +12,13 @@ from random import Random
 
 from appswitch.kernel import layout
 from appswitch.kernel.layout import MAX_BACKENDS, MAX_RANGES, REFUSE, TO_OUTSIDE, TO_WORKER
-from appswitch.model import balance
-from appswitch.model.access import Access
 from appswitch.model.address import ANY, LOOPBACK4, LOOPBACK6, MAPPED, is_any, is_loopback, is_v4, pack
 from appswitch.model.identity import ULA, Identity
-from appswitch.model.party import outsider
-from appswitch.model.resolve import Decision, Deny, Reach, Refuse
-from appswitch.model.rules import ALLOW, DENY
+from appswitch.model.policy.party import outsider
+from appswitch.model.policy.rules import ALLOW, DENY
+from appswitch.model.policy.verdict import Access
+from appswitch.model.routing import balance
+from appswitch.model.routing.resolve import Decision, Deny, Reach, Refuse
 from appswitch.model.service import TCP, Service
 
 Span = tuple[bytes, bytes]
@@ -104,7 +104,7 @@ def _fits_option(client: Identity, destination: bytes) -> bool:
 def of_other_addresses(
     client: Identity, access: Access, virtual: Sequence[Span], routed: Iterable[Span], *, egress: str
 ) -> Routes:
-    """Ranges, of which the first that matches decides, as in `model.egress.leave`.
+    """Ranges, of which the first that matches decides, as in `model.routing.egress.leave`.
 
     `virtual`: the addresses that only switches give out, first their range. `routed`: the host's own networks.
     """

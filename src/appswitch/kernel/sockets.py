@@ -8,7 +8,8 @@ from typing import NamedTuple
 
 from appswitch.kernel import layout
 from appswitch.kernel.layout import SocketState
-from appswitch.linux import bpf_maps, sock_diag
+from appswitch.linux import sock_diag
+from appswitch.linux.bpf import maps
 from appswitch.model import flow
 from appswitch.table import compiled, ends
 from appswitch.table.ends import End
@@ -56,7 +57,7 @@ def _sockets(table_directory: str) -> Iterator[tuple[sock_diag.Stored, SocketSta
     if (progress := compiled.read(table_directory)) is None:
         return
     try:
-        storage = bpf_maps.open_by_id(progress.ends)
+        storage = maps.open_by_id(progress.ends)
     except FileNotFoundError:  # the last such program has just exited
         return
     try:

@@ -15,11 +15,12 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import NoReturn
 
+from appswitch.control import client
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.kubernetes.api import Api, ApiError
 from appswitch.kubernetes.joining import Joiner
 from appswitch.kubernetes.state import GROUPS, READERS, Report, State, Update, messages
-from appswitch.switch import client
-from appswitch.switch.paths import RunDir, SwitchError
 
 log = logging.getLogger("appswitch.agent")
 

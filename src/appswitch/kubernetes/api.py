@@ -13,8 +13,8 @@ from typing import Any
 import urllib3
 from kubernetes import client, config
 
+from appswitch.control.errors import SwitchError
 from appswitch.kubernetes.state import GROUPS, PODS, POLICIES, READERS, SERVICES, SLICES, Update
-from appswitch.switch.paths import SwitchError
 
 #: Seconds that one watch lasts. A silent watch may be a dead one; its regular end shows that nothing was missed.
 WATCH_SECONDS = 4

@@ -12,9 +12,9 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
 from appswitch.linux import libc
-from appswitch.switch import wire
-from appswitch.switch.paths import SwitchError
 
 #: The host's files, as a container sees them.
 ROOT = Path("/proc/1/root")

@@ -14,10 +14,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import NoReturn
 
+from appswitch.control import client, paths
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.kubernetes import host
 from appswitch.linux import storage
-from appswitch.switch import client, paths
-from appswitch.switch.paths import RunDir, SwitchError
 
 HOME = Path("/opt/appswitch")
 RELEASES = HOME / "releases"

@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, Any
 
 from appswitch.cluster import token as tokens
 from appswitch.cluster.token import Token
-from appswitch.switch import client
+from appswitch.control import client
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.switch.membership import Wish
-from appswitch.switch.paths import RunDir, SwitchError
 
 if TYPE_CHECKING:
     from appswitch.kubernetes.api import Api

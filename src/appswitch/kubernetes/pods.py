@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from appswitch.kubernetes.services import Object
-from appswitch.model.engine_tags import LABEL, SERVICE_ACCOUNT
+from appswitch.model.containers.engine_tags import LABEL, SERVICE_ACCOUNT
 from appswitch.model.identity import TAG_COUNT_MOST, TAGS_MOST
 
 #: A tag's value cannot be empty, and a label's value cannot be this.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
-from appswitch.model import cluster_ip
+from appswitch.model.routing import cluster_ip
 
 Object = Mapping[str, Any]
 #: By "ADDRESS PORT": the Service's name, and its endpoints in the same form. See `cluster_ip.parse`.

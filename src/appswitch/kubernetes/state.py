@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 
 from appswitch.kubernetes import pods, services
 from appswitch.kubernetes.services import Entries, Object
-from appswitch.model.cluster_ip import MAX_LEASE
-from appswitch.model.engine_tags import LABEL, misplaced_labels
+from appswitch.model.containers.engine_tags import LABEL, misplaced_labels
+from appswitch.model.routing.cluster_ip import MAX_LEASE
 
 PODS, SERVICES, SLICES, POLICIES, GROUPS = "pods", "services", "endpointslices", "networkpolicies", "API groups"
 READERS: dict[str, Callable[[Object], Any]] = {

@@ -11,7 +11,7 @@ import socket
 from collections.abc import Mapping
 
 from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
-from appswitch.linux.bpf import ALLOW, NOTIFY, Assembler
+from appswitch.linux.bpf.classic import ALLOW, NOTIFY, Assembler
 from appswitch.linux.sockopt import (
     IP_PKTINFO,
     IP_RECVERR,

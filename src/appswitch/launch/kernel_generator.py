@@ -16,7 +16,7 @@ from appswitch.launch.confine import Handover, LaunchError
 from appswitch.launch.namespace_setup import Plan
 from appswitch.linux import libc, namespace, procfs, program_cgroup, seccomp, sock_diag
 from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
-from appswitch.linux.bpf import ALLOW, NOTIFY, Assembler
+from appswitch.linux.bpf.classic import ALLOW, NOTIFY, Assembler
 
 #: glibc asks the host's resolvers through sockets here, and they do not know our names. connect() is not trapped.
 _RESOLVERS = ("/var/run/nscd", "/run/systemd/resolve")

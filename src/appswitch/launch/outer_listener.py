@@ -13,8 +13,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from appswitch.launch import filter
-from appswitch.linux import bpf, libc, seccomp
+from appswitch.linux import libc, seccomp
 from appswitch.linux.arch import NUMBERS
+from appswitch.linux.bpf import classic
 
 _PR_GET_SECCOMP = 21
 #: Seconds that the listener has to answer each call.
@@ -53,8 +54,8 @@ def find() -> frozenset[str] | None:
 
 
 def _exists() -> bool:
-    asm = bpf.Assembler()
-    asm.ret(bpf.ALLOW)
+    asm = classic.Assembler()
+    asm.ret(classic.ALLOW)
     try:
         seccomp.install(asm.assemble())
     except seccomp.AlreadyFiltered:
@@ -69,18 +70,18 @@ def _taken() -> list[str]:
 
     Only a listener's is stronger than TRACE, and yet no stronger than our NOTIFY. Outer denials thus stay in force.
     """
-    _give_verdict(bpf.TRACE)
+    _give_verdict(classic.TRACE)
     outranked = [(name, arguments) for name in _CALLS for arguments in _samples(name) if not _is_ours(name, arguments)]
-    _give_verdict(bpf.NOTIFY)
+    _give_verdict(classic.NOTIFY)
     return sorted({name for name, arguments in outranked if _is_ours(name, arguments)})
 
 
 def _give_verdict(action: int) -> None:
-    asm = bpf.Assembler()
+    asm = classic.Assembler()
     asm.load_nr()
     for name in _CALLS:
         asm.jump_equal(NUMBERS[name], yes="ours")
-    asm.ret(bpf.ALLOW)
+    asm.ret(classic.ALLOW)
     asm.label("ours")
     asm.ret(action)
     seccomp.install(asm.assemble(), listener=False)

@@ -10,8 +10,9 @@ import errno
 from collections.abc import Collection
 
 from appswitch.launch import filter
-from appswitch.linux import bpf, seccomp
+from appswitch.linux import seccomp
 from appswitch.linux.arch import AUDIT_ARCH, NUMBERS
+from appswitch.linux.bpf import classic
 
 #: By this the tracer tells our SIGSYS from one of the program's own filters.
 SIGNAL_DATA = 0x4153
@@ -26,7 +27,7 @@ _SET_MODE_FILTER = 1
 
 def build(outranked: Collection[str]) -> bytes:
     """`outranked`: the names of the calls that an outer listener takes."""
-    asm = bpf.Assembler()
+    asm = classic.Assembler()
     asm.load_arch()
     asm.jump_equal(AUDIT_ARCH, no="usual")
     asm.load_nr()
@@ -42,7 +43,7 @@ def build(outranked: Collection[str]) -> bytes:
     asm.label("mark")
     asm.load_arg(5)
     asm.jump_equal(PROCEED_MARK, no="usual")
-    asm.ret(bpf.TRACE)
+    asm.ret(classic.TRACE)
 
     # An untraced child could get a tracer of the program's own, which would let its calls through.
     asm.label("clone")
@@ -61,4 +62,4 @@ def build(outranked: Collection[str]) -> bytes:
     asm.fail(errno.EBUSY)
 
     asm.label("usual")
-    return asm.assemble() + filter.build(bpf.TRACE, dict.fromkeys(outranked, bpf.TRAP | SIGNAL_DATA))
+    return asm.assemble() + filter.build(classic.TRACE, dict.fromkeys(outranked, classic.TRAP | SIGNAL_DATA))

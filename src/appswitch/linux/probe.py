@@ -9,8 +9,9 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 
-from appswitch.linux import access, bpf_objects, device, features, landlock, libc, namespace, pidfd, privileges, seccomp
-from appswitch.linux.bpf import ALLOW, Assembler
+from appswitch.linux import access, device, features, landlock, libc, namespace, pidfd, privileges, seccomp
+from appswitch.linux.bpf import objects
+from appswitch.linux.bpf.classic import ALLOW, Assembler
 from appswitch.linux.features import FEATURES, left_out
 from appswitch.linux.sockopt import SO_PASSRIGHTS
 
@@ -54,7 +55,7 @@ def _try_all() -> dict[str, str]:
         features.SYNC_WAKE_UP: sync,
         features.PIDFD_THREAD: pidfd.threads_can_be_named(),
         features.TUN: _works(device.try_tun),
-        features.UDP_OFFLOAD: _works(bpf_objects.try_all),
+        features.UDP_OFFLOAD: _works(objects.try_all),
     }
     found = {name: FEATURES[name].without for name in FEATURES if left_out(name) or not there.get(name, True)}
     if calls:

@@ -1,6 +1,6 @@
 """Who holds a virtual IP when several hosts have claims to it: one rule, the same on every host.
 
-Claims are made on each host by what it knows then (`identity.assign`), so two hosts that did not know of each other
+Claims are made on each host by what it knows then (`virtual_ip.assign`), so two hosts that did not know of each other
 may have given one address to different users, or to two names that hash to it. The earliest claim holds the
 address. Which is the earliest is told by stamps: a claim's is larger than all that its host knew (Lamport,
 "Time, Clocks, and the Ordering of Events in a Distributed System", 1978), and no clock has a say. Claims made in

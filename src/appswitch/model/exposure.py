@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 from appswitch.model.address import OWN_LINK, is_any, is_loopback, is_v4, loopback_like, pack, show, unpack
 from appswitch.model.identity import Identity, Refusal
-from appswitch.model.number import whole
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import DOWN
+from appswitch.text.number import whole
 
 ANY4, ANY6 = "0.0.0.0", "::"
 #: The `port` of a place of `--open`: each request's Host header chooses the service and its port.

@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from appswitch.model import app_tags
 from appswitch.model.address import unpack
-from appswitch.model.policy import Verdict
-from appswitch.model.resolve import Reach
+from appswitch.model.policy.groups import Verdict
+from appswitch.model.routing.resolve import Reach
 from appswitch.model.service import KERNEL_LISTENER, UDP, Service
 from appswitch.model.states import OPEN
 

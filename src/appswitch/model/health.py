@@ -6,9 +6,9 @@ import re
 from typing import NamedTuple
 
 from appswitch.model.identity import Refusal
-from appswitch.model.number import whole
 from appswitch.model.program_spec import ProgramSpec
 from appswitch.model.states import STARTING, UNHEALTHY, UP
+from appswitch.text.number import whole
 
 TCP, HTTP, COMMAND = "tcp", "http", "cmd"
 _TEXT_MOST = 2000

@@ -8,8 +8,8 @@ from typing import NamedTuple
 from appswitch.model.address import is_any, is_loopback, is_v4, loopback_like
 from appswitch.model.exposure import BY_HOST, Place
 from appswitch.model.identity import Refusal
-from appswitch.model.number import whole
 from appswitch.model.service import TCP, Service
+from appswitch.text.number import whole
 
 #: Host ports that one program may open.
 MAX_OPENINGS = 32

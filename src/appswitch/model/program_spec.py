@@ -87,7 +87,7 @@ class Count(Field[int]):
         self.default, self.maximum = default, maximum
 
     def parse(self, given: object) -> int:
-        from appswitch.model.number import whole
+        from appswitch.text.number import whole
 
         if (number := whole(str(given).strip(), 1, self.maximum)) is None:
             raise ValueError(f"takes a whole number from 1 to {self.maximum}, not {str(given)[:80]!r}")
@@ -102,12 +102,12 @@ class Duration(Field[float]):
         self.default, self.limits = default, limits
 
     def parse(self, given: object) -> float:
-        from appswitch.model import duration
+        from appswitch.text import duration
 
         return duration.parse(str(given), *self.limits)
 
     def encode(self, given: object) -> object:
-        from appswitch.model import duration
+        from appswitch.text import duration
 
         try:
             return duration.decimal(self.parse(given))
@@ -163,7 +163,7 @@ class ProgramSpec:
 
     @classmethod
     def from_request(cls, request: Mapping[str, Any]) -> ProgramSpec:
-        """Unknown keys are ignored: see `switch.capabilities`."""
+        """Unknown keys are ignored: see `control.capabilities`."""
         options = request.get("options", {})
         return cls({field: (request if field in _TOP_LEVEL else options).get(field.key) for field in FIELDS})
 

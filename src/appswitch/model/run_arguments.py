@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from appswitch.model.command_line import Option, UsageError, Values
 from appswitch.model.program_spec import FIELDS, Field, ProgramSpec, Repeated
+from appswitch.text.command_line import Option, UsageError, Values
 
 #: What of a command line is sent along, for `appswitch ps`.
 _SHOWN = 4096

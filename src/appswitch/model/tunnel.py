@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Container
 
-from appswitch.model.party import Party
+from appswitch.model.policy.party import Party
 
 #: Reserved by RFC 1112, so that no real network has it. Linux routes it like any other.
 FIRST_OCTET, NETWORK = 247, "247.0.0.0/8"

@@ -7,7 +7,7 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from appswitch.model import balance
+from appswitch.model.routing import balance
 from appswitch.model.service import Service
 from appswitch.peer.hosts import Hosts
 from appswitch.peer.open_connections import OpenConnections

@@ -12,8 +12,9 @@ from dataclasses import replace
 from random import Random
 
 from appswitch.header import egress
-from appswitch.model import balance, states
+from appswitch.model import states
 from appswitch.model.address import ANY, is_v4
+from appswitch.model.routing import balance
 from appswitch.model.service import TCP, UDP, Service
 from appswitch.table import changes, drained_hosts, gateways
 from appswitch.table.store import Table

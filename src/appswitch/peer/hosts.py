@@ -11,10 +11,10 @@ from typing import Final
 
 from appswitch.header.connection import Sender
 from appswitch.header.keys import KeyRing
-from appswitch.model.balance import endpoint
 from appswitch.model.identity import Tags
 from appswitch.model.node import Node
-from appswitch.model.party import Party
+from appswitch.model.policy.party import Party
+from appswitch.model.routing.balance import endpoint
 from appswitch.model.service import Service
 
 #: Seconds for which a host that did not answer is tried last.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from appswitch.header.refused import Unauthenticated
 from appswitch.model import tunnel
-from appswitch.model.party import Party
+from appswitch.model.policy.party import Party
 from appswitch.table.store import Table
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from appswitch.model.service import Service, program_of
-from appswitch.relay.flows import ALL, Flow, Key
+from appswitch.relay.conntrack import ALL, Flow, Key
 from appswitch.relay.pins import Pins, digest
 from appswitch.relay.program import Program
 from appswitch.table.codec import OWN, host_id

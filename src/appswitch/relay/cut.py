@@ -5,13 +5,13 @@ from __future__ import annotations
 import select
 
 from appswitch.dns.forward import Poller
-from appswitch.model.access import Access
-from appswitch.model.engine_tags import separation
+from appswitch.model.containers.engine_tags import separation
+from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import Tags
-from appswitch.model.party import Party
-from appswitch.model.sandbox import Sandbox
+from appswitch.model.policy.party import Party
+from appswitch.model.policy.verdict import Access
 from appswitch.model.service import UDP
-from appswitch.relay.flows import Flow, Flows
+from appswitch.relay.conntrack import Flow, Flows
 from appswitch.relay.host_socket import OtherHost
 from appswitch.relay.program import Program
 from appswitch.table.policy import CUT

@@ -15,28 +15,30 @@ from typing import NamedTuple
 from appswitch.dns.forward import Poller, Stats
 from appswitch.header.datagram import ANSWER, DATA, Datagram
 from appswitch.linux.routes import is_routed
-from appswitch.model import balance, engine_tags
 from appswitch.model.address import is_any, is_link_local, is_loopback, is_multicast
-from appswitch.model.affinity import must_leave, undrained
-from appswitch.model.egress import OUTSIDE, Nobody, Outside, Virtual, leave
+from appswitch.model.containers import engine_tags
+from appswitch.model.containers.sandbox import way_out
 from appswitch.model.gateway import ALL_DRAINED, NO_WAY_OUT, RESOLVER
 from appswitch.model.identity import Tags, behind
 from appswitch.model.node import Node
-from appswitch.model.party import Party, outsider
-from appswitch.model.resolve import Audited, Decision, Deny, Egress, Reach, Refuse, resolve, where
-from appswitch.model.sandbox import way_out
+from appswitch.model.policy.party import Party, outsider
+from appswitch.model.routing import balance
+from appswitch.model.routing.affinity import must_leave, undrained
+from appswitch.model.routing.egress import OUTSIDE, Nobody, Outside, Virtual, leave
+from appswitch.model.routing.resolve import Audited, Decision, Deny, Egress, Reach, Refuse, resolve, where
 from appswitch.model.service import UDP, Place, Service
 from appswitch.relay import packets
 from appswitch.relay.affinity import Affinity
 from appswitch.relay.bound_ports import BoundPorts
-from appswitch.relay.burst import Burst
+from appswitch.relay.conntrack import Change, Flow, Flows, Hop, Key, Owner
 from appswitch.relay.cut import Cuts, retag
 from appswitch.relay.egress_conversations import EgressConversations
 from appswitch.relay.egress_gateways import DatagramGateways
 from appswitch.relay.engine_ports import EnginePorts, Outsider
-from appswitch.relay.flows import Change, Flow, Flows, Hop, Key, Owner
+from appswitch.relay.fast_path import Burst
 from appswitch.relay.health import HealthWatch
 from appswitch.relay.host_socket import OtherHost, PeerRelays
+from appswitch.relay.listener_queries import ABOUT_TCP, ListenerQuestions
 from appswitch.relay.local import Local
 from appswitch.relay.loopback import Loopback
 from appswitch.relay.neighbours import Neighbours
@@ -44,11 +46,10 @@ from appswitch.relay.offload.offload import Offload
 from appswitch.relay.packets import Packet, Reason
 from appswitch.relay.program import Program, Write
 from appswitch.relay.readdress import complaint, readdressed
+from appswitch.relay.receiver_queries import Question, TakerQuestions
 from appswitch.relay.recording import Recording
 from appswitch.relay.remote_conversations import ASKED, DENIED, RemoteConversations
 from appswitch.relay.sandbox_conversations import SandboxConversations
-from appswitch.relay.who_listens import ABOUT_TCP, ListenerQuestions
-from appswitch.relay.who_takes import Question, TakerQuestions
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
 

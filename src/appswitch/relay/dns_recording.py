@@ -13,11 +13,11 @@ from appswitch.dns.lookups import Lookups
 from appswitch.linux.timers import Timer, Timers
 from appswitch.model.flow import unresolved
 from appswitch.model.identity import DOMAIN
-from appswitch.model.similar import similar_names
 from appswitch.relay.program import Program
 from appswitch.relay.refusals import Refusals
 from appswitch.table import dns_names, flows, names
 from appswitch.table.store import Table
+from appswitch.text.similar import similar_names
 
 #: In INTERVAL seconds a program gets one flow for a name, and MAX_FLOWS in all.
 INTERVAL, MAX_FLOWS = 2.0, 10

@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 from appswitch.dns.forward import Poller, Stats
 from appswitch.relay import packets
+from appswitch.relay.conntrack import Change, Flow, Flows, Hop, Key, Owner
 from appswitch.relay.egress_sockets import Address, EgressSocket, EgressSockets
-from appswitch.relay.flows import Change, Flow, Flows, Hop, Key, Owner
 from appswitch.relay.packets import Packet, Reason
 from appswitch.relay.program import Program, Write
 

@@ -13,8 +13,8 @@ from appswitch.dns import resolv_conf
 from appswitch.dns.forward import Attempt, Heard, Poller
 from appswitch.dns.inquiries import Send
 from appswitch.header.datagram import DATA, Datagram
-from appswitch.model import balance
 from appswitch.model.gateway import RESOLVER
+from appswitch.model.routing import balance
 from appswitch.model.service import UDP, Place, Service
 from appswitch.model.states import OPEN
 from appswitch.peer.egress_gateways import EgressGateways

@@ -15,11 +15,11 @@ from typing import NamedTuple
 from appswitch.dns.forward import Poller
 from appswitch.linux import other_namespace
 from appswitch.model.address import MAPPED, is_loopback
-from appswitch.model.egress import Virtual
-from appswitch.model.party import outsider
+from appswitch.model.policy.party import outsider
+from appswitch.model.routing.egress import Virtual
 from appswitch.model.service import UDP
 from appswitch.relay import packets
-from appswitch.relay.flows import Flow, Flows, Hop
+from appswitch.relay.conntrack import Flow, Flows, Hop
 from appswitch.relay.packets import Packet
 from appswitch.relay.program import Program, Write
 from appswitch.table.outcomes import Outcomes

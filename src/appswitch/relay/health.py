@@ -6,9 +6,9 @@ import select
 from collections.abc import Mapping
 
 from appswitch.dns.forward import Poller
-from appswitch.model.affinity import FAILING
+from appswitch.model.routing.affinity import FAILING
 from appswitch.model.states import CHECK
-from appswitch.relay.flows import Flows, Owner
+from appswitch.relay.conntrack import Flows, Owner
 from appswitch.relay.offload.offload import Offload
 from appswitch.relay.program import Program
 from appswitch.table.store import Table

@@ -23,7 +23,7 @@ from appswitch.linux.sockopt import IP_MTU_DISCOVER, IPV6_MTU_DISCOVER, PMTUDISC
 from appswitch.model import tunnel
 from appswitch.model.identity import Tags
 from appswitch.model.node import Node
-from appswitch.model.party import Party
+from appswitch.model.policy.party import Party
 from appswitch.model.service import Place
 from appswitch.peer.source_check import check_source
 from appswitch.table.store import Table

@@ -6,9 +6,9 @@ import struct
 from random import Random
 from typing import TYPE_CHECKING
 
-from appswitch.model.resolve import Reach
+from appswitch.model.routing.resolve import Reach
 from appswitch.relay import packets
-from appswitch.relay.flows import Change, Flow, Flows, Hop, free_port
+from appswitch.relay.conntrack import Change, Flow, Flows, Hop, free_port
 from appswitch.relay.loopback import Loopback
 from appswitch.relay.loopback_rules import meant
 from appswitch.relay.offload.offload import Offload

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import time
 
-from appswitch.model import sandbox
 from appswitch.model.address import is_loopback, is_v4, pack
-from appswitch.model.egress import OUTSIDE, Outside, Virtual, leave
-from appswitch.model.party import outsider
-from appswitch.model.resolve import Deny
+from appswitch.model.containers import sandbox
+from appswitch.model.policy.party import outsider
+from appswitch.model.routing.egress import OUTSIDE, Outside, Virtual, leave
+from appswitch.model.routing.resolve import Deny
 from appswitch.relay.program import Program
 from appswitch.relay.refusals import Refusals
 from appswitch.relay.remote_conversations import DENIED

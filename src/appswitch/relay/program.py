@@ -15,8 +15,8 @@ from appswitch.linux.sockopt import SO_COOKIE
 from appswitch.linux.udp_diag import UdpDiag
 from appswitch.linux.vnet import FINISHED, Unfinished
 from appswitch.model.address import LOOPBACK4, is_v4
-from appswitch.model.container import Attachment
-from appswitch.model.engine_tags import separation
+from appswitch.model.containers.container import Attachment
+from appswitch.model.containers.engine_tags import separation
 from appswitch.model.service import UDP, Service, instance_number
 from appswitch.relay.packets import Whole, packed, stored
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from typing import NamedTuple
 
-from appswitch.relay.flows import Change
+from appswitch.relay.conntrack import Change
 from appswitch.relay.packets import ICMP, ICMPV6, UDP, Packet, Reason, internet_sum, pseudo_sum
 
 _UNREACHABLE4, _UNREACHABLE6 = 3, 1

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from appswitch.linux import clock
 from appswitch.model.address import unpack
+from appswitch.model.containers.sandbox import Routed
 from appswitch.model.flow import NO_OWNER, Flow, reached, refusal_reason
-from appswitch.model.policy import Verdict
-from appswitch.model.resolve import Deny, Reach, where
-from appswitch.model.sandbox import Routed
+from appswitch.model.policy.groups import Verdict
+from appswitch.model.routing.resolve import Deny, Reach, where
 from appswitch.model.service import UDP, Service
 from appswitch.relay.packets import Packet, Reason, stored
 from appswitch.relay.program import Program

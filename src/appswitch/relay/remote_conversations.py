@@ -12,22 +12,22 @@ from typing import TYPE_CHECKING
 from appswitch.header import datagram
 from appswitch.header.datagram import Datagram
 from appswitch.linux import device
-from appswitch.model import balance
-from appswitch.model.access import caller
 from appswitch.model.address import is_loopback, is_v4
-from appswitch.model.affinity import FAILING
 from appswitch.model.identity import behind
-from appswitch.model.party import Party
-from appswitch.model.resolve import Reach, arrives
+from appswitch.model.policy.party import Party
+from appswitch.model.policy.verdict import caller
+from appswitch.model.routing import balance
+from appswitch.model.routing.affinity import FAILING
+from appswitch.model.routing.resolve import Reach, arrives
 from appswitch.model.service import UDP, Place, Service, program_of
 from appswitch.relay import packets
 from appswitch.relay.affinity import Affinity
-from appswitch.relay.flows import Change, Flows, Hop, free_port
+from appswitch.relay.conntrack import Change, Flows, Hop, free_port
 from appswitch.relay.host_socket import OtherHost, PeerRelays
+from appswitch.relay.listener_queries import ABOUT_TCP, listens
 from appswitch.relay.packets import Packet, Reason, packed
 from appswitch.relay.program import Program, Write
-from appswitch.relay.who_listens import ABOUT_TCP, listens
-from appswitch.relay.who_takes import QUESTION
+from appswitch.relay.receiver_queries import QUESTION
 from appswitch.table.codec import service_key
 from appswitch.table.outcomes import Outcomes
 

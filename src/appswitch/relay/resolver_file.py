@@ -8,7 +8,7 @@ import os
 import socket
 
 from appswitch.dns import resolv_conf
-from appswitch.model.identity import resolver_address
+from appswitch.model.virtual_ip import resolver_address
 
 NAME = "resolv.conf"
 

@@ -12,9 +12,9 @@ from appswitch.dns.cache import Cache
 from appswitch.dns.forward import Answer, Attempt, Forwarder, Heard, Poller, Stats, by_socket
 from appswitch.dns.inquiries import Send
 from appswitch.model.address import unpack
-from appswitch.model.container import DOCKER_BRIDGE, DOCKER_DNS
-from appswitch.model.egress import OUTSIDE
-from appswitch.model.resolve import Deny
+from appswitch.model.containers.container import DOCKER_BRIDGE, DOCKER_DNS
+from appswitch.model.routing.egress import OUTSIDE
+from appswitch.model.routing.resolve import Deny
 from appswitch.model.service import TCP, UDP
 from appswitch.relay.egress_gateways import DatagramGateways
 from appswitch.relay.program import Program

@@ -11,12 +11,12 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from appswitch.dns.forward import Poller
-from appswitch.model import sandbox
-from appswitch.model.resolve import Audited, Deny, Reach
-from appswitch.model.sandbox import Sandbox
+from appswitch.model.containers import sandbox
+from appswitch.model.containers.sandbox import Sandbox
+from appswitch.model.routing.resolve import Audited, Deny, Reach
 from appswitch.model.service import UDP
 from appswitch.relay import packets
-from appswitch.relay.flows import Flows, Hop
+from appswitch.relay.conntrack import Flows, Hop
 from appswitch.relay.local import Local
 from appswitch.relay.loopback import Loopback
 from appswitch.relay.packets import Packet

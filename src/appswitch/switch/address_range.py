@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from appswitch.cluster.token import range_of
 from appswitch.linux import routes
 from appswitch.linux.routes import Routed
-from appswitch.model.identity import DEFAULT_RANGE
+from appswitch.model.virtual_ip import DEFAULT_RANGE
 
 #: In this order: carriers' own (RFC 6598), which Tailscale uses, too; for benchmarks (RFC 2544); parts of private ones.
 _CANDIDATES = tuple(map(ipaddress.IPv4Network, (DEFAULT_RANGE, "198.18.0.0/15", "172.24.0.0/14", "10.192.0.0/10")))

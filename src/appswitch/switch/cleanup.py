@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir, is_lock, wipe
 from appswitch.switch import unserved_programs
-from appswitch.switch.paths import RunDir, SwitchError, is_lock, wipe
 
 
 def remove_run_dir(run_dir: RunDir, lock: int) -> None:

@@ -31,21 +31,23 @@ from appswitch.container import (
     selinux,
     spec,
     state,
-    wishes,
 )
+from appswitch.container import options as wishes
 from appswitch.container.facts import Facts
 from appswitch.container.spec import Document
+from appswitch.control import client, wire
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.launch import host_files
 from appswitch.launch.namespace_setup import Plan, SetupError
-from appswitch.model import draining, duration
+from appswitch.model import draining
 from appswitch.model.address import pack, unpack
-from appswitch.model.container import POD, Container
+from appswitch.model.containers.container import POD, Container
 from appswitch.model.identity import DOMAIN, Refusal, link_local
 from appswitch.model.program_spec import ProgramSpec
-from appswitch.switch import client, wire
-from appswitch.switch.paths import RunDir, SwitchError
 from appswitch.switch.program_request import check_request
 from appswitch.switch.registry import Entry
+from appswitch.text import duration
 
 log = logging.getLogger("appswitch.supervisor")
 

@@ -13,12 +13,14 @@ from functools import partial
 
 from appswitch import __version__
 from appswitch.channel import messages
+from appswitch.control import paths
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.linux import control_groups, priority
-from appswitch.switch import logfile, paths, unserved_programs
+from appswitch.switch import logfile, unserved_programs
 from appswitch.switch.cleanup import remove_run_dir
+from appswitch.switch.fd_store import Item, Kept, Line
 from appswitch.switch.keeper import Keeper, inherited, tell
-from appswitch.switch.kept import Item, Kept, Line
-from appswitch.switch.paths import RunDir, SwitchError
 from appswitch.switch.processes import close_others
 from appswitch.switch.registry import Registry
 from appswitch.switch.settings import Settings

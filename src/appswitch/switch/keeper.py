@@ -19,9 +19,9 @@ from functools import partial
 
 from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
+from appswitch.control.errors import SwitchError
 from appswitch.linux import control_groups
-from appswitch.switch.kept import Item, Kept, Line, descriptors
-from appswitch.switch.paths import SwitchError
+from appswitch.switch.fd_store import Item, Kept, Line, descriptors
 from appswitch.switch.processes import fork, kill, reap, set_process_name
 from appswitch.switch.supervisor.child import AGAIN, Deaths
 

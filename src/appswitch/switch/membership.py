@@ -16,10 +16,11 @@ from appswitch.cluster import keys, serf, underlay
 from appswitch.cluster.ring import Ring, name_of
 from appswitch.cluster.serf import SerfSettings
 from appswitch.cluster.token import ADDRESSES, Token, TokenError, decode, encode, new_label
+from appswitch.control import paths
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.linux import addresses, storage
-from appswitch.model.number import span, whole
-from appswitch.switch import paths
-from appswitch.switch.paths import RunDir, SwitchError
+from appswitch.text.number import span, whole
 
 GOSSIP_PORT = 7942
 LAN, WAN, LOCAL = "lan", "wan", "local"
@@ -85,8 +86,8 @@ class Membership:
     """A member's settings. `interface` "": the address is that from which `seeds` are reached.
 
     `advertise` "": the address is told to others as it is. `seeds`: where other members listen for gossip.
-    `serf`: None unless this host is a member of a Serf cluster, too. `wear`: see `cluster.wear`.
-    `token_key`: the name of the key in the last token used. `drained` and `options` (see `cli.saved_settings`) are
+    `serf`: None unless this host is a member of a Serf cluster, too. `wear`: see `cluster.key_usage`.
+    `token_key`: the name of the key in the last token used. `drained` and `options` (see `cli.settings.saved`) are
     restored when the host rejoins. `peers`: the other members, failed ones included.
     `secure`: programs' traffic uses the tunnel, and `trust_file` has this host's identity. `enrollment`: how it gets
     one, while it joins: FOUND, or a token.

@@ -7,10 +7,12 @@ import socket
 from collections.abc import Mapping
 from typing import Any, NotRequired, TypedDict
 
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.model import app_tags
 from appswitch.model.address import unpack
-from appswitch.switch import member_list, wire
-from appswitch.switch.paths import RunDir, SwitchError
+from appswitch.switch import member_list
 from appswitch.table.store import Table
 
 #: All that one host may ask of another.

@@ -14,9 +14,9 @@ from appswitch.model.identity import (
     check_name,
     check_tags,
 )
-from appswitch.model.number import whole
 from appswitch.model.program_spec import ProgramSpec
 from appswitch.switch import publishing
+from appswitch.text.number import whole
 from appswitch.trap.options import DENY, KERNEL, SECCOMP, UNIX, ProgramOptions, WaitFor
 
 #: What is kept of a command line, for `appswitch ps`.

@@ -11,20 +11,13 @@ from typing import Any, NamedTuple, Protocol
 
 from appswitch.model import app_tags
 from appswitch.model.address import unpack
-from appswitch.model.container import Container
+from appswitch.model.containers.container import Container
 from appswitch.model.exposure import Place
-from appswitch.model.identity import (
-    Claim,
-    Identity,
-    Refusal,
-    assign,
-    derived_vip,
-    is_shared,
-    resolver_address,
-)
+from appswitch.model.identity import Claim, Identity, Refusal
 from appswitch.model.publication import Port, Publication
+from appswitch.model.virtual_ip import assign, derived_vip, is_shared, resolver_address
 from appswitch.switch import publishing
-from appswitch.switch.kept import Kept, below
+from appswitch.switch.fd_store import Kept, below
 from appswitch.switch.program_request import Request
 from appswitch.table.records import Records
 from appswitch.trap import options as trap_options

@@ -8,9 +8,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from appswitch.control.paths import RunDir
 from appswitch.model.gateway import GatewaySettings
 from appswitch.switch import membership
-from appswitch.switch.paths import RunDir
 from appswitch.switch.registry import PER_USER
 from appswitch.trap.options import ALLOW
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from appswitch.switch.paths import SwitchError
+from appswitch.control.errors import SwitchError
 from appswitch.table.store import Table
 
 _MAX_SHOWN = 8

@@ -10,9 +10,9 @@ from base64 import b64decode, b64encode
 from dataclasses import dataclass, field
 from typing import Any
 
+from appswitch.control.errors import SwitchError
 from appswitch.linux import storage
 from appswitch.model import tunnel
-from appswitch.switch.paths import SwitchError
 
 log = logging.getLogger("appswitch.supervisor")
 

@@ -16,8 +16,8 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
+from appswitch.control.paths import RunDir
 from appswitch.linux import procfs, program_cgroup, storage
-from appswitch.switch.paths import RunDir
 
 Row = dict[str, Any]
 

@@ -1,12 +1,12 @@
-"""The ClusterIPs that this host's node agent has reported (`model.cluster_ip`). They are not sent to other hosts."""
+"""The ClusterIPs that this host's node agent has reported (`cluster_ip`). They are not sent to other hosts."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
 
-from appswitch.model.cluster_ip import Address, ClusterIp
-from appswitch.model.sandbox import PodFacts
+from appswitch.model.containers.sandbox import PodFacts
+from appswitch.model.routing.cluster_ip import Address, ClusterIp
 from appswitch.table.codec import open_new_database, pack, unpack
 from appswitch.table.generations import Generations
 from appswitch.table.writing import Writer

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from appswitch.model import engine_tags
-from appswitch.model.container import Container
+from appswitch.model.containers import engine_tags
+from appswitch.model.containers.container import Container
+from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import Identity, Tags
-from appswitch.model.policy import check
-from appswitch.model.sandbox import Sandbox
+from appswitch.model.policy.groups import check
 from appswitch.model.service import TCP
 from appswitch.table.store import Table
 

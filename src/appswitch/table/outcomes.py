@@ -10,9 +10,9 @@ from functools import lru_cache
 from appswitch.model.address import unpack
 from appswitch.model.flow import Flow, to_instance
 from appswitch.model.identity import Identity, behind
-from appswitch.model.party import Party, outsider
-from appswitch.model.policy import Verdict
-from appswitch.model.resolve import Audited
+from appswitch.model.policy.groups import Verdict
+from appswitch.model.policy.party import Party, outsider
+from appswitch.model.routing.resolve import Audited
 from appswitch.model.service import Service
 from appswitch.table.flows import Recorder
 from appswitch.table.store import Table

@@ -9,8 +9,8 @@ from typing import Any
 import msgpack
 
 from appswitch.model.identity import Claim
-from appswitch.model.owners import NO_OWNERS, Owner, Owners
-from appswitch.model.party import Party
+from appswitch.model.policy.owners import NO_OWNERS, Owner, Owners
+from appswitch.model.policy.party import Party
 from appswitch.table.claims import Claims
 from appswitch.table.codec import pack, unpack
 from appswitch.table.generations import Generations

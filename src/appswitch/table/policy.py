@@ -8,10 +8,10 @@ from functools import cache
 from typing import Any
 
 from appswitch.model import capabilities
-from appswitch.model.access import Access, Policy
-from appswitch.model.owners import NO_OWNERS, Owners
-from appswitch.model.party import Party
-from appswitch.model.rule_index import RuleIndex
+from appswitch.model.policy.owners import NO_OWNERS, Owners
+from appswitch.model.policy.party import Party
+from appswitch.model.policy.rule_index import RuleIndex
+from appswitch.model.policy.verdict import Access, Policy
 from appswitch.table.claims import Claims
 from appswitch.table.codec import pack, unpack
 from appswitch.table.generations import Generations

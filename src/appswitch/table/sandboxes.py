@@ -1,4 +1,4 @@
-"""The sandboxes of all hosts (`model.sandbox`): one record each, and an index by address, virtual IP and alias."""
+"""The sandboxes of all hosts (`sandbox`): one record each, and an index by address, virtual IP and alias."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from itertools import takewhile
 from typing import Any
 
 from appswitch.model import address as addresses
-from appswitch.model import engine_tags, sandbox
-from appswitch.model.container import Container
+from appswitch.model.containers import engine_tags, sandbox
+from appswitch.model.containers.container import Container
+from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import Identity
-from appswitch.model.sandbox import Sandbox
 from appswitch.model.service import Service, program_of
 from appswitch.table.codec import host_id, open_new_database, pack, unpack
 from appswitch.table.generations import Generations

@@ -41,7 +41,7 @@ from appswitch.table.codec import (
 )
 from appswitch.table.denials import Denials
 from appswitch.table.generations import Generations
-from appswitch.table.marks import Marks
+from appswitch.table.instance_states import Marks
 from appswitch.table.poke import NAME, RECORDS, Poke
 from appswitch.table.policy import PolicyTable
 from appswitch.table.records import Records

@@ -3,7 +3,7 @@ from types import ModuleType
 from typing import NoReturn
 
 from appswitch.linux.seccomp import Call
-from appswitch.trap.arrivals import Arrivals
+from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.program import Program
 from appswitch.trap.sockets import Listener
 from appswitch.trap.worker import Worker

@@ -22,10 +22,10 @@ from appswitch.header.keys import Key, KeyRing
 from appswitch.header.window import Windows
 from appswitch.linux import epoll, seccomp, sockaddr
 from appswitch.linux.view import view
-from appswitch.model import resolve
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
-from appswitch.model.party import Party
+from appswitch.model.policy.party import Party
+from appswitch.model.routing import resolve
 from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.hosts import Hosts, Peer
@@ -39,13 +39,13 @@ from appswitch.trap import epolls, handshakes, options, remote_connect, sigpipe,
 from appswitch.trap import memory as worker_memory
 from appswitch.trap.accepted_sockets import AcceptedSockets
 from appswitch.trap.accepting import Accepting
-from appswitch.trap.arrivals import Arrivals
 from appswitch.trap.backlog_waiters import BacklogWaiters
 from appswitch.trap.calls import accept, connect, listen, waiting
 from appswitch.trap.core_layout import verify as verify
 from appswitch.trap.decisions import Decisions
 from appswitch.trap.events import Events
 from appswitch.trap.generators.seccomp import SeccompGenerator
+from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.listeners import Listeners
 from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.program import Program, as_int, read_options

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from appswitch.model.resolve import Decision
-from appswitch.table import connects
+from appswitch.model.routing.resolve import Decision
+from appswitch.table import routes
 from appswitch.table.store import Table
 from appswitch.trap.program import Program
 
@@ -32,7 +32,7 @@ class Decisions:
             _, decision, addresses = known
         else:
             container = None if program.engine is None else program.engine.container
-            decision, addresses = connects.decide(self._table, program.identity, container, destination, port)
+            decision, addresses = routes.decide(self._table, program.identity, container, destination, port)
             if len(self._known) >= _KEPT:
                 self._known.clear()
         self._known[key] = version, decision, addresses

@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager, suppress
 
 from appswitch.linux import other_namespace, ports, sock_diag
 from appswitch.linux.sockopt import SO_NETNS_COOKIE
-from appswitch.model.container import Container
+from appswitch.model.containers.container import Container
 from appswitch.model.exposure import Place
 
 #: By their cookies, one for each program. Their sockets count as the host's (`namespaces`).

@@ -19,10 +19,10 @@ from appswitch.linux.view import view
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import reset, socket_of
 from appswitch.table.ends import UNIX
-from appswitch.trap.arrivals import Arrivals
 from appswitch.trap.calls import accept
-from appswitch.trap.opened_ports import OpenedPorts
-from appswitch.trap.published_arrivals import PublishedPorts
+from appswitch.trap.inbound.arrivals import Arrivals
+from appswitch.trap.inbound.opened_ports import OpenedPorts
+from appswitch.trap.inbound.published_arrivals import PublishedPorts
 from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Worker

@@ -19,17 +19,18 @@ from typing import Final
 
 from appswitch.linux import sock_diag
 from appswitch.linux.view import View
-from appswitch.model import balance
 from appswitch.model.address import MAPPED, unpack
+from appswitch.model.routing import balance
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import DOWN, UP
 from appswitch.peer.hosts import Hosts
 from appswitch.table.store import Table
-from appswitch.trap import listener_options, real_port, receive_windows
+from appswitch.trap import listener_options, receive_windows
 from appswitch.trap.accepting import Accepting
 from appswitch.trap.events import Events
+from appswitch.trap.inbound import real_port
+from appswitch.trap.inbound.real_port import RealPorts
 from appswitch.trap.program import Failure, Program, cookie_of
-from appswitch.trap.real_port import RealPorts
 from appswitch.trap.reserved_ports import ReservedPorts, key_of
 from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink

@@ -24,7 +24,7 @@ from appswitch.linux import priority, procfs, ptrace, signalfd
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.seccomp import Call
 from appswitch.linux.storage import reserve
-from appswitch.model.container import NOBODY
+from appswitch.model.containers.container import NOBODY
 from appswitch.model.node import Node
 from appswitch.model.wait_budget import WaitBudget
 from appswitch.table.counters import Counters
@@ -37,9 +37,9 @@ from appswitch.trap.generators.ptrace import PtraceGenerator
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.health.monitor import Monitor
 from appswitch.trap.idle import IdleReport
+from appswitch.trap.inbound.opened_ports import OpenedPorts
 from appswitch.trap.kernel import inbound
 from appswitch.trap.kernel.programs import KernelGenerator, KernelPrograms
-from appswitch.trap.opened_ports import OpenedPorts
 from appswitch.trap.options import KERNEL, PTRACE, ProgramOptions, WorkerSettings
 from appswitch.trap.program import Program
 from appswitch.trap.queue_export import QueueExport

@@ -7,11 +7,11 @@ from typing import Any, NamedTuple
 
 from appswitch.model.exposure import Exposure
 from appswitch.model.health import Check
-from appswitch.model.identity import DEFAULT_RANGE
 from appswitch.model.opening import Opening
 from appswitch.model.program_spec import ProgramSpec
 from appswitch.model.publication import Port
 from appswitch.model.service import KERNEL_LISTENER
+from appswitch.model.virtual_ip import DEFAULT_RANGE
 
 AUTO, TCP, UNIX = ProgramSpec.transport.choices
 ALLOW, GATEWAY, DENY = EGRESS = ProgramSpec.egress.choices

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from appswitch.model import balance
 from appswitch.model.address import is_loopback
 from appswitch.model.health import COMMAND
-from appswitch.model.resolve import Reach
+from appswitch.model.routing import balance
+from appswitch.model.routing.resolve import Reach
 from appswitch.model.service import Service
 from appswitch.peer.balancer import Balancer
 from appswitch.peer.hosts import Hosts
@@ -44,7 +44,7 @@ class ProgramBalancer(Balancer):
             # `curl localhost` is to check this instance, and no other
             rows = [row for row in rows if not row.remote and row.program == program.number] or rows
         silent = bool(self._hosts.silent())
-        # All can be drained only where a program reaches its own address (model.resolve).
+        # All can be drained only where a program reaches its own address (model.routing.resolve).
         ordered = self.order_for(rows, program.identity.vip, program.number) or rows
         if len(reach.instances) > 1 and not silent:
             _, service, orders, _ = self._rotation(reach, program, rows, ordered)

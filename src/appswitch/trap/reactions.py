@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from appswitch.trap.arrivals import Arrivals
 from appswitch.trap.calls import accept
-from appswitch.trap.published_arrivals import PublishedPorts
+from appswitch.trap.inbound.arrivals import Arrivals
+from appswitch.trap.inbound.published_arrivals import PublishedPorts
 from appswitch.trap.sockets import Listener
 from appswitch.trap.transports import remote
 from appswitch.trap.worker import Worker

@@ -17,7 +17,7 @@ from socket import AF_INET6
 from typing import Final
 
 from appswitch.model.identity import Tags
-from appswitch.model.party import Party
+from appswitch.model.policy.party import Party
 from appswitch.model.service import Service
 from appswitch.peer import tcp
 from appswitch.peer.dialer import CONNECT_TIMEOUT, Dialer, State

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from appswitch.linux.seccomp import Call
-from appswitch.peer.replay_memory import LastingWindows
+from appswitch.peer.replay_windows import LastingWindows
 from appswitch.trap.events import Events
 from appswitch.trap.program import Program
 from appswitch.trap.sockets import Listener

@@ -22,7 +22,7 @@ from typing import Any, Final, Protocol
 from appswitch.linux import epoll, procfs, sock_diag
 from appswitch.linux.routes import is_routed
 from appswitch.linux.seccomp import Call
-from appswitch.model.egress import Virtual
+from appswitch.model.routing.egress import Virtual
 from appswitch.model.service import Service, instance_number
 from appswitch.peer import handoff
 from appswitch.peer.egress_gateways import EgressGateways

@@ -10,8 +10,8 @@ from pathlib import Path
 from urllib.parse import parse_qs
 
 from appswitch.client import ApiError, Client
+from appswitch.control.errors import SwitchError
 from appswitch.switch.api.web import Refused, Request, Response, check_reads
-from appswitch.switch.paths import SwitchError
 from appswitch.ui.access import Access, check_site
 
 _MEDIA_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}

@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 from appswitch.container import bolt, docker_networks, engine_networks, engines
-from appswitch.model.container import Attachment
+from appswitch.model.containers.container import Attachment
 
 source, bundle, container, pid, *addresses = sys.argv[1:]
 if source == "api":

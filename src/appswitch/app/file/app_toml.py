@@ -12,10 +12,10 @@ from typing import Any
 from appswitch.app.file import document
 from appswitch.app.file.document import EXTERNAL, INCLUDE, ONCE, RUN, Document, Entry, FileError, check_value, shown
 from appswitch.model.identity import Refusal, check_address, check_name
-from appswitch.model.policy_document.positions import Positions
+from appswitch.model.policy.document.positions import Positions
 from appswitch.model.program_spec import FIELDS, Repeated
-from appswitch.model.similar import similar_names
-from appswitch.model.toml_limits import TooComplex, check_limits
+from appswitch.text.similar import similar_names
+from appswitch.text.toml_limits import TooComplex, check_limits
 
 _KINDS = (RUN, ONCE, INCLUDE)
 _OPTIONS = {field.option: field for field in FIELDS}

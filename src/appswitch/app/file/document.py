@@ -6,8 +6,8 @@ import re
 import signal
 from dataclasses import dataclass, field
 
+from appswitch.control.errors import SwitchError
 from appswitch.model.app_tags import PART_NAME
-from appswitch.switch.paths import SwitchError
 
 #: The kinds of entries. EXTERNAL is `app = { name = … }`.
 RUN, ONCE, INCLUDE, EXTERNAL = "run", "once", "app", "external"

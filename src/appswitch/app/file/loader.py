@@ -11,8 +11,8 @@ from appswitch.app.file import app_toml, env_file, naming, procfile
 from appswitch.app.file.document import INCLUDE, MAX_PARTS, ONCE, RUN, Document, Entry, FileError, shown
 from appswitch.app.file.planner import Source, build
 from appswitch.app.plan import Plan
-from appswitch.model import saved_text
-from appswitch.switch.paths import SwitchError
+from appswitch.control.errors import SwitchError
+from appswitch.text import saved_text
 
 MAX_FILE_SIZE, MAX_DEPTH = 1 << 20, 16
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from appswitch.model.engine_tags import as_label
+from appswitch.model.containers.engine_tags import as_label
 from appswitch.model.identity import Refusal, check_name
 
 FILE_NAMES = ("app.toml", "Procfile")

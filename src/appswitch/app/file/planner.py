@@ -26,7 +26,7 @@ from appswitch.app.plan import Part, Plan, digest, identity_options, link_option
 from appswitch.model import app_tags
 from appswitch.model.address import pack
 from appswitch.model.identity import Refusal, check_name
-from appswitch.model.similar import similar_names
+from appswitch.text.similar import similar_names
 
 #: Leaves room for a part's name in a tag, and for a marker's name.
 MAX_NAME = 128

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from appswitch.app.file import document
 from appswitch.app.file.document import LISTEN, ONCE, RUN, Document, Entry, FileError
-from appswitch.model.number import whole
+from appswitch.text.number import whole
 
 _FIRST_PORT, _PORT_STEP = 5000, 100
 

@@ -9,8 +9,8 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 
 from appswitch.app.logs import Line
+from appswitch.control import wire
 from appswitch.linux.event_loop import EventLoop
-from appswitch.switch import wire
 
 #: Bytes of a message, and of the output that waits for a command. Further lines are dropped and counted.
 MAX_MESSAGE, _MAX_BACKLOG = 256 << 20, 8 << 20

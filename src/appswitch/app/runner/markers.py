@@ -10,8 +10,8 @@ from appswitch.app.plan import MANAGED_OPTION, identity_options
 from appswitch.app.process_tree import STOP_TIMEOUT
 from appswitch.app.runner.child import Child
 from appswitch.app.runner.stopper import Stop, Stopper
+from appswitch.control.paths import RunDir
 from appswitch.linux.event_loop import EventLoop
-from appswitch.switch.paths import RunDir
 
 #: It ends when the runner does, which closes its input.
 _COMMAND = ("/bin/sh", "-c", "read -r _", "appswitch-app-marker")

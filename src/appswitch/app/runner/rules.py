@@ -6,10 +6,10 @@ import signal
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from appswitch.app import observation, status
+from appswitch.app import readiness, status
 from appswitch.app.file.document import ALWAYS, EXTERNAL, LISTEN, ON_FAILURE, ONCE
-from appswitch.app.observation import Observation
 from appswitch.app.plan import Part
+from appswitch.app.readiness import Observation
 from appswitch.app.status import Status
 
 #: Seconds. A part that has run for STABLE_AFTER begins again with the shortest delay.
@@ -33,12 +33,12 @@ def wait_for_needs(
     waits, is_remote = [], False
     for need in (parts[key] for key in part.needs):
         rows = [row for row in local.get(need.key, ()) if row.state != status.STOPPED]
-        if not rows and not observation.is_ready_anywhere(need, seen):
+        if not rows and not readiness.is_ready_anywhere(need, seen):
             where = "" if need.kind == EXTERNAL else " (it does not run here)"
-            waits.append(f"{need.host if need.kind == EXTERNAL else need.key} {observation.goal(need)}{where}")
+            waits.append(f"{need.host if need.kind == EXTERNAL else need.key} {readiness.goal(need)}{where}")
             is_remote = True
         elif status.unsettled(rows, [need.key]):
-            waits.append(f"{need.key} {observation.goal(need)}")
+            waits.append(f"{need.key} {readiness.goal(need)}")
         elif rows and not is_satisfied(need, rows):
             why = (
                 "is blocked"

@@ -8,23 +8,24 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
 
-from appswitch.app import observation, status
+from appswitch.app import readiness, status
 from appswitch.app.command import run_command
 from appswitch.app.file.document import AUTO, ONCE
 from appswitch.app.logs import Line
-from appswitch.app.observation import FIRST_EPHEMERAL_PORT, Observation, Program
 from appswitch.app.plan import MANAGED_OPTION, Plan
 from appswitch.app.process_tree import STEP_INTERVAL, STOP_TIMEOUT
+from appswitch.app.readiness import FIRST_EPHEMERAL_PORT, Observation, Program
 from appswitch.app.runner import rules
 from appswitch.app.runner.child import Child
 from appswitch.app.runner.instance import Instance
 from appswitch.app.runner.markers import Markers
 from appswitch.app.runner.stopper import Stop, Stopper
 from appswitch.app.status import Status
+from appswitch.control import client
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.linux import program_processes
 from appswitch.linux.event_loop import EventLoop
-from appswitch.switch import client
-from appswitch.switch.paths import RunDir, SwitchError
 
 #: Programs that register with the switch at the same time.
 _MAX_LAUNCHING = 16
@@ -136,7 +137,7 @@ class Runner:
 
     def _observe(self) -> None:
         try:
-            self._seen = observation.observe(self._run_dir, self.plan.digest, observation.names_of(self.plan))
+            self._seen = readiness.observe(self._run_dir, self.plan.digest, readiness.names_of(self.plan))
         except SwitchError as error:  # it may be restarting
             self._seen, self._is_switch_down = Observation(self._seen.cluster), True
             self._observe_at = time.monotonic() + rules.poll_interval(_WATCH_TIME)
@@ -164,9 +165,9 @@ class Runner:
             self._open_ports(instance, program)
         if instance.state != status.STARTING or part.kind == ONCE:
             return
-        pending = observation.pending(part, program, self._seen)
+        pending = readiness.pending(part, program, self._seen)
         if pending is None or (part.ready == AUTO and not part.health and self._has_settled(instance, child)):
-            ports = sorted({each.port for each in self._seen.of(program) if observation.serves(part, each)})
+            ports = sorted({each.port for each in self._seen.of(program) if readiness.serves(part, each)})
             where = ", ".join(instance.status().urls) or (ports and f"port {', '.join(map(str, ports))}")
             self._set(instance, status.READY, "", f"ready, at {where}" if where else "ready")
             self._warn_of_udp(instance, program)

@@ -1,6 +1,6 @@
 """The runner's process: its socket, its requests, and when it exits.
 
-Requests and events are messages of `switch.wire`:
+Requests and events are messages of `control.wire`:
 
     up       {plan, start, restart, env, distributed, follow}; the command now holds the application
     hold     the same, and nothing is changed
@@ -28,8 +28,9 @@ from appswitch.app.process_tree import STOP_TIMEOUT
 from appswitch.app.runner.clients import Client
 from appswitch.app.runner.runner import Runner
 from appswitch.app.state import Record, StateDir
+from appswitch.control import wire
 from appswitch.linux.event_loop import EventLoop
-from appswitch.switch import processes, wire
+from appswitch.switch import processes
 
 
 def spawn(state: StateDir, lock: int, plan: Plan) -> socket.socket:

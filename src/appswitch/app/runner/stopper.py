@@ -9,10 +9,11 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.app import leftovers, plan
-from appswitch.app.observation import observe
+from appswitch.app.readiness import observe
 from appswitch.app.runner.child import Child
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.linux import program_processes
-from appswitch.switch.paths import RunDir, SwitchError
 
 _ADVICE = ", because it did not exit in time: it may need another stop-signal"
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from appswitch.cli.settings import Settings
-from appswitch.switch.paths import RunDir
+from appswitch.cli.settings.sources import Settings
+from appswitch.control.paths import RunDir
 
 OK, NOTE, PROBLEM = "ok", "note", "problem"
 Row = dict[str, Any]

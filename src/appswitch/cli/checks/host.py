@@ -9,9 +9,10 @@ from pathlib import Path
 from appswitch import __version__
 from appswitch.cli import starting, which_switch
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Facts, Finding, of_sentence
+from appswitch.control import capabilities
+from appswitch.control.errors import SwitchError
 from appswitch.linux import features, probe
-from appswitch.switch import capabilities, daemon, membership
-from appswitch.switch.paths import SwitchError
+from appswitch.switch import daemon, membership
 from appswitch.trap import core
 
 _MIB = 1 << 20

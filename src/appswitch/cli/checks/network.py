@@ -13,13 +13,13 @@ from contextlib import suppress
 from ipaddress import IPv4Network
 from pathlib import Path
 
-from appswitch.cli import plan
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Facts, Finding, Row, of_sentence
+from appswitch.cli.settings import plan
+from appswitch.control.errors import SwitchError
 from appswitch.dns import resolv_conf
-from appswitch.model.identity import DEFAULT_RANGE
 from appswitch.model.tunnel import DEVICES
+from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.switch import address_range, membership
-from appswitch.switch.paths import SwitchError
 
 #: Seconds for an answer, and how many members are tried, all at once.
 PATIENCE, MEMBERS = 3, 64

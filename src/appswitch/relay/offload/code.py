@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import struct
 
-from appswitch.linux.ebpf import R0, R1, R2, R3, R4, R5, R6, R7, R8, R10, Assembler
+from appswitch.linux.bpf.assembler import R0, R1, R2, R3, R4, R5, R6, R7, R8, R10, Assembler
 
 #: Ethernet address of every device on the way: whatever comes is for whoever gets it.
 ADDRESS = bytes([2, 0, 0, 0, 0, 1])

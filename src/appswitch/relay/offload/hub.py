@@ -21,7 +21,8 @@ from queue import SimpleQueue
 from typing import NamedTuple
 
 from appswitch.dns.forward import Poller
-from appswitch.linux import bpf_objects, libc, netlink
+from appswitch.linux import libc, netlink
+from appswitch.linux.bpf import objects
 from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.device import LINK, MTU
 from appswitch.relay.offload import code
@@ -43,10 +44,10 @@ class Door(NamedTuple):
 class Hub:
     """`opened` is given each program with its door, or None when it can have none."""
 
-    def __init__(self, poller: Poller, ways: bpf_objects.Map, opened: Callable[[Program, Door | None], None]) -> None:
+    def __init__(self, poller: Poller, ways: objects.Map, opened: Callable[[Program, Door | None], None]) -> None:
         """OSError when this process can have no programs of eBPF, or no eventfd."""
         self._poller, self._ways, self._opened = poller, ways, opened
-        self._crosses = bpf_objects.load("crosses", code.crosses(ways.fd))
+        self._crosses = objects.load("crosses", code.crosses(ways.fd))
         self._jobs: SimpleQueue[Callable[[], None]] = SimpleQueue()
         self._done: SimpleQueue[tuple[Program, Door | None]] = SimpleQueue()
         self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
@@ -118,7 +119,7 @@ class Hub:
                 route.ask(pair)
             end = socket.if_nametoindex(name)
             try:
-                bpf_objects.attach(self._crosses, end, bpf_objects.INGRESS)
+                objects.attach(self._crosses, end, objects.INGRESS)
                 route.ask(netlink.link_message(end, up=True, arp=False, multicast=False))
                 with self._in(there):
                     return Door(end, self._within(end, ethernet))
@@ -143,9 +144,9 @@ class Hub:
     def _within(self, end: int, ethernet: bool) -> int:
         """Here is the program's namespace."""
         device, door = socket.if_nametoindex(_DEVICE), socket.if_nametoindex(_DOOR)
-        arrives = bpf_objects.load("arrives", code.arrives(device))
+        arrives = objects.load("arrives", code.arrives(device))
         try:
-            bpf_objects.attach(arrives, door, bpf_objects.INGRESS)
+            objects.attach(arrives, door, objects.INGRESS)
         finally:
             os.close(arrives)
         with netlink.Route() as route:
@@ -154,9 +155,9 @@ class Hub:
             route.ask(netlink.link_message(door, up=True, arp=False, multicast=False))
             with suppress(OSError):
                 route.ask(netlink.no_multicast_message(door))
-        sends = bpf_objects.load("sends", code.sends(self._ways.fd, end, door, ethernet=ethernet))
+        sends = objects.load("sends", code.sends(self._ways.fd, end, door, ethernet=ethernet))
         try:
-            return bpf_objects.attach_while_held(sends, device, bpf_objects.EGRESS, "appswitch_door")
+            return objects.attach_while_held(sends, device, objects.EGRESS, "appswitch_door")
         finally:
             os.close(sends)
 

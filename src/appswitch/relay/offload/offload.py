@@ -13,8 +13,8 @@ import time
 
 from appswitch.dns.forward import Poller, Stats
 from appswitch.linux import features
-from appswitch.linux.bpf_objects import Map
-from appswitch.relay.flows import Flow, Owner
+from appswitch.linux.bpf.objects import Map
+from appswitch.relay.conntrack import Flow, Owner
 from appswitch.relay.offload.code import KEY, VALUE
 from appswitch.relay.offload.hub import Door, Hub
 from appswitch.relay.offload.shortcuts import Entry, Shortcuts

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import NamedTuple
 
-from appswitch.relay.flows import Flow, Key, Owner
+from appswitch.relay.conntrack import Flow, Key, Owner
 from appswitch.relay.offload.code import KEY
 
 

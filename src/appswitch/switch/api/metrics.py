@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from appswitch.model import app_tags
-from appswitch.model.policy_versions import number_of
+from appswitch.model.policy.versions import number_of
 from appswitch.switch.api.routes import Ask
 from appswitch.table.counters import MEANING
 from appswitch.table.flows import OTHER

@@ -9,13 +9,13 @@ from http import HTTPStatus
 from typing import Any
 from urllib.parse import parse_qs, unquote
 
+from appswitch.control import listings, wire
 from appswitch.model import app_tags
 from appswitch.model.event import KINDS
 from appswitch.model.flow import LIMIT, LIMIT_MOST, VERDICTS, matches
-from appswitch.model.number import whole
-from appswitch.switch import listings, wire
 from appswitch.switch.api import documents, streams
 from appswitch.switch.api.web import Refused
+from appswitch.text.number import whole
 
 #: Gives the result of a request to the control socket.
 Ask = Callable[[wire.Message], Any]

@@ -14,13 +14,14 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any
 
+from appswitch.control import client, wire
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.linux import priority
-from appswitch.model.documents import indented
-from appswitch.switch import client, wire
 from appswitch.switch.api import documents, metrics, openapi, routes, web
 from appswitch.switch.api.web import Refused, Request, Response
 from appswitch.switch.other_hosts import ON_BEHALF
-from appswitch.switch.paths import RunDir, SwitchError
+from appswitch.text.documents import indented
 
 #: Seconds without a client after which the process ends: more than lie between two usual scrapes.
 _IDLE = 150.0

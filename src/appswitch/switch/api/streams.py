@@ -6,8 +6,8 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from appswitch.control import wire
 from appswitch.model.flow import LIMIT_MOST
-from appswitch.switch import wire
 
 #: Seconds between two questions.
 _EVERY = 0.25

@@ -17,7 +17,7 @@ from http import HTTPStatus
 
 import h11
 
-from appswitch.switch import wire
+from appswitch.control import wire
 
 log = logging.getLogger("appswitch.api")
 

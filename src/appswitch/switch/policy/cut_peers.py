@@ -12,11 +12,11 @@ from collections.abc import Iterable, Mapping
 from ipaddress import ip_address
 from typing import Any
 
-from appswitch.model.access import caller
 from appswitch.model.address import is_link_local, is_loopback, pack, show, unpack
 from appswitch.model.identity import link_local
-from appswitch.model.party import Party, outsider
-from appswitch.model.resolve import where
+from appswitch.model.policy.party import Party, outsider
+from appswitch.model.policy.verdict import caller
+from appswitch.model.routing.resolve import where
 from appswitch.model.service import TCP, Service
 from appswitch.switch import member_list, other_hosts
 from appswitch.switch.policy import inventory

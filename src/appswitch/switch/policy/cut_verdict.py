@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from appswitch.model.access import Access, Policy
-from appswitch.model.party import Party
-from appswitch.model.policy import GROUP
-from appswitch.model.rules import ALLOW, DENY, EVERYBODY
+from appswitch.model.policy.groups import GROUP
+from appswitch.model.policy.party import Party
+from appswitch.model.policy.rules import ALLOW, DENY, EVERYBODY
+from appswitch.model.policy.verdict import Access, Policy
 from appswitch.model.service import TCP
 
 

@@ -8,7 +8,7 @@ from collections.abc import Collection
 from contextlib import closing, suppress
 
 from appswitch.model.address import is_loopback
-from appswitch.model.engine_tags import separation
+from appswitch.model.containers.engine_tags import separation
 from appswitch.model.identity import Identity, behind
 from appswitch.switch.policy import cut_sockets
 from appswitch.switch.queries.view import View

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from appswitch.model.policy_versions import KEPT, MAX_OVERRULED, PACKED_MOST, id_of, is_id, is_to_offer, newest
+from appswitch.model.policy.versions import KEPT, MAX_OVERRULED, PACKED_MOST, id_of, is_id, is_to_offer, newest
 from appswitch.switch.policy import signatures
 from appswitch.switch.policy.history import History
 from appswitch.table.store import Table

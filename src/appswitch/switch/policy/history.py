@@ -10,9 +10,9 @@ from contextlib import suppress
 from types import MappingProxyType
 from typing import NamedTuple
 
+from appswitch.control.errors import SwitchError
 from appswitch.linux.storage import write_atomically
-from appswitch.model.policy_versions import MAX_ANCESTORS, Version, conflicts, id_of, newest, overruled
-from appswitch.switch.paths import SwitchError
+from appswitch.model.policy.versions import MAX_ANCESTORS, Version, conflicts, id_of, newest, overruled
 
 _FORMAT = 1
 

@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-from appswitch.model.access import Access
 from appswitch.model.address import is_link_local, pack
+from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import Refusal, check_tags
-from appswitch.model.party import Party
-from appswitch.model.sandbox import Sandbox
+from appswitch.model.policy.party import Party
+from appswitch.model.policy.verdict import Access
 from appswitch.switch import other_hosts
 from appswitch.switch.policy import users
 from appswitch.switch.queries.view import View

@@ -6,10 +6,10 @@ from collections.abc import Iterable
 
 from appswitch.model import capabilities
 from appswitch.model.address import pack
-from appswitch.model.container import Container
+from appswitch.model.containers.container import Container
 from appswitch.model.identity import Identity, Refusal
-from appswitch.model.party import Party
-from appswitch.model.policy import Verdict
+from appswitch.model.policy.groups import Verdict
+from appswitch.model.policy.party import Party
 from appswitch.switch import member_list
 from appswitch.switch.policy import users
 from appswitch.switch.program_request import Request

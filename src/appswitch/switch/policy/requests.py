@@ -6,9 +6,9 @@ import os
 from base64 import b64decode
 from typing import Any
 
-from appswitch.model.policy_versions import decompress, number_of
-from appswitch.switch import wire
-from appswitch.switch.paths import SwitchError
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
+from appswitch.model.policy.versions import decompress, number_of
 from appswitch.switch.policy import inventory, users
 from appswitch.switch.policy.history import History
 from appswitch.switch.policy.store import Store

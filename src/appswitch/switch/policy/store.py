@@ -10,12 +10,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
+from appswitch.control.errors import SwitchError
 from appswitch.model import event
-from appswitch.model.owners import Owners
-from appswitch.model.policy_document.reader import Document, Invalid, read, read_stored
-from appswitch.model.policy_document.review import failed_tests
-from appswitch.model.policy_versions import PACKED_MOST, Version, id_of, is_behind, number_of
-from appswitch.switch.paths import SwitchError
+from appswitch.model.policy.document.reader import Document, Invalid, read, read_stored
+from appswitch.model.policy.document.review import failed_tests
+from appswitch.model.policy.owners import Owners
+from appswitch.model.policy.versions import PACKED_MOST, Version, id_of, is_behind, number_of
 from appswitch.switch.policy import cut, exchange, health, history, owners, signatures, users
 from appswitch.switch.policy.exchange import CutReport, Failure, Head
 from appswitch.switch.policy.history import History

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from appswitch.control.errors import SwitchError
 from appswitch.linux import namespace, sock_diag
 from appswitch.model import app_tags
 from appswitch.model.service import PROTOCOLS, UDP
 from appswitch.model.states import CHECK
-from appswitch.switch.paths import SwitchError
 from appswitch.switch.policy import owners
 from appswitch.switch.queries.view import Row, View
 from appswitch.switch.registry import Entry

@@ -12,12 +12,12 @@ from collections.abc import Callable, Sequence
 from operator import itemgetter
 from typing import Any
 
+from appswitch.control.errors import SwitchError
 from appswitch.linux import clock
 from appswitch.model.app_tags import aliases
 from appswitch.model.event import KINDS, Event
 from appswitch.model.flow import ALLOWED, LIMIT, LIMIT_MOST, VERDICTS, Flow, matches
 from appswitch.model.service import PROTOCOLS
-from appswitch.switch.paths import SwitchError
 from appswitch.switch.queries.parts import field, gather
 from appswitch.switch.queries.view import Row, View, iso
 from appswitch.table import dns_names

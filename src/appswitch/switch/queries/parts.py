@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from appswitch.control.errors import SwitchError
 from appswitch.switch import other_hosts
-from appswitch.switch.paths import SwitchError
 from appswitch.switch.queries.view import Row, View
 from appswitch.table.store import Table
 

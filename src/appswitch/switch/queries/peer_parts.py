@@ -7,7 +7,7 @@ from functools import cache
 
 from appswitch.model import app_tags
 from appswitch.model.address import pack
-from appswitch.model.resolve import where
+from appswitch.model.routing.resolve import where
 from appswitch.switch.queries.view import Row, View
 from appswitch.table.store import Table
 

@@ -13,14 +13,16 @@ from typing import Any
 
 from appswitch import __version__
 from appswitch.cluster.ownership import RowCheck
+from appswitch.control import capabilities
+from appswitch.control.errors import SwitchError
 from appswitch.linux import features, namespace, priority, procfs, program_cgroup, sock_diag
-from appswitch.model import app_tags, engine_tags
+from appswitch.model import app_tags
 from appswitch.model.address import unpack
+from appswitch.model.containers import engine_tags
 from appswitch.model.identity import Tags
 from appswitch.model.service import PROTOCOLS, UDP, Service
 from appswitch.model.states import DENIED, UP
-from appswitch.switch import capabilities, logfile, member_list, other_hosts, published_ports, unserved_programs
-from appswitch.switch.paths import SwitchError
+from appswitch.switch import logfile, member_list, other_hosts, published_ports, unserved_programs
 from appswitch.switch.policy import exchange
 from appswitch.switch.policy import health as policy_health
 from appswitch.switch.queries import apps, history, inspection, port_owners, resolution, traffic

@@ -7,27 +7,27 @@ from collections.abc import Iterable
 from random import Random
 from typing import Any
 
+from appswitch.control.errors import SwitchError
 from appswitch.linux.routes import is_routed
 from appswitch.linux.signals import dispositions
-from appswitch.model import balance, cluster_ip
-from appswitch.model.access import Access
 from appswitch.model.address import pack, show, unpack
-from appswitch.model.egress import Nobody, Virtual, leave
+from appswitch.model.containers.sandbox import Routed, way_out
 from appswitch.model.identity import Identity, Refusal, behind, check_name, check_tags, link_local
-from appswitch.model.party import outsider
-from appswitch.model.resolve import Decision, Deny, Reach, Refuse, where
-from appswitch.model.sandbox import Routed, way_out
+from appswitch.model.policy.party import outsider
+from appswitch.model.policy.verdict import Access
+from appswitch.model.routing import balance, cluster_ip
+from appswitch.model.routing.egress import Nobody, Virtual, leave
+from appswitch.model.routing.resolve import Decision, Deny, Reach, Refuse, where
 from appswitch.model.service import TCP, Service
-from appswitch.model.similar import similar_names
 from appswitch.peer.handoff import Buffers
 from appswitch.switch import short_names
-from appswitch.switch.paths import SwitchError
 from appswitch.switch.policy import users
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Entry
-from appswitch.table import connects
+from appswitch.table import routes
 from appswitch.table.names import matches
 from appswitch.table.store import Table
+from appswitch.text.similar import similar_names
 from appswitch.trap import options
 from appswitch.trap.sigpipe import AUTO_TCP
 
@@ -149,7 +149,7 @@ def _at(
         return row.remote or row.cookie in live
 
     def decide(address: bytes, at_port: int) -> Decision:
-        return connects.decide(table, client, container, address, at_port, access=access, is_live=is_live)[0]
+        return routes.decide(table, client, container, address, at_port, access=access, is_live=is_live)[0]
 
     decision, rows = decide(destination, port), list(filter(is_live, rows))
     found: Row = {"port": port, "decision": "", "rule": "", "error": None, "balance": None, "instances": []}

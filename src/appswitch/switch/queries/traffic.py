@@ -12,7 +12,7 @@ from appswitch.linux import clock
 from appswitch.model import app_tags
 from appswitch.model.address import pack, unpack
 from appswitch.model.flow import DENIED, PASSED, Flow
-from appswitch.model.resolve import where
+from appswitch.model.routing.resolve import where
 from appswitch.model.traffic import Load
 from appswitch.switch.queries.connections import connections
 from appswitch.switch.queries.parts import field, gather

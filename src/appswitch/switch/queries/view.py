@@ -12,8 +12,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from appswitch.model.identity import DEFAULT_RANGE
-from appswitch.switch.paths import RunDir
+from appswitch.control.paths import RunDir
+from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.switch.registry import Entry
 
 Row = dict[str, Any]

@@ -9,13 +9,14 @@ import pwd
 import stat
 from contextlib import closing, suppress
 
+from appswitch.control import wire
+from appswitch.control.paths import RunDir
 from appswitch.gossip import queries
 from appswitch.gossip.connections import Closed
 from appswitch.gossip.member import Member
 from appswitch.gossip.node import Node
 from appswitch.gossip.refused import Refused
-from appswitch.switch import other_hosts, wire
-from appswitch.switch.paths import RunDir
+from appswitch.switch import other_hosts
 from appswitch.switch.router.secure.trust import Trust
 from appswitch.trust.signing import Untrusted
 

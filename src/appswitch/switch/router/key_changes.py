@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any
 
+from appswitch.cluster.key_usage import Wear, worn
 from appswitch.cluster.keys import new_secret
 from appswitch.cluster.ring import KeyRefused, Ring, name_of
-from appswitch.cluster.wear import Wear, worn
 from appswitch.gossip.member import Member, State
 
 #: Seconds for all hosts that live to tell that they go by a change.

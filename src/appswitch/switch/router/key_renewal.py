@@ -10,8 +10,8 @@ import logging
 import random
 from collections.abc import Callable
 
+from appswitch.cluster.key_usage import LIMIT, RENEWAL, Wear
 from appswitch.cluster.ring import KeyRefused
-from appswitch.cluster.wear import LIMIT, RENEWAL, Wear
 from appswitch.switch.router.key_changes import KeyChanges
 
 log = logging.getLogger("appswitch.router")

@@ -8,10 +8,10 @@ import socket
 from collections.abc import Callable
 from dataclasses import replace
 
+from appswitch.control.errors import SwitchError
 from appswitch.linux import addresses
 from appswitch.switch import membership
 from appswitch.switch.membership import Address, Here, Membership
-from appswitch.switch.paths import SwitchError
 
 log = logging.getLogger("appswitch.router")
 

@@ -12,7 +12,7 @@ import logging
 from contextlib import suppress
 
 from appswitch.cluster.mirror import Mirror
-from appswitch.model.policy_versions import Peer, is_synced
+from appswitch.model.policy.versions import Peer, is_synced
 from appswitch.switch.policy import exchange
 from appswitch.switch.router.joining import Failure
 from appswitch.switch.router.owner_updates import follow_owners

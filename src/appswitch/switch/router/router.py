@@ -23,20 +23,20 @@ from appswitch import __version__
 from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
 from appswitch.cluster import keys
+from appswitch.cluster.key_usage import Wear
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.ring import KeyRefused, Ring
-from appswitch.cluster.wear import Wear
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.gossip import queries, sync_messages, tags
 from appswitch.gossip.member import Event, Member, State
 from appswitch.gossip.node import Node
 from appswitch.gossip.settings import LAN, LOCAL, WAN, NodeSettings
 from appswitch.model import tunnel
 from appswitch.model.event import of_keys
-from appswitch.model.number import whole
 from appswitch.switch import membership
 from appswitch.switch.member_list import SERF, VERSION
 from appswitch.switch.membership import Membership
-from appswitch.switch.paths import RunDir, SwitchError
 from appswitch.switch.router.host_queries import HostQueries
 from appswitch.switch.router.joining import Failure, Unreachable, join, listening, reconnect
 from appswitch.switch.router.key_changes import KeyChanges
@@ -51,6 +51,7 @@ from appswitch.switch.router.serf import PORT_TAG, SerfMember
 from appswitch.table import events, poke
 from appswitch.table.counters import Counters
 from appswitch.table.store import Table
+from appswitch.text.number import whole
 from appswitch.trust.ledger import ENCRYPTING
 from appswitch.trust.row_signatures import RowSignatures
 

@@ -13,10 +13,11 @@ import tempfile
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from appswitch.control import paths
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.dns import resolv_conf
 from appswitch.linux import libc
-from appswitch.switch import paths
-from appswitch.switch.paths import RunDir, SwitchError
 
 _SOCKET = "adopt.sock"
 _AT_FDCWD, _RENAME_EXCHANGE = -100, 2

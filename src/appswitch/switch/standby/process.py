@@ -20,12 +20,13 @@ from typing import NoReturn
 
 from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
+from appswitch.control import wire
+from appswitch.control.paths import RunDir
 from appswitch.linux import control_groups, device, procfs, program_cgroup, signalfd
-from appswitch.model.resolve import Refuse
+from appswitch.model.routing.resolve import Refuse
 from appswitch.relay import packets
-from appswitch.switch import logfile, wire
-from appswitch.switch.kept import Item, Kept, below
-from appswitch.switch.paths import RunDir
+from appswitch.switch import logfile
+from appswitch.switch.fd_store import Item, Kept, below
 from appswitch.switch.registry import Entry
 from appswitch.switch.standby.directory import Directory
 from appswitch.switch.standby.snapshot import Snapshot, entries_of, item_of

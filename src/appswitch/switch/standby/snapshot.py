@@ -14,12 +14,13 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 from pathlib import Path
 
+from appswitch.control import wire
+from appswitch.control.paths import RunDir
 from appswitch.linux.fd_passing import MAX_FDS, receive_with_fds, send_with_fds
 from appswitch.model.service import TCP
 from appswitch.model.states import CHECK, DRAIN, GATEWAY4, GATEWAY6, Mark
-from appswitch.switch import published_ports, wire
-from appswitch.switch.kept import EARLIER, FORMAT, Item, Kept, below, descriptors
-from appswitch.switch.paths import RunDir
+from appswitch.switch import published_ports
+from appswitch.switch.fd_store import EARLIER, FORMAT, Item, Kept, below, descriptors
 from appswitch.switch.registry import Entry
 from appswitch.table.codec import encode_service, read_service
 from appswitch.table.ends import read_ends

@@ -11,11 +11,13 @@ from functools import partial
 
 import lmdb
 
+from appswitch.control import paths
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.linux import namespace
 from appswitch.model.identity import Refusal
-from appswitch.switch import paths, published_ports, unserved_programs
-from appswitch.switch.kept import below, descriptors
-from appswitch.switch.paths import RunDir, SwitchError
+from appswitch.switch import published_ports, unserved_programs
+from appswitch.switch.fd_store import below, descriptors
 from appswitch.switch.registry import Entry
 from appswitch.switch.settings import Settings
 from appswitch.switch.standby import process
@@ -27,7 +29,7 @@ from appswitch.switch.supervisor.programs import Programs
 from appswitch.table import store
 from appswitch.table.store import Table
 from appswitch.trap import loop as trap_loop
-from appswitch.trap import real_port
+from appswitch.trap.inbound import real_port
 
 log = logging.getLogger("appswitch.supervisor")
 

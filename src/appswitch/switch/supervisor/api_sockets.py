@@ -10,12 +10,12 @@ import socket
 import stat
 from contextlib import suppress
 
-from appswitch.model import listen_address
-from appswitch.switch import wire
-from appswitch.switch.paths import SwitchError
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
 from appswitch.switch.processes import Exit
 from appswitch.switch.supervisor import control
 from appswitch.switch.supervisor.context import Context
+from appswitch.text import listen_address
 
 log = logging.getLogger("appswitch.supervisor")
 

@@ -16,14 +16,15 @@ from typing import Any
 from appswitch.channel import messages
 from appswitch.channel.codec import Message
 from appswitch.cluster import keys
+from appswitch.cluster.key_usage import worn
 from appswitch.cluster.ring import KeyRefused, Ring, parse
-from appswitch.cluster.wear import worn
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
 from appswitch.linux.timers import Timer
 from appswitch.model import draining, states
 from appswitch.model.node import Node
-from appswitch.switch import address_range, membership, trust_file, wire
+from appswitch.switch import address_range, membership, trust_file
 from appswitch.switch.membership import Membership, Wish
-from appswitch.switch.paths import SwitchError
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client

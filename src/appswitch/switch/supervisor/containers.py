@@ -7,9 +7,10 @@ from contextlib import suppress
 from functools import partial
 
 from appswitch.container import init
-from appswitch.model.container import Container
-from appswitch.switch import container_runtime, published_ports, wire
-from appswitch.switch.paths import SwitchError
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
+from appswitch.model.containers.container import Container
+from appswitch.switch import container_runtime, published_ports
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
 from appswitch.switch.supervisor.sandboxes import Sandboxes

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from appswitch.control.paths import RunDir
 from appswitch.switch.loop import Loop
-from appswitch.switch.paths import RunDir
 from appswitch.switch.registry import Registry
 from appswitch.switch.supervisor.children import Children
 from appswitch.switch.supervisor.control import Control

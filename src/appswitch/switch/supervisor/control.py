@@ -10,10 +10,11 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
 from appswitch.linux.timers import Timer
-from appswitch.switch import other_hosts, wire
+from appswitch.switch import other_hosts
 from appswitch.switch.loop import Loop
-from appswitch.switch.paths import SwitchError
 from appswitch.switch.registry import Entry
 from appswitch.switch.supervisor import descriptors
 

@@ -8,9 +8,9 @@ import socket
 import stat
 from typing import Any
 
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
 from appswitch.linux import device
-from appswitch.switch import wire
-from appswitch.switch.paths import SwitchError
 
 _LISTENER_LINK = "anon_inode:seccomp notify"
 #: Kind → how many there may be; in the order in which they come.

@@ -10,12 +10,13 @@ from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
 from appswitch.linux import namespace, program_cgroup
 from appswitch.model import draining, states
 from appswitch.model.draining import Request
 from appswitch.model.identity import Refusal
-from appswitch.switch import short_names, wire
-from appswitch.switch.paths import SwitchError
+from appswitch.switch import short_names
 from appswitch.switch.processes import Exit
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Entry

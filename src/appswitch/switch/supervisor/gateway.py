@@ -7,7 +7,7 @@ import socket
 from functools import partial
 
 from appswitch.channel import messages
-from appswitch.switch.kept import below
+from appswitch.switch.fd_store import below
 from appswitch.switch.processes import kill
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.context import Context

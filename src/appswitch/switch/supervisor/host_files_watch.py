@@ -17,13 +17,13 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import NamedTuple
 
+from appswitch.control.paths import RunDir
 from appswitch.launch import host_files
 from appswitch.linux import libc
 from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.program_cgroup import namespace_of
 from appswitch.model.address import unpack
 from appswitch.switch.loop import Loop
-from appswitch.switch.paths import RunDir
 from appswitch.switch.processes import Exit
 from appswitch.switch.registry import Entry, Registry
 from appswitch.switch.supervisor.forks import Forks

@@ -19,7 +19,7 @@ from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
 from appswitch.linux.timers import Timer
 from appswitch.switch import keeper
-from appswitch.switch.kept import Item, Kept, Line, descriptors
+from appswitch.switch.fd_store import Item, Kept, Line, descriptors
 from appswitch.switch.loop import Loop
 from appswitch.switch.processes import Exit, kill
 from appswitch.switch.supervisor.child import AGAIN, Deaths

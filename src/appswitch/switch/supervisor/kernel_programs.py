@@ -12,12 +12,12 @@ from contextlib import closing, suppress
 from functools import partial
 
 from appswitch.channel import messages
+from appswitch.control.errors import SwitchError
 from appswitch.kernel import hooks
 from appswitch.linux import program_cgroup
 from appswitch.linux.view import view
 from appswitch.model.identity import Refusal
 from appswitch.model.node import Node
-from appswitch.switch.paths import SwitchError
 from appswitch.switch.registry import Entry
 from appswitch.switch.supervisor.context import Context
 from appswitch.table import compiled

@@ -9,19 +9,20 @@ from __future__ import annotations
 
 import struct
 
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
 from appswitch.launch import filter, host_files, launcher, namespace_setup
 from appswitch.linux import device, features
-from appswitch.model import command_line, diagnostics, run_arguments
+from appswitch.model import run_arguments
 from appswitch.model.address import unpack
-from appswitch.model.command_line import RUN_DIR, UsageError
 from appswitch.model.identity import Refusal
 from appswitch.model.program_spec import ProgramSpec
-from appswitch.switch import wire
-from appswitch.switch.paths import SwitchError
 from appswitch.switch.program_request import check_request
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
 from appswitch.switch.supervisor.programs import Programs
+from appswitch.text import command_line, diagnostics
+from appswitch.text.command_line import RUN_DIR, UsageError
 from appswitch.trap.options import KERNEL, PTRACE
 
 #: Any other option is left to Python.

@@ -6,10 +6,10 @@ import logging
 import os
 from dataclasses import replace
 
+from appswitch.control.errors import SwitchError
 from appswitch.linux.timers import Timer
 from appswitch.switch import membership
 from appswitch.switch.membership import Membership
-from appswitch.switch.paths import SwitchError
 
 log = logging.getLogger("appswitch.supervisor")
 

@@ -11,12 +11,13 @@ import os
 from collections.abc import Callable, Mapping
 from contextlib import closing
 
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
 from appswitch.linux.timers import Timer
-from appswitch.model import cluster_ip, engine_tags
+from appswitch.model.containers import engine_tags
+from appswitch.model.containers.sandbox import PodFacts
 from appswitch.model.identity import Refusal, check_tags
-from appswitch.model.sandbox import PodFacts
-from appswitch.switch import wire
-from appswitch.switch.paths import SwitchError
+from appswitch.model.routing import cluster_ip
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
 from appswitch.table.store import Table

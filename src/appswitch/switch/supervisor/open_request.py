@@ -8,11 +8,12 @@ from contextlib import closing
 from dataclasses import replace
 
 from appswitch.channel import messages
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
 from appswitch.model import opening
 from appswitch.model.identity import Refusal
 from appswitch.model.opening import Opening
-from appswitch.switch import published_ports, wire
-from appswitch.switch.paths import SwitchError
+from appswitch.switch import published_ports
 from appswitch.switch.registry import Entry
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterable
 
 from appswitch.channel.codec import Message
-from appswitch.switch.kept import below
+from appswitch.switch.fd_store import below
 from appswitch.switch.processes import kill
 from appswitch.switch.supervisor.child import Child, receive_last
 from appswitch.switch.supervisor.keeper_link import KeeperLink

@@ -1,6 +1,6 @@
 """Withdraws the names and addresses that running programs lose to the policy's owners, and gives them back.
 
-A withdrawn claim is in no table, so it gets no DNS answer and does not block the owner. `model.access` denies the
+A withdrawn claim is in no table, so it gets no DNS answer and does not block the owner. `policy.verdict` denies the
 program's connections.
 """
 

@@ -12,9 +12,9 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Any
 
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
 from appswitch.linux.timers import Timer
-from appswitch.switch import wire
-from appswitch.switch.paths import SwitchError
 from appswitch.switch.policy import exchange, history, requests, users
 from appswitch.switch.policy.store import Store
 from appswitch.switch.processes import Exit, kill, reap

@@ -12,13 +12,15 @@ from functools import partial
 
 from appswitch.channel import messages
 from appswitch.channel.codec import Message
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
 from appswitch.linux import systemd_units
 from appswitch.model.address import unpack
-from appswitch.model.identity import Refusal, resolver_address
-from appswitch.model.policy import slips
+from appswitch.model.identity import Refusal
+from appswitch.model.policy.groups import slips
 from appswitch.model.service import program_of
-from appswitch.switch import published_ports, publishing, unit_filters, wire
-from appswitch.switch.paths import SwitchError
+from appswitch.model.virtual_ip import resolver_address
+from appswitch.switch import published_ports, publishing, unit_filters
 from appswitch.switch.policy import exchange, owners, users
 from appswitch.switch.program_request import Request, check_request
 from appswitch.switch.registry import Entry

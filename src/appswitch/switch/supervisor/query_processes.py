@@ -12,14 +12,14 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
-from appswitch.model.documents import indented
-from appswitch.switch import wire
-from appswitch.switch.paths import SwitchError
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
 from appswitch.switch.processes import Exit
 from appswitch.switch.queries import queries
 from appswitch.switch.queries.view import View
 from appswitch.switch.supervisor.control import PATIENCE, Client, Control
 from appswitch.switch.supervisor.forks import Forks
+from appswitch.text.documents import indented
 
 log = logging.getLogger("appswitch.supervisor")
 

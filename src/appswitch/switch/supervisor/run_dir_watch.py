@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 
+from appswitch.control.paths import RunDir
 from appswitch.linux import libc
-from appswitch.switch.paths import RunDir
 
 _NONBLOCK_CLOEXEC = os.O_NONBLOCK | os.O_CLOEXEC
 _IN_DELETE, _IN_MOVED_FROM, _IN_DELETE_SELF, _IN_MOVE_SELF = 0x200, 0x40, 0x400, 0x800

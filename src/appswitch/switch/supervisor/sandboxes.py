@@ -1,4 +1,4 @@
-"""Keeps the table's record of each sandbox (`model.sandbox`), and its containers' tags, as its networks change."""
+"""Keeps the table's record of each sandbox (`sandbox`), and its containers' tags, as its networks change."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from appswitch.container import network
 from appswitch.launch import engine_addresses
 from appswitch.launch.namespace_setup import DEVICE, ENGINE_DEVICE
 from appswitch.linux import addresses, netlink, other_namespace, routes
-from appswitch.model import sandbox_changes
 from appswitch.model.address import pack
-from appswitch.model.container import POD, Attachment, Container
-from appswitch.model.engine_tags import ISOLATED, misplaced_labels
+from appswitch.model.containers import sandbox_changes
+from appswitch.model.containers.container import POD, Attachment, Container
+from appswitch.model.containers.engine_tags import ISOLATED, misplaced_labels
+from appswitch.model.containers.sandbox import PodFacts, Sandbox
 from appswitch.model.identity import Refusal
-from appswitch.model.sandbox import PodFacts, Sandbox
 from appswitch.switch.policy import disconnect
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Entry

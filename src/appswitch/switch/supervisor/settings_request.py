@@ -6,8 +6,9 @@ import logging
 import os
 from dataclasses import replace
 
-from appswitch.switch import membership, wire
-from appswitch.switch.paths import SwitchError
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
+from appswitch.switch import membership
 from appswitch.switch.settings import Settings
 from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import Context

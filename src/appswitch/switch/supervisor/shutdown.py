@@ -10,10 +10,10 @@ from functools import partial
 import lmdb
 
 from appswitch import __version__
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
 from appswitch.linux.timers import Timer
-from appswitch.switch import wire
-from appswitch.switch.kept import FORMAT
-from appswitch.switch.paths import SwitchError
+from appswitch.switch.fd_store import FORMAT
 from appswitch.switch.supervisor import orphans, run_dir_watch
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client

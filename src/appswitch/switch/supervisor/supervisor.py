@@ -20,13 +20,13 @@ from functools import partial
 from appswitch import __version__
 from appswitch.channel import messages
 from appswitch.channel.codec import Message
+from appswitch.control import capabilities, paths, wire
+from appswitch.control.errors import SwitchError
 from appswitch.model.identity import DOMAIN
 from appswitch.relay.resolver_file import ResolverFile
-from appswitch.switch import capabilities, paths, wire
 from appswitch.switch.cleanup import remove_run_dir
-from appswitch.switch.kept import Kept, Line
+from appswitch.switch.fd_store import Kept, Line
 from appswitch.switch.loop import Loop
-from appswitch.switch.paths import SwitchError
 from appswitch.switch.queries import queries
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Registry

@@ -10,18 +10,19 @@ from functools import partial
 from itertools import count
 
 from appswitch.channel import messages
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
 from appswitch.model import app_tags
 from appswitch.model.address import unpack
-from appswitch.model.engine_tags import is_reserved
+from appswitch.model.containers.engine_tags import is_reserved
 from appswitch.model.identity import Identity, Refusal, Tags, changed_tags
-from appswitch.model.similar import similar_names
-from appswitch.switch import short_names, wire
-from appswitch.switch.paths import SwitchError
+from appswitch.switch import short_names
 from appswitch.switch.policy import owners
 from appswitch.switch.registry import Entry
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
 from appswitch.table.store import Table
+from appswitch.text.similar import similar_names
 
 
 def _check_application_keys(keys: list[str], identities: list[Identity]) -> None:

@@ -15,8 +15,8 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from functools import partial
 
+from appswitch.control.errors import SwitchError
 from appswitch.linux import capabilities, own_arguments, priority, program_cgroup
-from appswitch.switch.paths import SwitchError
 from appswitch.switch.registry import Entry
 from appswitch.switch.supervisor.context import Context
 from appswitch.trap.options import KERNEL

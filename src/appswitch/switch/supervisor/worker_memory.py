@@ -7,7 +7,7 @@ from collections import defaultdict
 from functools import partial
 
 from appswitch.channel import messages
-from appswitch.switch.kept import below
+from appswitch.switch.fd_store import below
 from appswitch.switch.loop import Loop
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.children import Children

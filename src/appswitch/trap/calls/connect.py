@@ -21,15 +21,15 @@ from socket import AF_INET, AF_INET6, AF_UNIX, IPPROTO_TCP, SO_DOMAIN, SOL_SOCKE
 from appswitch.linux import sock_diag, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_ERROR
-from appswitch.model import cluster_ip
 from appswitch.model.address import is_loopback, is_v4, pack, unpack
-from appswitch.model.container import DOCKER_DNS
-from appswitch.model.egress import OUTSIDE, Nobody, Outside, leave
+from appswitch.model.containers.container import DOCKER_DNS
+from appswitch.model.containers.sandbox import Routed, way_out
 from appswitch.model.flow import NO_OWNER, Flow, refusal_reason
 from appswitch.model.gateway import ALL_DRAINED, NO_WAY_OUT
-from appswitch.model.party import outsider
-from appswitch.model.resolve import Audited, Decision, Deny, Reach, Refuse, where
-from appswitch.model.sandbox import Routed, way_out
+from appswitch.model.policy.party import outsider
+from appswitch.model.routing import cluster_ip
+from appswitch.model.routing.egress import OUTSIDE, Nobody, Outside, leave
+from appswitch.model.routing.resolve import Audited, Decision, Deny, Reach, Refuse, where
 from appswitch.model.service import KERNEL_LISTENER, Service
 from appswitch.model.states import STALLED
 from appswitch.peer import handoff

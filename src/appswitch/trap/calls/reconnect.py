@@ -9,11 +9,11 @@ from contextlib import closing, suppress
 from functools import partial
 
 from appswitch.linux import clock, namespace, placeholder, sock_diag
-from appswitch.model import cluster_ip
 from appswitch.model.address import pack
-from appswitch.model.egress import OUTSIDE
-from appswitch.model.party import outsider
-from appswitch.model.resolve import Audited, Deny, Egress, Reach
+from appswitch.model.policy.party import outsider
+from appswitch.model.routing import cluster_ip
+from appswitch.model.routing.egress import OUTSIDE
+from appswitch.model.routing.resolve import Audited, Deny, Egress, Reach
 from appswitch.model.service import TCP
 from appswitch.table.ends import REMOTE, End
 from appswitch.trap import options

@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from appswitch.linux.timers import Timer
 from appswitch.model.flow import Flow
-from appswitch.model.resolve import Egress, Refuse, where
+from appswitch.model.routing.resolve import Egress, Refuse, where
 from appswitch.trap.program import Program
 from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.worker import Worker

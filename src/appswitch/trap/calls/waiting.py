@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from appswitch.linux.view import release
 from appswitch.model.address import is_v4
-from appswitch.model.resolve import Egress, Refuse, where
-from appswitch.model.sandbox import direct_source
+from appswitch.model.containers.sandbox import direct_source
+from appswitch.model.routing.resolve import Egress, Refuse, where
 from appswitch.table import names
 from appswitch.trap.program import cookie_of
 from appswitch.trap.waiting_calls import deadline_of

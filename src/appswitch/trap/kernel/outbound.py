@@ -17,19 +17,20 @@ from appswitch.kernel.hooks import Hooks
 from appswitch.linux import clock
 from appswitch.linux.timers import Timer
 from appswitch.model.address import is_v4, unpack
-from appswitch.model.egress import OUTSIDE, Nobody, leave
 from appswitch.model.flow import FALLBACK, NO_OWNER, Flow
 from appswitch.model.gateway import NO_WAY_OUT
-from appswitch.model.party import outsider
-from appswitch.model.resolve import Audited, Deny, Reach, Refuse
+from appswitch.model.policy.party import outsider
+from appswitch.model.routing.egress import OUTSIDE, Nobody, leave
+from appswitch.model.routing.resolve import Audited, Deny, Reach, Refuse
 from appswitch.model.service import TCP, Service
 from appswitch.peer import tcp
 from appswitch.peer.gateway_dialer import DESTINATION_TIMEOUT
 from appswitch.peer.handoff import Note
 from appswitch.table.ends import REMOTE, End
-from appswitch.trap import ingress_delivery, options
+from appswitch.trap import options
 from appswitch.trap.calls import unknown_port
 from appswitch.trap.calls.connect import dns_delivery
+from appswitch.trap.inbound import ingress_delivery
 from appswitch.trap.kernel.inbound import splice
 from appswitch.trap.program import Failure, Program
 from appswitch.trap.transports import full_queue, remote

@@ -12,12 +12,12 @@ from appswitch.linux.seccomp import Call
 from appswitch.linux.view import release, view
 from appswitch.model.address import show
 from appswitch.model.identity import behind
-from appswitch.model.resolve import Deny, Reach, Refuse
+from appswitch.model.routing.resolve import Deny, Reach, Refuse
 from appswitch.table.ends import KINDS, REMOTE, End
 from appswitch.trap import options
 from appswitch.trap.namespaces import is_nested
 from appswitch.trap.program import Failure, Program, as_int, cookie_of
-from appswitch.trap.tracing import words
+from appswitch.trap.tracing import formatting
 from appswitch.trap.tracing.sink import Sink
 from appswitch.trap.worker import Worker
 
@@ -85,7 +85,7 @@ class TracingGenerator:
             found.written = data
 
     def reply(self, call: Call, value: int, error: int = 0) -> bool:
-        line = self._line(call, words.error_text(error) if error else str(value), error)
+        line = self._line(call, formatting.error_text(error) if error else str(value), error)
         return self._answered(call, line, self._inner.reply(call, value, error))
 
     def proceed(self, call: Call) -> bool:
@@ -117,8 +117,8 @@ class TracingGenerator:
         elif accepted is not None:
             why = f"{KINDS[accepted.kind]} from {self._called(*accepted.peer)}"
         else:
-            why = self._connected(found, code) if call.nr == words.CONNECT else ""
-        text = words.call_text(call, found.given, found.written, self._name)
+            why = self._connected(found, code) if call.nr == formatting.CONNECT else ""
+        text = formatting.call_text(call, found.given, found.written, self._name)
         return f"{text} = {result} <{why}{', ' if why else ''}{took} µs>"
 
     def _answered(self, call: Call, line: str | None, heard: bool) -> bool:
@@ -135,7 +135,7 @@ class TracingGenerator:
         found = self._open.pop(tid, None)
         if found is not None:
             took = round((time.monotonic() - found.began) * 1e6)
-            text = words.call_text(found.call, found.given, b"", self._name)
+            text = formatting.call_text(found.call, found.given, b"", self._name)
             self._tell(tid, f"{text} = ? <interrupted, within {took} µs>")
 
     def _look(self) -> None:
@@ -152,7 +152,7 @@ class TracingGenerator:
     # what became of a connect() -----------------------------------------------------------------------
 
     def _connected(self, found: _Open, code: int) -> str:
-        address = words.address_of(found.given)
+        address = formatting.address_of(found.given)
         if address is None or code in _UNDECIDED:
             return ""
         if self._is_nested(found.call):
@@ -228,9 +228,9 @@ class TracingGenerator:
 
 def _given(call: Call) -> bytes:
     """What the call points to, if it is shown."""
-    if call.nr in words.TAKES_ADDRESS:
+    if call.nr in formatting.TAKES_ADDRESS:
         address, length = call.a1, min(as_int(call.a2), sockaddr.LARGEST)
-    elif call.nr == words.SETSOCKOPT:
+    elif call.nr == formatting.SETSOCKOPT:
         address, length = call.a3, min(as_int(call.a4), _VALUE_MOST)
     else:
         return b""

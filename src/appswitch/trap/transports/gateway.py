@@ -17,9 +17,9 @@ from dataclasses import replace
 
 from appswitch.header import egress
 from appswitch.linux.timers import Timer
-from appswitch.model.egress import OUTSIDE
 from appswitch.model.flow import Flow
-from appswitch.model.party import outsider
+from appswitch.model.policy.party import outsider
+from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.service import TCP, Service
 from appswitch.peer import tcp
 from appswitch.peer.dialer import State

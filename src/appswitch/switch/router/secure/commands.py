@@ -9,14 +9,14 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from appswitch.cluster import token as token_text
-from appswitch.model.similar import similar_names
+from appswitch.control.errors import SwitchError
 from appswitch.switch.membership import Address
-from appswitch.switch.paths import SwitchError
 from appswitch.switch.policy.exchange import HEAD
 from appswitch.switch.router.secure import mesh, tls
 from appswitch.switch.router.secure.member import SecureMember
 from appswitch.table import changes
-from appswitch.trust import ledger, token_book
+from appswitch.text.similar import similar_names
+from appswitch.trust import issued_tokens, ledger
 from appswitch.trust.certificates import Host
 from appswitch.trust.ledger import ENCRYPTING, ENFORCED
 from appswitch.trust.signing import Untrusted
@@ -66,11 +66,11 @@ class Commands:
         if not own[0]:
             raise SwitchError("this host currently has no address at which others can reach it: check its network")
         secret, now = os.urandom(16), time.time()
-        new = token_book.Issued(token_book.digest_of(secret), now + ttl, uses, hosts)
-        self._save_tokens(token_book.with_new(self._identity.tokens, new, now, self._ledger.burned_tokens()))
+        new = issued_tokens.Issued(issued_tokens.digest_of(secret), now + ttl, uses, hosts)
+        self._save_tokens(issued_tokens.with_new(self._identity.tokens, new, now, self._ledger.burned_tokens()))
         return token_text.encode(token_text.Token(self._label, secret, (own,), self._ledger.authority.pin))
 
-    def _save_tokens(self, tokens: list[token_book.Issued]) -> None:
+    def _save_tokens(self, tokens: list[issued_tokens.Issued]) -> None:
         before, self._identity.tokens = self._identity.tokens, tokens
         try:
             self._identity.save()

@@ -9,11 +9,11 @@ from collections.abc import Collection, Container
 from contextlib import suppress
 from typing import NamedTuple
 
+from appswitch.control.paths import RunDir
 from appswitch.kernel import sockets as kernel_sockets
 from appswitch.linux import addresses, libc, pidfd, procfs, program_processes, sock_diag, storage
 from appswitch.model import tunnel
 from appswitch.model.address import is_loopback, unpack
-from appswitch.switch.paths import RunDir
 from appswitch.table.ends import INGRESS, REMOTE, read_ends
 
 _UNSPEC = bytes(16)

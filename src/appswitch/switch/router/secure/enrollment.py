@@ -10,12 +10,12 @@ from collections.abc import Container
 
 from appswitch.cluster import keys
 from appswitch.cluster.ring import Ring
+from appswitch.control.errors import SwitchError
 from appswitch.switch import membership, trust_file
-from appswitch.switch.paths import SwitchError
 from appswitch.switch.router.secure import tls
 from appswitch.switch.router.secure.identity import Identity
 from appswitch.switch.trust_file import Stored
-from appswitch.trust import certificates, signing, token_book
+from appswitch.trust import certificates, issued_tokens, signing
 from appswitch.trust.ledger import ENFORCED
 from appswitch.trust.signing import Signer, Untrusted
 
@@ -65,7 +65,7 @@ def admit(identity: Identity, message: tls.Message, ring: Ring, gossiping: Conta
     match message:
         case {"token": bytes(secret)}:
             burned, again = ledger.burned_tokens(), before is not None
-            token = token_book.admitting(identity.tokens, secret, request.name, time.time(), burned, again=again)
+            token = issued_tokens.admitting(identity.tokens, secret, request.name, time.time(), burned, again=again)
         case {"key": bytes(proof)} if ledger.stage < ENFORCED and request.name in gossiping:
             if not any(hmac.compare_digest(proof, proof_of(secret)) for secret in ring.secrets):
                 raise Untrusted("this host does not have the cluster's key")

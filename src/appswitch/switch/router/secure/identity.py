@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import os
 
+from appswitch.control.errors import SwitchError
 from appswitch.switch import trust_file
 from appswitch.switch.membership import Membership
-from appswitch.switch.paths import SwitchError
 from appswitch.switch.trust_file import Stored
 from appswitch.trust import signing
 from appswitch.trust.certificates import Authority, Host, Request
+from appswitch.trust.issued_tokens import Issued
 from appswitch.trust.ledger import Ledger
 from appswitch.trust.signing import Signer, Untrusted
-from appswitch.trust.token_book import Issued
 
 
 class Identity:

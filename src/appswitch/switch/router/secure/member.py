@@ -12,11 +12,12 @@ from contextlib import suppress
 from typing import Any, Protocol
 
 from appswitch.cluster.ring import Ring
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.linux.wireguard import Device, TunnelError
 from appswitch.model import tunnel
 from appswitch.switch import trust_file
 from appswitch.switch.membership import MAX_SEEDS, Address, Here
-from appswitch.switch.paths import RunDir, SwitchError
 from appswitch.switch.policy.exchange import HEAD
 from appswitch.switch.router.secure import connections, enrollment, tls
 from appswitch.switch.router.secure.exchange import Exchange

@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import closing
 from typing import Any
 
+from appswitch.control.paths import RunDir
 from appswitch.switch import member_list, trust_file
-from appswitch.switch.paths import RunDir
 from appswitch.switch.router.secure import connections
 from appswitch.switch.router.secure.identity import Identity
 from appswitch.table.store import Table

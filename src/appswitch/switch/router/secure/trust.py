@@ -16,11 +16,11 @@ from typing import Any
 
 from appswitch.cluster import token as token_text
 from appswitch.cluster.ring import Ring
+from appswitch.control.errors import SwitchError
 from appswitch.linux import wireguard
 from appswitch.model import tunnel
 from appswitch.switch import trust_file
 from appswitch.switch.membership import FOUND, Membership
-from appswitch.switch.paths import SwitchError
 from appswitch.switch.router.secure import enrollment
 from appswitch.switch.router.secure.commands import Commands
 from appswitch.switch.router.secure.identity import Identity, load, new_keys, removed

@@ -1,0 +1,114 @@
+"""`appswitch app`: run an application that one file describes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from appswitch.cli.app import start, stop, units, view
+from appswitch.cli.app.output import OutputClosed
+from appswitch.cli.main import complain
+from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, suggestion
+from appswitch.control.errors import SwitchError
+
+
+class _Action(NamedTuple):
+    """`options`: besides --file, --as and those that choose the switch. `failure`: the exit code of our own errors."""
+
+    run: Callable[[Values, list[str]], int]
+    options: tuple[str, ...]
+    takes_words: bool = True
+    failure: int = 1
+
+
+_ACTIONS = {
+    "up": _Action(start.up, ("--detach", "--only", "--timeout")),
+    "down": _Action(stop.down, ("--timeout",)),
+    "restart": _Action(start.restart, ("--timeout",)),
+    "logs": _Action(view.show_logs, ("--follow", "--tail")),
+    "ps": _Action(view.ps, ("--all", "--output"), takes_words=False),
+    "run": _Action(start.run, ("--timeout",), failure=125),
+    "exec": _Action(units.become_part, ("--instance", "--marker"), failure=125),
+    "check": _Action(view.check, ("--output",), takes_words=False),
+    "export": _Action(units.export, ("--only", "--to", "--user")),
+}
+_SYNONYMS = {"start": "up", "stop": "down", "status": "ps", "ls": "ps", "config": "check"}
+
+
+def main(values: Values) -> int:
+    name, *words = values.words or [""]
+    if name not in _ACTIONS:
+        hint = f" (did you mean {_SYNONYMS[name]}?)" if name in _SYNONYMS else suggestion(name, _ACTIONS)
+        raise UsageError(
+            f"{f'unknown subcommand {name[:80]!r}{hint}' if name else 'missing subcommand'}: use {', '.join(_ACTIONS)}"
+        )
+    action = _ACTIONS[name]
+    for option in sorted({option for other in _ACTIONS.values() for option in other.options} - {*action.options}):
+        if values.flag(option):
+            users = ", ".join(other for other in _ACTIONS if option in _ACTIONS[other].options)
+            hint = {"--follow": "; --file names the file"}.get(option, "")
+            hint = "; write -- before the command" if name in ("run", "exec") else hint
+            raise UsageError(f"{option} applies only to {users}{hint}")
+    if words and not action.takes_words:
+        raise UsageError(f"unexpected argument {words[0]!r}")
+    try:
+        return action.run(values, words)
+    except SwitchError as error:
+        return complain(str(error), action.failure)
+    except OutputClosed:
+        return 1
+
+
+COMMAND = Command(
+    "app",
+    "up | down | restart | logs | ps | run | exec | check | export",
+    "Run the application that app.toml or a Procfile describes. Each copy has its own localhost.",
+    (
+        Option("--detach", "", "up: return when all parts are ready, and leave them running", short="-d"),
+        Option("--only", "", "up, export: only the named parts; the others run on other hosts"),
+        Option("--timeout", "TIME", "timeout for the parts to be ready (default: 5m); down: to exit (default: 10s)"),
+        Option("--follow", "", "logs: keep printing new lines", short="-f"),
+        Option("--tail", "N", "logs: only the last N lines of each part", short="-n"),
+        Option("--all", "", "ps: all your copies of all applications", short="-a"),
+        Option("--instance", "N", "exec: the instance's number (default: 1)"),
+        Option("--marker", "", "exec: used by exported units to announce that the part is ready"),
+        Option("--to", "DIR", "export: where to write the units (default: systemd's folder)"),
+        Option("--user", "USER", "export: write system units that run as this user"),
+        Option("--file", "FILE", "the file, or its folder (default: app.toml or Procfile, here or above)"),
+        Option("--as", "NAME", "the copy's name (default: the file's name, after that of a git worktree)"),
+        OUTPUT,
+        RUN_DIR,
+    ),
+    main,
+    """
+    up [PART]...         start these parts and what they need, or all
+    down [PART]...       stop them, in reverse order
+    restart [PART]...    read the file again, and restart them
+    logs [PART]...       print their output
+    ps                   list the parts, their states, ports and links
+    run -- CMD...        run a command inside the application
+    exec PART [-- CMD]   become one part, for a debugger or a unit
+    check                check the file, and list its parts
+    export systemd [PART]...   write a unit for each part
+
+A file looks like this (docs/apps.md):
+
+    name = "shop"
+    [db]
+    run = "redis-server"
+    [web]
+    run = "npm run dev"
+    needs = ["db"]     # it starts when db listens
+    open = 5173        # http://shop.localhost:5173
+
+Without -d, `up` shows the output until Ctrl-C. Run again, it restarts the parts that have changed.
+If the application is down, `run` starts it for as long as the command runs.
+
+Exit code 1: a part has failed or is not ready in time. `run` and `exec` exit as their command does, or with 125.
+
+JSON: ps: [{app, folder, part, name, state, detail, pid, ports, links}]; check: [{app, part, name, kind, instances,
+needs, links, folder, command}].""",
+    words=True,
+    mixed=True,
+    starts_command=lambda words: (words[0], len(words)) in (("run", 2), ("exec", 3)),
+)

@@ -1,0 +1,100 @@
+"""`appswitch app down`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Sequence
+from contextlib import closing, suppress
+
+from appswitch.app import diagnosis, leftovers, plan, readiness, status
+from appswitch.app.logs import Line
+from appswitch.app.process_tree import STOP_TIMEOUT
+from appswitch.app.session import Session, connect_or_lock
+from appswitch.app.state import Record, StateDir
+from appswitch.cli.app import copy as app_copy
+from appswitch.cli.app.output import Printer
+from appswitch.cli.main import complain, warn
+from appswitch.cli.options import Values
+from appswitch.control.errors import SwitchError
+
+_MAX_TIMEOUT = 86400.0
+
+
+def down(values: Values, words: list[str]) -> int:
+    timeout = values.seconds("--timeout", STOP_TIMEOUT, _MAX_TIMEOUT)
+    copy, record = app_copy.find(values)
+    record = app_copy.current(copy, record)
+    keys = select(values, record, words) if words else None
+    is_ours = (stored := copy.read()) is None or stored.digest == record.digest
+    if not (is_ours and app_copy.is_live(copy, record)):
+        complain(app_copy.not_running(values, record), 0)
+    if is_ours:
+        survivors = _ask_runner(copy, record, keys, timeout)
+        if survivors is None:
+            survivors = stop_without_runner(copy, keys, timeout, record)
+    else:  # another folder has the name now
+        survivors = stop_leftovers(copy, record, keys, timeout)
+    with suppress(SwitchError):
+        for program in readiness.observe(copy.run_dir, record.digest).own(record.digest):
+            if not program.managed and keys is None and diagnosis.is_part(program):
+                warn(f"{program.label} keeps running (pid {program.pid}): systemd or `appswitch app exec` started it")
+    return report_survivors(survivors)
+
+
+def select(values: Values, record: Record, words: Sequence[str]) -> list[str]:
+    """The keys that the words mean, among the parts that were started and those that the file has now."""
+    labels = {row.key: row.label for row in record.parts}
+    with suppress(SwitchError):
+        labels = {key: part.label for key, part in app_copy.load_running(values).parts.items()} | labels
+    return plan.select(labels, words)
+
+
+def _ask_runner(copy: StateDir, record: Record, keys: list[str] | None, timeout: float) -> list[int] | None:
+    """The processes that could not be ended; None if there is no runner, or it died meanwhile."""
+    if (sock := copy.connect()) is None:
+        return None
+    printer = Printer((row.name for row in record.parts), 2)
+    with closing(Session(copy, sock, lambda _, lines: printer.lines(lines))) as session:
+        session.send("down", keys=keys, timeout=timeout)
+        session.wait(lambda: not session.is_ending and all(row.state != status.STOPPING for row in session.rows))
+    return None if session.is_closed and not session.has_ended else session.survivors
+
+
+def stop_without_runner(
+    copy: StateDir, keys: Collection[str] | None, timeout: float, fallback: Record | None = None
+) -> list[int]:
+    """Returns the processes that could not be ended."""
+    lock = connect_or_lock(copy)
+    if not isinstance(lock, int):  # a new runner has dealt with them
+        lock.close()
+        return []
+    with open(lock, "rb"):
+        if (record := copy.read() or fallback) is None:
+            return []
+        survivors = stop_leftovers(copy, record, keys, timeout)
+        if record.parts and not record.ended and not survivors:
+            rows = [
+                row._replace(state=status.STOPPED, detail="", pid=None, process=None, urls=[])
+                if (keys is None or row.key in keys) and not row.has_failed
+                else row
+                for row in record.parts
+            ]
+            with suppress(OSError):
+                copy.write(record._replace(parts=rows, ended=keys is None))
+    return survivors
+
+
+def stop_leftovers(copy: StateDir, record: Record, keys: Collection[str] | None, timeout: float) -> list[int]:
+    printer = Printer((row.name for row in record.parts), 2)
+
+    def report(name: str) -> None:
+        printer.lines([Line(time.time(), name, "stopped", is_note=True)])
+
+    return leftovers.stop(copy.run_dir, record, keys, timeout, report)
+
+
+def report_survivors(pids: Sequence[int]) -> int:
+    """Returns the exit code."""
+    if not pids:
+        return 0
+    return complain(f"cannot end the processes {', '.join(map(str, pids))}: they are stuck, or another user's", 1)

@@ -1,0 +1,184 @@
+"""`appswitch app export systemd` and `app exec`: running parts without the runner."""
+
+from __future__ import annotations
+
+import grp
+import os
+import re
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from appswitch.app import readiness, systemd
+from appswitch.app.command import become, run_command
+from appswitch.app.file.document import EXTERNAL, ONCE
+from appswitch.app.plan import Part, Plan, identity_options
+from appswitch.app.readiness import Observation
+from appswitch.app.runner import rules
+from appswitch.app.state import StateDir
+from appswitch.cli.app import copy as app_copy
+from appswitch.cli.main import complain, tell
+from appswitch.cli.options import UsageError, Values
+from appswitch.cli.starting import own_command
+from appswitch.control import client, paths
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
+from appswitch.linux import storage
+from appswitch.text.number import whole
+
+_MAX_UNIT_NAME, _MAX_HEADER = 240, 65536
+#: The packages' group, which may use root's switch.
+_GROUP = "appswitch"
+#: A unit that an export wrote would hide one of the same name below these.
+_VENDOR_FOLDERS = ("/usr/local/lib/systemd", "/usr/lib/systemd", "/lib/systemd")
+
+
+def export(values: Values, words: list[str]) -> int:
+    if words[:1] != ["systemd"]:
+        raise UsageError("the only format is systemd: appswitch app export systemd [--only PART...]")
+    if values.flag("--only") and not words[1:]:
+        raise UsageError("--only needs the parts that run on this host")
+    plan, site = app_copy.load(values), _site(values)
+    units = systemd.units(plan, plan.select(words[1:], with_needs=not values.flag("--only")), site)
+    config = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
+    folder = Path(values.one("--to") or ("/etc/systemd/system" if site.is_system else f"{config}/systemd/user"))
+    if long := next((name for name in units if len(name) > _MAX_UNIT_NAME), None):
+        raise SwitchError(f"the unit name {long} is too long: shorten the names of the application and its parts")
+    try:
+        ours = _earlier_export(plan, folder)
+        places = [folder, *(Path(vendor, "system" if site.is_system else "user") for vendor in _VENDOR_FOLDERS)]
+        for path in (place / name for name in units for place in places):
+            if os.path.lexists(path) and _exported_from(path, plan.name) is None:
+                raise SwitchError(f"{path} exists, and is not this application's: choose another name with --as")
+        storage.write_all(
+            [storage.File(str(folder / name), text.encode(), 0o644) for name, text in units.items()], 0o755
+        )
+        for name in ours - units.keys():
+            (folder / name).unlink()
+    except OSError as error:
+        raise SwitchError(f"cannot write to {folder} ({error.strerror}): choose another folder with --to") from None
+    for name in units:
+        tell(str(folder / name))
+    for name in sorted(ours - units.keys()):
+        complain(f"removed {folder / name}", 0)
+    # The stop comes first, while systemd still knows the units that were removed.
+    steps = [*([f"stop {plan.name}.target"] if ours else []), "daemon-reload", f"enable --now {plan.name}.target"]
+    systemctl = "systemctl" if site.is_system else "systemctl --user"
+    return complain(f"start it with `{'; '.join(f'{systemctl} {step}' for step in steps)}`", 0)
+
+
+def _earlier_export(plan: Plan, folder: Path) -> set[str]:
+    """The names of its units. Raises SwitchError if they belong to another application file that still exists."""
+    files = {path.name: file for path in folder.glob(f"{plan.name}[-.]*") if (file := _exported_from(path, plan.name))}
+    for name, file in sorted(files.items()):
+        if file != plan.file and os.path.lexists(file):
+            raise SwitchError(
+                f"{folder / name} was exported from {file}: choose another name with --as, or remove those units"
+            )
+    return set(files)
+
+
+def _site(values: Values) -> systemd.Site:
+    user, uid = values.one("--user"), os.geteuid()
+    if user is not None and not re.fullmatch(r"\w[\w.-]{0,254}", user, re.ASCII):
+        raise UsageError(f"--user takes a user's name or number, not {user[:80]!r}")
+    is_system, run_dir = uid == 0 or user is not None, app_copy.run_dirs(values)[0]
+    is_named = paths.named(values.one("--run-dir"), os.environ) is not None
+    if is_system and (run_dir.path == paths.ROOTS or not is_named):
+        switch, has_unit = ["--switch", "system"], True
+    elif run_dir == paths.own(os.environ, uid):
+        switch, has_unit = ["--switch", "own"], not is_system
+    else:  # also root's switch in a user's units, for `--switch system` would fail until that is up
+        switch, has_unit = ["--run-dir", run_dir.path], False
+    python, flag, *rest = own_command()
+    command = [os.path.abspath(rest[0])] if len(rest) == 1 and os.access(rest[0], os.X_OK) else [python, flag, *rest]
+    group = None
+    if user is not None and has_unit:
+        with suppress(KeyError):
+            group = grp.getgrnam(_GROUP).gr_name
+    return systemd.Site(command, switch, os.environ.get("PATH", os.defpath), is_system, has_unit, user, group)
+
+
+def _exported_from(path: Path, name: str) -> str | None:
+    with suppress(OSError), open(path, errors="replace") as file:
+        return systemd.exported_from(file.read(_MAX_HEADER), name)
+    return None
+
+
+def become_part(values: Values, words: list[str]) -> int:
+    """Wait for what a part needs, and become it."""
+    if not words:
+        raise UsageError("missing part: appswitch app exec PART [-- CMD [ARG]...]")
+    plan = app_copy.load_running(values)
+    keys = plan.select(words[:1])
+    if len(keys) != 1:
+        raise UsageError(f"{words[0]} is not a single program: name one of {', '.join(plan.select([]))}")
+    part, number = plan.parts[keys[0]], whole(values.one("--instance") or "1", 1, 10**6)
+    if number is None:
+        raise UsageError("--instance takes a number from 1")
+    _wait_for_system_switch(values)
+    run_dir, env = app_copy.ensure_switch(values, plan), part.environment(app_copy.environment(), number)
+    if values.flag("--marker"):
+        if part.marker is None:
+            raise SwitchError(f"{part.key} no longer needs a marker: export the units again")
+        if part.kind != ONCE:
+            _wait(run_dir, plan, lambda seen: [] if readiness.is_ready_here(part, seen) else [part])
+        argv = run_command(run_dir, identity_options(part.marker, plan.digest), ["sleep", "2147483647"])
+    else:
+        _wait(run_dir, plan, lambda seen: _unmet(run_dir, plan, part, seen))
+        opened = [f"--open={part.env['PORT']}"] if part.opens_any else []
+        argv = run_command(run_dir, [*part.arguments(), *opened], words[1:] or part.command)
+    os.chdir(part.folder)
+    become(argv, env)
+
+
+def _wait_for_system_switch(values: Values) -> None:
+    """A user's unit can neither start root's switch nor be ordered after it."""
+    run_dir, uid = paths.named(values.one("--run-dir"), os.environ), os.geteuid()
+    if uid == 0 or run_dir != RunDir(paths.ROOTS) or os.environ.get("SYSTEMD_EXEC_PID") != str(os.getpid()):
+        return
+
+    def pending() -> str:
+        if (connection := client.connect(RunDir(paths.ROOTS), uid=uid)) is None:
+            return "the system's switch"
+        with connection:
+            return ""
+
+    _poll(pending)
+
+
+def _unmet(run_dir: RunDir, plan: Plan, part: Part, seen: Observation) -> list[Part]:
+    copy = StateDir(run_dir, plan.name, os.environ)
+    record = copy.read()
+    rows = record.parts if record and record.digest == plan.digest and copy.has_runner() else ()
+    return [
+        need
+        for need in (plan.parts[key] for key in part.needs)
+        if not readiness.is_ready_anywhere(need, seen)
+        and not rules.is_satisfied(need, [row for row in rows if row.key == need.key])
+    ]
+
+
+def _wait(run_dir: RunDir, plan: Plan, unmet: Callable[[Observation], list[Part]]) -> None:
+    def pending() -> str:
+        try:
+            seen = readiness.observe(run_dir, plan.digest, readiness.names_of(plan))
+        except client.Ended:
+            return "the switch"
+        if problem := readiness.conflict(plan, seen):
+            raise SwitchError(problem)
+        parts = unmet(seen)
+        return ", ".join(f"{one.host if one.kind == EXTERNAL else one.key} {readiness.goal(one)}" for one in parts)
+
+    _poll(pending)
+
+
+def _poll(pending: Callable[[], str]) -> None:
+    """Return when nothing is pending. Until then, report each change."""
+    began, reported = time.monotonic(), ""
+    while text := pending():
+        if text != reported:
+            reported = text
+            complain(f"waiting for {text}", 0)
+        time.sleep(rules.poll_interval(time.monotonic() - began))

@@ -1,0 +1,123 @@
+"""`appswitch app ps`, `logs` and `check`: the commands that change nothing."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import time
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from itertools import islice
+from typing import Any
+
+from appswitch.app import diagnosis, logs, readiness
+from appswitch.app.file.document import EXTERNAL
+from appswitch.app.plan import url
+from appswitch.app.session import Session
+from appswitch.app.state import Record, StateDir
+from appswitch.cli.app import copy as app_copy
+from appswitch.cli.app import stop
+from appswitch.cli.app.output import Printer
+from appswitch.cli.main import complain
+from appswitch.cli.options import UsageError, Values
+from appswitch.cli.output import report
+from appswitch.control.errors import SwitchError
+from appswitch.text.number import whole
+
+Row = dict[str, Any]
+_LINES_PER_WRITE = 500
+
+
+def ps(values: Values, _: list[str]) -> int:
+    columns = ["part", "state", "pid", "ports", "links", "detail"]
+    if values.flag("--all"):
+        copies = [(copy, record) for copy, record in app_copy.known_copies(values) if app_copy.is_live(copy, record)]
+        columns = ["app", *columns[:-1], "folder"]
+    else:
+        copies = [app_copy.find(values)]
+    rows = [row for copy, record in copies for row in _rows(copy, record)]
+    if not rows and values.one("--output") != "json":
+        return complain(
+            "no application is running" if values.flag("--all") else app_copy.not_running(values, copies[0][1]), 0
+        )
+    return report(values, rows, [name.upper() for name in columns], [[row[name] for name in columns] for row in rows])
+
+
+def _rows(copy: StateDir, saved: Record) -> list[Row]:
+    record, seen = app_copy.current(copy, saved), None
+    with suppress(SwitchError):
+        seen = readiness.observe(copy.run_dir, record.digest, {row.label.partition("/")[0] for row in record.parts})
+        if missing := {each.name for each in seen.own(record.digest) if each.name} - seen.hosts.keys():
+            seen = readiness.observe(copy.run_dir, record.digest, {*seen.hosts, *missing})
+    ports = {one.pid: sorted({each.port for each in seen.of(one)}) for one in seen.own(record.digest)} if seen else {}
+    return [
+        {
+            "app": record.name,
+            "folder": os.path.dirname(record.file),
+            "part": row.name,
+            "name": row.label,
+            "state": row.state,
+            "detail": row.detail,
+            "pid": row.pid,
+            "ports": ports.get(row.pid or 0, []),
+            "links": row.urls,
+        }
+        for row in diagnosis.of_copy(record, seen, has_runner=copy.has_runner())
+    ]
+
+
+def show_logs(values: Values, words: list[str]) -> int:
+    tail = None if (given := values.one("--tail")) is None else whole(given, 0, 10**9)
+    if given is not None and tail is None:
+        raise UsageError(f"--tail takes a number of lines, not {given[:80]!r}")
+    copy, record = app_copy.find(values)
+    record = app_copy.current(copy, record)
+    keys = stop.select(values, record, words)
+    printer = Printer((row.name for row in record.parts if row.key in keys), 1)
+    sock = copy.connect() if values.flag("--follow") and record.parts else None
+    if not record.parts:
+        return complain(f"{record.name} has no logs: `appswitch app up` has not started it", 1)
+    if sock is None:
+        _print_stored(printer, logs.read(copy.logs, keys, tail))
+        return 0
+    backlog: list[logs.Line] = []
+
+    def show(key: str, lines: list[logs.Line]) -> None:
+        if not words or key in ("", *keys):
+            backlog.extend(lines)
+
+    with closing(Session(copy, sock, show)) as session:
+        session.send("watch", follow=keys if words else None)
+        session.wait(lambda: True)
+        since = time.time()
+        _print_stored(printer, logs.read(copy.logs, keys, tail, until=since))
+        while not session.is_closed:
+            session.wait(lambda: bool(backlog))
+            printer.lines(line for line in backlog if round(line.time, 6) > since)
+            backlog.clear()
+    return 0
+
+
+def _print_stored(printer: Printer, lines: Iterator[logs.Line]) -> None:
+    while batch := list(islice(lines, _LINES_PER_WRITE)):
+        printer.lines(batch)
+
+
+def check(values: Values, _: list[str]) -> int:
+    plan = app_copy.load(values)
+    rows = [
+        {
+            "app": plan.name,
+            "part": part.key,
+            "name": part.label,
+            "kind": part.kind,
+            "instances": part.instances,
+            "needs": part.needs,
+            "links": [url(part.host, port) for port in part.opens],
+            "folder": None if part.kind == EXTERNAL else part.folder,
+            "command": part.command[2] if part.command[:2] == ["/bin/sh", "-c"] else shlex.join(part.command),
+        }
+        for part in plan.parts.values()
+    ]
+    columns = ("part", "name", "kind", "needs", "links", "command")
+    return report(values, rows, [name.upper() for name in columns], [[row[name] for name in columns] for row in rows])

@@ -1,0 +1,347 @@
+"""`appswitch policy`: check, apply and look at the rules of who may reach whom."""
+
+from __future__ import annotations
+
+import os
+import pwd
+from base64 import b64encode
+from typing import Any
+
+from appswitch.cli.ask import ask, switch
+from appswitch.cli.main import complain, show, tell, warn
+from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, suggestion
+from appswitch.cli.output import local_time, report
+from appswitch.cli.policy.report import PAIRS_MOST, Inventory, Row, pair
+from appswitch.cli.policy.rollout import wait_for_members, why_missing
+from appswitch.cli.settings.file import decoded
+from appswitch.control import client
+from appswitch.control.errors import SwitchError
+from appswitch.model import capabilities
+from appswitch.model.policy.document import owner_review, review
+from appswitch.model.policy.document.reader import (
+    RULES_MOST,
+    SIZE_MOST,
+    Invalid,
+    Problem,
+    UnknownKeys,
+    read,
+    read_stored,
+)
+from appswitch.model.policy.document.suggest import suggest
+from appswitch.model.policy.rules import DENY
+from appswitch.model.policy.verdict import Policy
+from appswitch.model.policy.versions import PACKED_MOST, compress
+from appswitch.text.diagnostics import one_line
+from appswitch.text.documents import indented
+
+_USAGE = "suggest | check FILE | apply FILE | show [VERSION] | history | rollback [VERSION] | test CLIENT SERVICE:PORT"
+_NONE = "There is no policy: the group rule decides."
+#: Lines of one kind that are printed.
+_LINES, _FEW_CHANGES = 50, 10
+_LENIENT = "--allow-unknown-keys"
+_DEFAULT_SINCE, _MAX_SINCE = "1h", 1e9
+
+
+def main(values: Values) -> int:
+    actions = {
+        "suggest": (_suggest, 0, 0),
+        "check": (_check, 1, 1),
+        "apply": (_apply, 1, 1),
+        "show": (_show, 0, 1),
+        "history": (_history, 0, 0),
+        "rollback": (_rollback, 0, 1),
+        "test": (_test, 2, 2),
+    }
+    action, *words = values.words or [""]
+    if action not in actions:
+        raise UsageError(f"expected a subcommand{suggestion(action, actions)}: {_USAGE}")
+    run, least, most = actions[action]
+    if not least <= len(words) <= most:
+        raise UsageError(f"write policy {next(each for each in _USAGE.split(' | ') if each.startswith(action))}")
+    if values.flag("--cut") and action not in ("apply", "rollback"):
+        raise UsageError("--cut applies only to apply and rollback")
+    if values.flag(_LENIENT) and action not in ("check", "apply", "rollback"):
+        raise UsageError(f"{_LENIENT} applies only to check and apply")
+    if values.flag("--since") and action != "suggest":
+        raise UsageError("--since applies only to suggest")
+    return run(values, words)
+
+
+def _suggest(values: Values, _: list[str]) -> int:
+    from appswitch.cli.policy.observed import observe  # it loads parts of the switch
+
+    if not values.flag("--since"):
+        values.put("--since", _DEFAULT_SINCE)
+    flows, programs, gaps = observe(lambda message: ask(values, message), values.seconds("--since", 0, _MAX_SINCE))
+    title = f"Suggested from the flows of the last {values.one('--since')}, and the open connections."
+    text, warnings = suggest(flows, programs, title, gaps)
+    too_large = len(text.encode()) > SIZE_MOST or len(compress(text)) > PACKED_MOST
+    if too_large or text.count("\n[[rule]]\n") > RULES_MOST:
+        warnings.append("this policy is too large to apply: merge its rules with patterns and networks")
+    code = show(indented({"text": text, "warnings": warnings}) if _is_json(values) else text.removesuffix("\n"))
+    for warning in warnings:
+        warn(warning)
+    return code
+
+
+def _check(values: Values, words: list[str]) -> int:
+    text = _text(words[0])
+    connection = client.find(values.one("--run-dir"), os.environ, os.geteuid())
+    if connection is not None:
+        connection.close()
+    found = _review(values, words[0], text, live=connection is not None)
+    return (_is_json(values) and show(indented(found))) or int(bool(found["errors"]))
+
+
+def _apply(values: Values, words: list[str]) -> int:
+    text = _text(words[0])
+    if not text.strip():  # as when the command before it in a pipe has failed
+        raise SwitchError(f'{words[0]} is empty: to go back to the group rule, apply the line default = "group"')
+    return _change(values, words[0], text, os.path.basename(words[0]))
+
+
+def _rollback(values: Values, words: list[str]) -> int:
+    kept = _ask(values, "history")
+    if not kept:
+        raise SwitchError("no policy was applied yet, so there is nothing to roll back to")
+    wanted = words[0] if words else str(kept[-1]["version"] - 1)
+    text = 'default = "group"\n' if wanted == "0" else _ask(values, "show", version=wanted)["text"]
+    return _change(values, f"policy {wanted}", text, f"rollback to {wanted}", stored=True)
+
+
+def _show(values: Values, words: list[str]) -> int:
+    found = _ask(values, "show", version=words[0] if words else None)
+    if _is_json(values):
+        return show(indented(found))
+    text = found["text"].removesuffix("\n") if found else f"# {_NONE}"
+    return show("".join(char if char.isprintable() or char in "\n\t" else f"\\U{ord(char):08X}" for char in text))
+
+
+def _history(values: Values, _: list[str]) -> int:
+    found = _ask(values, "history")
+    if not found and not _is_json(values):
+        return show(_NONE)
+    rows = [
+        (
+            f"{row['version']}{' (in force)' * row['current']}{' (overruled)' * row.get('overruled', 0)}",
+            row["id"],
+            local_time(row["time"]),
+            row["user"],
+            row["host"],
+            row["note"] + " --cut" * row["cut"],
+        )
+        for row in found
+    ]
+    return report(values, found, ("VERSION", "ID", "TIME", "USER", "HOST", "SOURCE"), rows)
+
+
+def _test(values: Values, words: list[str]) -> int:
+    inventory = Inventory(_ask(values, "inventory"))
+    found = inventory.test(_current(values, inventory)[1], *words)
+    rows = [
+        (pair(row), " → ".join(host or "-" for host in row["hosts"]), row["decision"], row["rule"]) for row in found
+    ]
+    code = report(values, found, ("CONNECTION", "HOSTS", "DECISION", "RULE"), rows)
+    return code or int(all(row["decision"] == "denied" for row in found))
+
+
+def _text(path: str) -> str:
+    try:
+        with open(0 if path == "-" else path, "rb", closefd=path != "-") as file:
+            data = file.read(SIZE_MOST + 1)
+    except OSError as error:
+        raise SwitchError(f"cannot read {path} ({error.strerror}): name a file with a policy") from None
+    text = decoded(path, data).replace("\r\n", "\n").replace("\r", "\n") if len(data) <= SIZE_MOST else None
+    if text is None or len(compress(text)) > PACKED_MOST:
+        raise SwitchError(
+            f"{path} is too large: the limit is {SIZE_MOST >> 20} MiB, {PACKED_MOST >> 10} KiB compressed"
+        )
+    return text
+
+
+def _is_user(name: str) -> bool:
+    try:
+        pwd.getpwnam(name)
+    except (KeyError, ValueError):
+        return False
+    return True
+
+
+def _review(values: Values, source: str, text: str, *, live: bool, stored: bool = False) -> Row:
+    """Says what it finds, unless JSON is wanted. `live`: there is a switch to compare with."""
+    found: Row = {"rules": 0, "tests": 0, "errors": [], "warnings": [], "changes": None, "replaces": None}
+    found |= {"owners": 0, "losses": None}
+    try:
+        document = read_stored(text) if stored else read(text, allow_unknown_keys=values.flag(_LENIENT))
+    except UnknownKeys as unknown:
+        found["errors"] = _problems(source, unknown.problems, "")
+        complain(f"correct the keys, or pass {_LENIENT} if they are meant for a newer version", 0)
+        return found
+    except Invalid as invalid:
+        return found | {"errors": _problems(source, [invalid.problem], "")}
+    errors = list(review.failed_tests(document))
+    warnings = [*document.warnings, *review.shadowed_rules(document), *owner_review.unowned_selectors(document)]
+    if live and document.owners and capabilities.OWNERS not in ask(values, {"op": "status"}).get("capabilities", ()):
+        text = "the running switch is too old to enforce owners, and would ignore them: run `appswitch up --upgrade`"
+        errors.append(Problem(document.owners[0].line, 1, text))
+    if live and not errors:
+        inventory = Inventory(_ask(values, "inventory"))
+        found["replaces"], old = _current(values, inventory)
+        if old is not None and old.default == DENY and not document.default_line:
+            warnings.append(Problem(1, 1, 'it has no default, so the group rule replaces default = "deny"'))
+        warnings += review.unmatched_selectors(document, inventory.programs)
+        warnings += owner_review.unknown_grantees(document, inventory.hosts, _is_user)
+        new = inventory.policy(document, source)
+        found["changes"], whole = inventory.changes(old, new)
+        found["losses"] = inventory.losses(new)
+        if not whole:
+            warn(f"only the first {PAIRS_MOST} pairs of a program and a service were compared")
+        if inventory.unanswered:
+            warn(f"of these hosts, only programs that listen were compared: {', '.join(inventory.unanswered)}")
+    found |= {"rules": len(document.rules), "tests": len(document.tests), "owners": len(document.owners)}
+    found |= {"warnings": _problems(source, warnings, "warning: "), "errors": _problems(source, errors, "")}
+    if not errors:
+        owners = f"{_count(found['owners'], 'owner')}, " if found["owners"] else ""
+        _say(values, f"{source}: {_count(found['rules'], 'rule')}, {owners}{_count(found['tests'], 'test')} passed.")
+        losses = [f"{row['program'] or 'A gateway'} loses its claim: {row['reason']}" for row in found["losses"] or ()]
+        lines = [f"{pair(row)}: {row['before']} → {row['after']}" for row in found["changes"] or ()]
+        none = "It changes nothing for the programs that run now." if live else "No switch is up to compare it with."
+        for line in [*_first(losses), *_first(lines)] or [none]:
+            _say(values, line)
+        if len(lines) > _FEW_CHANGES:
+            _say(values, "These are possible connections of running programs; `appswitch flows` shows which were made.")
+    return found
+
+
+def _problems(source: str, problems: list[Problem], prefix: str) -> list[Row]:
+    for line in _first([f"{source}:{line}:{column}: {text}" for line, column, text in sorted(problems)]):
+        complain(prefix + line, 0)
+    return [problem._asdict() for problem in sorted(problems)]
+
+
+def _change(values: Values, source: str, text: str, note: str, *, stored: bool = False) -> int:
+    found = _review(values, source, text, live=True, stored=stored)
+    if found["errors"]:
+        return (_is_json(values) and show(indented(found))) or complain("nothing was applied", 1)
+    request = {"op": "policy", "action": "apply", "after": found["replaces"], "cut": values.flag("--cut"), "note": note}
+    request |= {"text": b64encode(compress(text)).decode(), "allow_unknown_keys": values.flag(_LENIENT)}
+    with switch(values) as connection:
+        result = connection.request(request)["result"]
+    if values.flag("--cut") and "unjudged" not in result:
+        warn("the running switch is version 0.2.0, whose --cut can miss connections: run `appswitch up --upgrade`")
+    found |= {"unjudged": []} | result
+    cut = f"; {_count(found['cut'], 'TCP connection')} cut here" if values.flag("--cut") else ""
+    _say(values, f"Policy {found['version']} is in force on this host{cut}.")
+    found |= _roll_out(values, found["id"], found["unjudged"])
+    is_complete = found["synced"] and not found["missing"] and not found["unjudged"]
+    return (_is_json(values) and show(indented(found))) or (0 if is_complete else 3)
+
+
+def _roll_out(values: Values, id_: str, unjudged: list[Row]) -> Row:
+    """Wait for the other hosts, and report what each has done. `unjudged` is this host's."""
+    status = ask(values, {"op": "status"})
+    synced, is_secure = status.get("policy", {}).get("synced", True), (status.get("cluster") or {}).get("secure")
+    # A removed host has no tunnel, and does not return.
+    members = [row for row in wait_for_members(values, id_) if row["state"] != "left" or not is_secure or row["tunnel"]]
+    others, missing = [row for row in members if row["state"] != "left"], []
+    for row in others:
+        if reason := why_missing(row, id_):
+            missing.append(row["name"])
+            warn(f"host {row['name']} {reason}")
+        if (cut := row.get("policy_cut")) and cut["id"] == id_:
+            unjudged = unjudged + [{"host": row["name"], "text": line} for line in cut["unjudged"]]
+            if cut["ended"]:
+                _say(values, f"{_count(cut['ended'], 'TCP connection')} cut on host {row['name']}.")
+        elif values.flag("--cut") and not reason:
+            warn(f"host {row['name']} does not report what --cut did there: that requires version 0.3.0 on both hosts")
+    if values.flag("--cut"):
+        text = "its switch is down: the connections of its programs are cut when it is up again"
+        unjudged = [{"host": row["name"], "text": text} for row in members if row.get("standby")] + unjudged
+    for line in _first([f"--cut on host {row['host']}: {row['text']}" for row in unjudged]):
+        warn(line)
+    if not synced:
+        warn("this host has not synced with another member since it started: the cluster may have a newer policy")
+    if others:
+        _say(values, f"Hosts that have it: {1 + len(others) - len(missing)} of {1 + len(others)}.")
+    if left := [row["name"] for row in members if row["state"] == "left"]:
+        _say(values, f"Hosts that are down or have left, and get it if they return: {', '.join(left)}.")
+    return {"missing": missing, "unjudged": unjudged, "synced": synced}
+
+
+def _current(values: Values, inventory: Inventory) -> tuple[str | None, Policy | None]:
+    found = _ask(values, "show", version=None)
+    if not found:
+        return None, None
+    return found["id"], inventory.policy(read_stored(found["text"]), f"policy {found['version']}")
+
+
+def _ask(values: Values, action: str, **more: object) -> Any:
+    return ask(values, {"op": "policy", "action": action, **more})
+
+
+def _is_json(values: Values) -> bool:
+    return values.one("--output") == "json"
+
+
+def _say(values: Values, line: str) -> None:
+    if not _is_json(values):
+        tell(one_line(line))
+
+
+def _first(lines: list[str]) -> list[str]:
+    return lines if len(lines) <= _LINES else [*lines[:_LINES], f"and {len(lines) - _LINES} more: -o json lists all"]
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number} {noun}{'s' * (number != 1)}"
+
+
+COMMAND = Command(
+    "policy",
+    "suggest | check | apply | show | history | rollback | test ... [OPTIONS]",
+    "Manage the access policy: one TOML document for all hosts, with its own tests.",
+    (
+        Option("--since", "TIME", f"suggest: use the flows of the last 10m, 2d, … (default: {_DEFAULT_SINCE})"),
+        Option("--cut", help="apply, rollback: also close the open connections that it denies"),
+        Option(_LENIENT, help="check, apply: warn of unknown keys instead of refusing them"),
+        OUTPUT,
+        RUN_DIR,
+    ),
+    main,
+    """
+    suggest              print a policy that allows only the flows seen
+    check FILE           run its tests, and show what it would change
+    apply FILE           the same, then enforce it on all hosts
+    show [VERSION]       print the document
+    history              list the last 10 versions
+    rollback [VERSION]   apply the previous version, or this one, again
+    test CLIENT SERVICE:PORT[/udp]   ask about two running programs
+
+FILE may be `-` for standard input. Version 0 is the group rule. `test` takes names, addresses, IDs or outside:ADDRESS.
+A document looks like this (docs/policy.md):
+
+    default = "group"           # or "allow", "deny"
+    [[rule]]                    # the first that matches decides
+    from = { name = "web-*" }   # name, ip, tag, user, host, outside
+    to = { tag = "tier=db", port = [5432, "9000-9100"], protocol = "tcp" }
+    action = "allow"            # or "deny", "audit"
+    [[owner]]                   # who may claim it (docs/owners.md)
+    name = "db*"                # or ip, tag, gateway = true
+    by = { host = "db-*", user = "postgres" }
+
+`suggest` reads the flows and open connections of all hosts, and warns if they do not cover the period. Review its
+output before you apply it.
+
+Only root and the switch's user can apply and roll back.
+Exit code 1: the document is rejected, or `test` finds only denials. Exit code 3: it is applied, but a host has not
+saved it, or --cut could not judge a connection.
+
+JSON: check: {rules, owners, tests, errors and warnings: [{line, column, text}], changes: [{client, server, port,
+protocol, before, after, rule, line}], losses: [{program (null: a gateway), host, reason}], replaces (an id)};
+apply and rollback add {version, id, cut, missing: [host],
+unjudged: [{host, text}], synced}; history: [{version, id, current, overruled, cut, time, user, host, note}];
+show: one of these with text, or null; suggest: {text, warnings: [text]};
+test: [{client, server, port, protocol, hosts, decision: allowed | audited | denied, rule, line}].""",
+    words=True,
+    mixed=True,
+)

@@ -1,0 +1,189 @@
+"""From the flows that were seen to the text of a default-deny policy that allows them. Pure."""
+
+from __future__ import annotations
+
+import json
+import textwrap
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import count, product
+from typing import NamedTuple
+
+from appswitch.model.address import pack, unpack
+from appswitch.model.flow import DENIED, PASSED
+from appswitch.model.policy.document.sides import Side, Sides
+from appswitch.model.policy.document.values import PROTOCOLS
+from appswitch.model.policy.party import Party
+
+#: A port with more outside clients than this is taken to be public.
+MAX_OUTSIDE_CLIENTS = 32
+_MAX_LISTED = 50
+_OUTSIDE = Side(outside=True)
+
+
+class Peer(NamedTuple):
+    """A program's name, or its virtual IP if it has none; or an outside address."""
+
+    label: str
+    outside: bool = False
+
+
+class Seen(NamedTuple):
+    client: Peer
+    server: Peer
+    port: int
+    protocol: str
+    verdict: str
+
+    def __str__(self) -> str:
+        return f"{self.client.label} -> {self.server.label} port {self.port}/{self.protocol}"
+
+
+class Suggestion(NamedTuple):
+    """The text has the warnings too, as comments."""
+
+    text: str
+    warnings: list[str]
+
+
+class _Rule(NamedTuple):
+    client: Side
+    server: Side
+    protocol: str
+    ports: tuple[int, ...]
+
+
+def suggest(flows: Iterable[Seen], programs: Iterable[Party], title: str, gaps: Sequence[str] = ()) -> Suggestion:
+    """`programs`: those that run now. `gaps`: why flows may be missing."""
+    seen, sides = sorted({flow for flow in flows if flow.port}), Sides(programs)
+    ports: dict[tuple[Side, Side, str], set[int]] = defaultdict(set)
+    unnamed, unused, overlaps = [], [], []
+    for flow in (flow for flow in seen if flow.verdict in PASSED):
+        keys = _keys(flow, sides)
+        for key in keys:
+            ports[key].add(flow.port)
+        if not keys:
+            unnamed.append(str(flow))
+    for flow in (flow for flow in seen if flow.verdict not in PASSED):
+        if not any(flow.port in ports.get(key, ()) for key in _keys(flow, sides)):
+            unused.append(f"{flow}: {flow.verdict}")
+        elif flow.verdict == DENIED:
+            overlaps.append(f"{flow} was both allowed and denied, and is allowed here: narrow its rule by tag or user")
+    rules = _rules(ports)
+    warnings = [*gaps, *_first(overlaps)]
+    warnings += [
+        f"port {', '.join(map(str, rule.ports))}/{rule.protocol} of {_describe(rule.server)} had more "
+        f"than {MAX_OUTSIDE_CLIENTS} outside clients, so it is open to all of them"
+        for rule in rules
+        if rule.client == _OUTSIDE
+    ]
+    if unnamed:
+        warnings.append("flows of programs without a name are left out: start them with --name, and suggest again")
+    if not rules:
+        warnings.append("there is no flow to allow, so this policy denies everything")
+    blocks = [_comment(title), *(_comment(f"Warning: {text}") for text in warnings), 'default = "deny"']
+    blocks += _listed("Left out, because a program without a name gets a new address at each start:", unnamed)
+    blocks += _listed("Left out, because they never succeeded:", unused)
+    blocks += [*map(_rule_text, rules), *_tests(rules)]
+    return Suggestion("\n\n".join(blocks) + "\n", warnings)
+
+
+def _keys(flow: Seen, sides: Sides) -> list[tuple[Side, Side, str]]:
+    if flow.protocol not in PROTOCOLS or not 0 < flow.port < 65536:
+        return []
+    clients, servers = (_outside(peer.label) if peer.outside else sides.of(peer.label) for peer in flow[:2])
+    return list(product(clients, servers, [flow.protocol]))
+
+
+def _outside(address: str) -> set[Side]:
+    try:
+        return {Side(ip=(unpack(pack(address)),), outside=True)}
+    except ValueError:
+        return set()
+
+
+def _rules(ports: dict[tuple[Side, Side, str], set[int]]) -> list[_Rule]:
+    """One rule for each pair and protocol. Outside addresses share a rule only where that allows nothing more."""
+    rules = []
+    clients: dict[tuple[Side, str, int], list[str]] = defaultdict(list)
+    servers: dict[_Rule, list[str]] = defaultdict(list)
+    for (client, server, protocol), numbers in ports.items():
+        if client.outside:
+            for port in numbers:
+                clients[server, protocol, port] += client.ip
+        elif server.outside:
+            servers[_Rule(client, _OUTSIDE, protocol, tuple(sorted(numbers)))] += server.ip
+        else:
+            rules.append(_Rule(client, server, protocol, tuple(sorted(numbers))))
+    for (server, protocol, port), addresses in clients.items():
+        note = "Only the outside clients that were seen. Remove `ip` to admit all."
+        exact = Side(ip=tuple(sorted(addresses, key=pack)), outside=True, note=note)
+        rules.append(_Rule(_OUTSIDE if len(addresses) > MAX_OUTSIDE_CLIENTS else exact, server, protocol, (port,)))
+    for rule, addresses in servers.items():
+        note = "Only the outside addresses that were seen. A DNS name may get others."
+        rules.append(rule._replace(server=Side(ip=tuple(sorted(addresses, key=pack)), outside=True, note=note)))
+    return sorted(rules)
+
+
+def _rule_text(rule: _Rule) -> str:
+    notes = [_comment(note) for note in dict.fromkeys((rule.client.note, rule.server.note)) if note]
+    return "\n".join([*notes, "[[rule]]", *_lines(rule), 'action = "allow"'])
+
+
+def _tests(rules: Sequence[_Rule]) -> Iterator[str]:
+    """Each rule allows its flows. Each server denies a client, and a port, that no rule has."""
+    names = {rule.client.name for rule in rules}
+    stranger = Side(next(name for number in count(1) if (name := f"stranger-{number}") not in names))
+    used = {port for rule in rules for port in rule.ports}
+    unused = next((port for port in range(1, 65536) if port not in used), None)
+    tested = set()
+    for rule in rules:
+        test = rule._replace(client=_example(rule.client), server=_example(rule.server))
+        yield _test_text(test, "allow")
+        if test.server not in tested:
+            tested.add(test.server)
+            yield _test_text(test._replace(client=stranger), "deny")
+            if unused:
+                yield _test_text(test._replace(ports=(unused,)), "deny")
+
+
+def _example(side: Side) -> Side:
+    return side._replace(name=side.name.replace("*", "example"), ip=side.ip[:1], note="")
+
+
+def _test_text(test: _Rule, expected: str) -> str:
+    return "\n".join(["[[test]]", *_lines(test), f'expect = "{expected}"'])
+
+
+def _lines(rule: _Rule) -> list[str]:
+    return [f"from = {_table(rule.client)}", f"to = {_table(rule.server, port=rule.ports, protocol=rule.protocol)}"]
+
+
+def _describe(side: Side) -> str:
+    return side.name if side.name and not side.tag else _table(side)
+
+
+def _table(side: Side, **more: object) -> str:
+    keys = {"outside": side.outside, "name": side.name, "ip": side.ip, "tag": side.tag, "user": side.user} | more
+    return "{ " + ", ".join(f"{key} = {_value(value)}" for key, value in keys.items() if value) + " }"
+
+
+def _value(value: object) -> str:
+    """JSON is TOML for these types, as long as characters beyond ASCII are not escaped."""
+    return json.dumps(value[0] if isinstance(value, tuple) and len(value) == 1 else value, ensure_ascii=False)
+
+
+def _comment(text: str, indent: str = "# ") -> str:
+    printable = "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)
+    return textwrap.fill(
+        printable, 80, initial_indent=indent, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False
+    )
+
+
+def _listed(heading: str, lines: Collection[str]) -> list[str]:
+    return ["\n".join([_comment(heading), *(_comment(line, "#   ") for line in _first(lines))])] if lines else []
+
+
+def _first(lines: Collection[str]) -> list[str]:
+    unique = list(dict.fromkeys(lines))
+    return unique[:_MAX_LISTED] + [f"and {len(unique) - _MAX_LISTED} more"] * (len(unique) > _MAX_LISTED)

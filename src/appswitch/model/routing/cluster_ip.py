@@ -1,0 +1,92 @@
+"""A ClusterIP: an address of a Kubernetes Service, which stands for the addresses of its endpoints. Pure."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from appswitch.model.address import is_v4, pack
+from appswitch.model.containers.sandbox import Routed, Sandbox
+from appswitch.model.routing.resolve import Decision, Deny, Egress
+
+#: A larger Service is left to kube-proxy.
+MAX_ENDPOINTS = 2000
+#: Seconds for which the switch believes the node agent without hearing from it.
+MAX_LEASE = 5.0
+_MAX_NAME = 200
+
+Address = tuple[bytes, int]
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterIp(Egress):
+    """One TCP port of a Service. To code that does not pick an endpoint, it is an address outside the table."""
+
+    name: str
+    endpoints: tuple[Address, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class NoListener(Routed):
+    """The connection could be direct, but the table has no listener at that port."""
+
+
+class Choice(NamedTuple):
+    """An endpoint, and the decision for a connect to its address."""
+
+    address: bytes
+    port: int
+    decision: Decision
+
+
+def applies_to(client: Sandbox | None) -> bool:
+    """Only pods have ClusterIPs. One with firewall rules of its own, such as a mesh's, must send to the ClusterIP."""
+    return client is not None and client.pod and not any(each.isolated for each in client.attachments)
+
+
+def choices(service: ClusterIp, first: int, decide: Callable[[bytes, int], Decision]) -> Iterator[Choice]:
+    """The endpoints in the order in which to try them, from number `first` on. Each is decided when it is needed.
+
+    Those without a listener come last. One that policy denies is given only if policy denies them all.
+    """
+    closed: list[Choice] = []
+    denied, count = [], len(service.endpoints)
+    for index in range(first, first + count):
+        address, port = service.endpoints[index % count]
+        choice = Choice(address, port, decide(address, port))
+        if isinstance(choice.decision, Deny):
+            denied.append(choice)
+        elif isinstance(choice.decision, NoListener):
+            closed.append(choice)
+        else:
+            yield choice
+    yield from denied[:1] if len(denied) == count else closed
+
+
+def parse(key: str, value: object) -> tuple[Address, ClusterIp | None]:
+    """An entry as the node agent sends it: "ADDRESS PORT", and [name, endpoints in the same form] or None.
+
+    Raises ValueError if it is malformed.
+    """
+    address = parse_address(key)
+    match value:
+        case None:
+            return address, None
+        case [str(name), [*texts]] if len(texts) <= MAX_ENDPOINTS and len(name) <= _MAX_NAME and name.isprintable():
+            endpoints = tuple(map(parse_address, texts))
+            if all(is_v4(each) == is_v4(address[0]) for each, _ in endpoints):
+                return address, ClusterIp(name, endpoints)
+    raise ValueError(f"the entry for {key} is malformed")
+
+
+def parse_address(text: object) -> Address:
+    """From "ADDRESS PORT". Raises ValueError, also for an address that means something else in every namespace."""
+    host, _, port = str(text).partition(" ")
+    address = ipaddress.ip_address(host)
+    address = getattr(address, "ipv4_mapped", None) or address
+    local = address.is_loopback or address.is_unspecified or address.is_link_local or address.is_multicast
+    if local or "%" in host or not 0 < int(port) < 1 << 16:
+        raise ValueError(f"{text!r:.80} cannot be the address of a Service or an endpoint")
+    return pack(str(address)), int(port)

@@ -1,0 +1,1 @@
+"""Parsers and formatters for text that people write or read."""

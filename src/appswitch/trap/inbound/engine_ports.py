@@ -1,0 +1,79 @@
+"""Where a container's listener is open in its engine's namespace, and which clients get in there."""
+
+from __future__ import annotations
+
+import _socket
+from contextlib import suppress
+
+from appswitch.linux import sock_diag
+from appswitch.model.address import LOOPBACK4, OWN_LINK, is_any, is_loopback, is_v4, pack, unpack
+from appswitch.model.containers.container import Container
+from appswitch.model.exposure import ANY4, ANY6, Place, seen_as
+from appswitch.model.policy.party import Party, outsider
+from appswitch.model.policy.rules import DENY
+from appswitch.model.service import Service
+from appswitch.model.states import DOWN
+from appswitch.trap.worker import Worker
+
+_LOOPBACK = {ANY4: "127.0.0.1", ANY6: "::1"}
+
+
+def places(container: Container, row: Service) -> list[Place]:
+    """Loopback there belongs to the sandbox, too: `kubectl port-forward` and containers under runc use it.
+
+    A closed port of a pod is bound all the same, for the kubelet's probes.
+    """
+    if row.state == DOWN or row.bound == OWN_LINK:
+        return []
+    is_open = container.opens(row.port, "tcp", row.tags) or container.in_pod
+    if is_loopback(row.bound):
+        addresses = [unpack(row.bound)]
+    elif not is_any(row.bound) and row.bound != row.vip:
+        addresses = [unpack(row.bound)] if is_open else []
+    else:
+        addresses = [ANY4, ANY6] if row.dual and is_any(row.bound) else [ANY4 if is_v4(row.bound) else ANY6]
+        if not is_open:
+            addresses = [_LOOPBACK[address] for address in addresses if is_any(row.bound)]
+    return [Place(address, row.port, row.port) for address in addresses]
+
+
+def admit(
+    worker: Worker, container: Container, sock: _socket.socket, client: tuple[bytes, int], rows: list[Service]
+) -> list[Service]:
+    """The instances that this client may reach. One at a sandbox's address is judged by that sandbox's identity."""
+    address, sandboxes = client[0], worker.table.sandboxes
+    known = None if is_loopback(address) else sandboxes.at(address, sandboxes.of(container))
+    party = outsider(address) if known is None else known.party(worker.table.policy.access())
+    if container.in_pod and known is None and _falls_to_deny(worker, party, rows[0]) and _is_nodes_root(sock, client):
+        party = outsider(LOOPBACK4)  # its own address is also that of forwarded clients, so no rule could single it out
+    if container.opens(rows[0].port, "tcp", rows[0].tags) or is_loopback(address) or _is_nodes_root(sock, client):
+        return worker.flows.admit(party, rows)
+    worker.flows.deny_at(party, rows[0], f"port {rows[0].port} is not among its appswitch.ports")
+    return []
+
+
+def _falls_to_deny(worker: Worker, client: Party, row: Service) -> bool:
+    """Whether no rule matches, and the policy's default denies."""
+    access = worker.table.policy.access()
+    policy = access.policy
+    return (
+        policy is not None
+        and policy.default == DENY
+        and policy.rules.first(client, access.party(row), row.port, row.proto) is None
+    )
+
+
+def _is_nodes_root(sock: _socket.socket, client: tuple[bytes, int]) -> bool:
+    """Whether root has made this very connection on this host, as the kubelet does. A forwarded one has no socket."""
+    with suppress(OSError):
+        address, port = sock.getsockname()[:2]
+        return sock_diag.tcp_owner(client, (pack(address), port)) == 0
+    return False
+
+
+def local_address(container: Container, row: Service, sock: _socket.socket, client: bytes) -> bytes:
+    """What the server takes for its own address."""
+    if (container.engine_first and row.bound != row.vip) or is_loopback(client):
+        with suppress(OSError, ValueError):
+            return pack(sock.getsockname()[0])
+    return seen_as(row, client)

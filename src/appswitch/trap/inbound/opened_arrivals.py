@@ -1,0 +1,225 @@
+"""A client at a port of `--open`: peeks at its Host header, then hands the socket to a program of that name.
+
+Nothing is consumed, so the program reads the request from its first byte. A client that cannot be delivered gets an
+HTTP error.
+"""
+
+from __future__ import annotations
+
+import _socket
+import select
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from socket import MSG_DONTWAIT, MSG_NOSIGNAL, MSG_PEEK, SHUT_WR, SO_LINGER, SOL_SOCKET
+from typing import NamedTuple
+
+from appswitch.linux.view import view
+from appswitch.model import http_errors, opening
+from appswitch.model.address import pack
+from appswitch.model.http_errors import HttpError
+from appswitch.model.http_host import MAX_HEAD, BadRequest, host_of
+from appswitch.model.opening import Opening
+from appswitch.model.service import Service
+from appswitch.model.states import OPEN
+from appswitch.peer.handoff import Note
+from appswitch.peer.tcp import END_AT_CLOSE, reset_when_lost, socket_of
+from appswitch.table.ends import INGRESS
+from appswitch.trap.inbound.ingress_delivery import deliver
+from appswitch.trap.worker import Worker
+
+#: Seconds that a client may spend in each stage: sending its header, waiting for room, and reading an error.
+TIMEOUT = 10.0
+#: Clients in each stage, for each worker.
+MAX_WAITING = 256
+#: Edge-triggered, because bytes that were only peeked at keep a socket readable.
+_MORE_DATA = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET
+_HANGUP = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
+
+
+class _Target(NamedTuple):
+    program: int
+    vip: bytes
+    opening: Opening
+
+
+@dataclass(slots=True, eq=False)
+class _Client:
+    sock: _socket.socket
+    address: bytes
+    port: int
+    host_port: int
+    host: str = ""
+    wants_body: bool = True
+    handle: int = 0
+    timer: int = 0
+
+
+#: The clients in one stage, oldest first.
+_Stage = dict[_Client, None]
+
+
+class OpenedArrivals:
+    """Those of one worker."""
+
+    def __init__(self, worker: Worker) -> None:
+        self._worker, self._events = worker, worker.events
+        self._reading: _Stage = {}
+        self._queued: _Stage = {}
+        self._refused: _Stage = {}
+        #: By host port and name, as of `_version` of the table.
+        self._targets: dict[int, dict[str, list[_Target]]] = {}
+        self._version = -1
+
+    def admit(self, fd: int) -> None:
+        """Takes over a connection of which nothing has been read."""
+        sock = socket_of(fd)
+        try:
+            address, port = view(fd).getpeername()[:2]  # `sock` would truncate an IPv6 address
+        except OSError:  # reset meanwhile
+            sock.close()
+            return
+        client = _Client(sock, pack(address), port, view(fd).getsockname()[1])
+        if not self._peek(client, 0):
+            self._enter(self._reading, client, self._close)
+            client.handle = self._events.watch(sock.fileno(), lambda events: self._peek(client, events), _MORE_DATA)
+
+    def undelivered(self) -> list[tuple[int, int]]:
+        """The host port and the descriptor of each client that another worker could `admit`."""
+        return [(client.host_port, client.sock.fileno()) for client in (*self._queued, *self._reading)]
+
+    # stages -----------------------------------------------------------------------------------------
+
+    def _enter(self, stage: _Stage, client: _Client, on_timeout: Callable[[_Client], None]) -> None:
+        """If the stage is full, its oldest client times out early: idle ones must not keep new ones out."""
+        if len(stage) >= MAX_WAITING:
+            on_timeout(next(iter(stage)))
+        stage[client] = None
+        client.timer = self._events.call_later(TIMEOUT, lambda: on_timeout(client))
+
+    def _leave(self, client: _Client) -> None:
+        for stage in (self._reading, self._queued, self._refused):
+            stage.pop(client, None)
+        self._events.cancel(client.timer)
+        self._events.unwatch(client.sock, client.handle)
+
+    def _close(self, client: _Client) -> None:
+        self._leave(client)
+        client.sock.close()
+
+    # the header -------------------------------------------------------------------------------------
+
+    def _peek(self, client: _Client, events: int) -> bool:
+        """False if more bytes are needed."""
+        try:
+            data = client.sock.recv(MAX_HEAD, MSG_PEEK | MSG_DONTWAIT)
+        except BlockingIOError:
+            return False
+        except OSError:
+            data = b""
+        if not data:
+            self._close(client)
+            return True
+        client.wants_body = not data.startswith(b"HEAD ")
+        try:
+            host = host_of(data)
+        except BadRequest as error:
+            self._refuse(client, HttpError(error.status, str(error)))
+            return True
+        if host is not None:
+            client.host = host
+            self._leave(client)
+            self._route(client)
+        elif events & _HANGUP:
+            self._refuse(client, HttpError(400, "The request ended before its Host header: send a complete one."))
+        return host is not None or bool(events & _HANGUP)
+
+    # delivery ---------------------------------------------------------------------------------------
+
+    def _names_at(self, host_port: int) -> dict[str, list[_Target]]:
+        """The programs of all workers that have opened the port."""
+        table = self._worker.table
+        if (version := table.version()) != self._version:
+            self._targets, self._version = {}, version
+            for number, record in table.programs().items():
+                for each in map(Opening._make, record["options"].get("open", ())):
+                    targets = self._targets.setdefault(each.host_port, {}).setdefault(record["name"], [])
+                    targets.append(_Target(number, pack(record["vip"]), each))
+        return self._targets.get(host_port, {})
+
+    def _listeners(self, targets: list[_Target]) -> list[Service]:
+        openings = {target.program: target.opening for target in targets}
+        return [
+            row
+            for vip, port in sorted({(target.vip, target.opening.port) for target in targets})
+            for row in self._worker.table.lookup(vip, port)[0]
+            if not row.remote and row.state in OPEN and row.program in openings and openings[row.program].is_for(row)
+        ]
+
+    def _route(self, client: _Client) -> None:
+        names, name = self._names_at(client.host_port), client.host.removesuffix(opening.SUFFIX)
+        if name == client.host or name not in names:
+            self._refuse(client, http_errors.unknown_host(client.host, client.host_port, names))
+            return
+        rows = self._listeners(names[name])
+        allowed = self._worker.flows.admit_outsider(client.address, rows)
+        if rows and not allowed:
+            self._refuse(client, http_errors.denied(name))
+            return
+        full = self._deliver(client, allowed)
+        if full is None:
+            self._leave(client)
+        elif not full:
+            self._refuse(client, http_errors.not_listening(name, (target.opening.port for target in names[name])))
+        else:
+            if client not in self._queued:
+                self._enter(self._queued, client, lambda late: self._refuse(late, self._overloaded(late)))
+            self._worker.backlog_waiters.when(full[0].cookie, lambda: self._retry(client))
+
+    def _deliver(self, client: _Client, rows: list[Service]) -> list[Service] | None:
+        """As `deliver`. If the nearest listeners turn out to be closed, it tries the others."""
+
+        def note_for(row: Service) -> Note:
+            peer, own = opening.seen_by(row, client.address)
+            return Note(INGRESS, peer, client.port, own, row.port)
+
+        balancer = self._worker.balancer
+        reset_when_lost(client.sock)  # accept() undoes this
+        while ordered := balancer.order_for(opening.nearest(rows, client.address), client.address):
+            balancer.count(ordered)
+            if (full := deliver(self._worker, client.sock, client.address, ordered, note_for)) != []:
+                return full
+            rows = [row for row in rows if row not in ordered]
+        return []
+
+    def _retry(self, client: _Client) -> None:
+        if client in self._queued:
+            self._route(client)
+
+    @staticmethod
+    def _overloaded(client: _Client) -> HttpError:
+        return http_errors.overloaded(client.host.removesuffix(opening.SUFFIX))
+
+    # errors -----------------------------------------------------------------------------------------
+
+    def _refuse(self, client: _Client, error: HttpError) -> None:
+        """Respond, then read until the client closes. Closing with unread data would reset it, and lose the error."""
+        self._leave(client)
+        self._worker.counters.add("exposed_refused")
+        sock = client.sock
+        with suppress(OSError):  # it is gone, which `_discard` notices
+            sock.setsockopt(SOL_SOCKET, SO_LINGER, END_AT_CLOSE)
+            sock.send(error.encode(with_body=client.wants_body), MSG_DONTWAIT | MSG_NOSIGNAL)
+            sock.shutdown(SHUT_WR)
+        self._enter(self._refused, client, self._close)
+        client.handle = self._events.watch(sock.fileno(), lambda _: self._discard(client))
+
+    def _discard(self, client: _Client) -> None:
+        try:
+            if client.sock.recv(1 << 16, MSG_DONTWAIT):
+                return
+        except BlockingIOError:
+            return
+        except OSError:
+            pass
+        self._close(client)
