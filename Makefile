@@ -104,14 +104,14 @@ test-slow: bpf ## All other tests; installs Docker, Chromium and servers (2.5 GB
 
 test-no-core: core ## The tests of trapped calls, with Python alone and one worker
 	@export APPSWITCH_WITHOUT=core,launcher APPSWITCH_WORKERS=1 && \
-	  $(call pytest,--for-tests,--one-mode -m '$(NO_CORE_TESTS)' tests/trap tests/hostile tests/security)
+	  $(call pytest,--for-tests,--one-mode -m '$(NO_CORE_TESTS)' tests/system/trap tests/system/hostile tests/system/security)
 
 test-all: test test-slow test-no-core ## Every test
 
 test-new-docker: dev ## Docker's tests with Debian 13's Docker 26, or with the programs in DOCKER_DIR (as root)
 	@tools/debian-packages.sh --for-tests >/dev/null
 	@folder="$(DOCKER_DIR)" && folder="$${folder:-$$(tools/new-docker.sh build/new-docker)}" && \
-	  DOCKER_DIR="$$folder" $(VENV_PYTHON) -m pytest tests/containers/test_docker*.py tests/containers/new_docker.py $(PYTEST_ARGS)
+	  DOCKER_DIR="$$folder" $(VENV_PYTHON) -m pytest tests/external/containers/test_docker*.py tests/external/containers/new_docker.py $(PYTEST_ARGS)
 
 $(INSTALLED)-kubernetes: $(INSTALLED) | core
 	@$(VENV_PYTHON) -m pip install --quiet --disable-pip-version-check --constraint requirements-dev.txt --editable '.[kubernetes]'
@@ -133,17 +133,17 @@ kubernetes-lab: core $(INSTALLED)-kubernetes build/kubernetes/bin/kubelet
 	@PYTHONPATH=tools $(VENV_PYTHON) -m packages.image build/image
 
 test-kubernetes: kubernetes-lab ## Real kubelets in namespaces, with AppSwitch installed by its manifest (as root)
-	@$(VENV_PYTHON) -m pytest tests/kubelets/check_*.py -o timeout=1800 -o faulthandler_timeout=0 $(PYTEST_ARGS)
+	@$(VENV_PYTHON) -m pytest tests/external/kubelets/check_*.py -o timeout=1800 -o faulthandler_timeout=0 $(PYTEST_ARGS)
 
 test-compose: core ## Compose files with runc and with AppSwitch, side by side (as root)
 	@tools/debian-packages.sh --for-tests >/dev/null && tools/debian-packages.sh postgresql >/dev/null
 	@folder="$(COMPOSE_DIR)" && folder="$${folder:-$$(tools/compose.sh build/compose)}" && \
-	  COMPOSE_DIR="$$folder" $(VENV_PYTHON) -m pytest tests/compose/check_setups.py $(PYTEST_ARGS)
+	  COMPOSE_DIR="$$folder" $(VENV_PYTHON) -m pytest tests/external/compose/check_setups.py $(PYTEST_ARGS)
 
 test-nomad: core ## The jobs of docs/nomad.md under conda-forge's Nomad, or the one in NOMAD_DIR (as root)
 	@tools/debian-packages.sh docker.io containernetworking-plugins busybox-static curl iproute2 iptables gcc libc6-dev >/dev/null
 	@folder="$(NOMAD_DIR)" && folder="$${folder:-$$(tools/nomad.sh build/nomad)}" && \
-	  NOMAD_DIR="$$folder" $(VENV_PYTHON) -m pytest tests/nomad/check_jobs.py $(PYTEST_ARGS)
+	  NOMAD_DIR="$$folder" $(VENV_PYTHON) -m pytest tests/external/nomad/check_jobs.py $(PYTEST_ARGS)
 
 packages: bpf ## Build a deb, an rpm, a wheel and an sdist into dist/
 	@tools/debian-packages.sh rpm >/dev/null
@@ -151,7 +151,7 @@ packages: bpf ## Build a deb, an rpm, a wheel and an sdist into dist/
 
 test-packages: packages ## Try the packages on bare Debian 12 and 13, and under their systemd (as root)
 	@tools/debian-packages.sh debootstrap >/dev/null
-	@$(VENV_PYTHON) -m pytest tests/installed/check_*.py -o timeout=3600 -o faulthandler_timeout=0 $(PYTEST_ARGS)
+	@$(VENV_PYTHON) -m pytest tests/external/installed/check_*.py -o timeout=3600 -o faulthandler_timeout=0 $(PYTEST_ARGS)
 
 kernels: bpf ## The demo and tests of trapped calls on Debian's kernels and on Arm, emulated (as root; KERNELS_ARGS=-h)
 	@PYTHONPATH=tools $(VENV_PYTHON) -m kernels $(KERNELS_ARGS)
@@ -170,11 +170,11 @@ oldest: dev ## Try the oldest versions of the libraries that pyproject.toml allo
 differential: dev ## Random programs, natively and under the switch (DIFF_EXAMPLES, DIFF_SEED, DIFF_PROGRAM)
 	@tools/debian-packages.sh iproute2 >/dev/null
 	@DIFF_EXAMPLES="$(DIFF_EXAMPLES)" DIFF_SEED="$(DIFF_SEED)" DIFF_PROGRAM='$(DIFF_PROGRAM)' \
-	  $(VENV_PYTHON) -m pytest tests/differential/campaign.py -q -s -o timeout=0 $(PYTEST_ARGS)
+	  $(VENV_PYTHON) -m pytest tests/system/differential/campaign.py -q -s -o timeout=0 $(PYTEST_ARGS)
 
 soak: dev ## A thousand kills under load; as root, planned operations during 100,000 requests; SOAK_ARGS="-k planned --seed 1"
 	@tools/debian-packages.sh iproute2 iptables >/dev/null
-	$(VENV_PYTHON) -m pytest -s tests/service/test_service_kills.py tests/gateway/test_gateway_soak.py \
+	$(VENV_PYTHON) -m pytest -s tests/system/service/test_service_kills.py tests/system/gateway/test_gateway_soak.py \
 	  --kills 1000 --within 1 --requests 100000 $(SOAK_ARGS)
 	@$(if $(SOAK_ARGS),,$(MAKE) --no-print-directory test-no-core NO_CORE_TESTS='other_mode or same_without_core')
 
@@ -183,7 +183,7 @@ cli-reference: venv ## Write docs/cli.md from the commands' help
 
 pictures: dev ## Make the pictures of docs/map.md by the browser's tests
 	@tools/debian-packages.sh chromium chromium-driver >/dev/null
-	@PICTURES=docs $(VENV_PYTHON) -m pytest -q -s tests/api/test_ui_browser.py
+	@PICTURES=docs $(VENV_PYTHON) -m pytest -q -s tests/system/api/test_ui_browser.py
 
 suites: dev ## CPython's own network tests, natively and under the switch; writes docs/suites.md
 	@left_out="$$(tools/debian-packages.sh python3.11 libpython3.11-testsuite)" && test -z "$$left_out"
@@ -191,7 +191,7 @@ suites: dev ## CPython's own network tests, natively and under the switch; write
 
 compat: dev ## Some forty programs, natively and by every transport; writes docs/compatibility.md (COMPAT_ARGS="nginx"; as root)
 	@tools/debian-packages.sh iproute2 python3 >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m compat $(COMPAT_ARGS)
+	@PYTHONPATH=tests $(VENV_PYTHON) -m external.compat $(COMPAT_ARGS)
 
 lint: dev ## Style, types and import layers
 	$(VENV)/bin/ruff check .
@@ -207,8 +207,8 @@ fuzz: dev ## Fuzz every decoder for a minute; what it finds stays in build/fuzz
 	done
 
 fuzz-traps: core ## Feed the trap handlers any calls whatever, then the core under sanitizers; FUZZ_SECONDS each
-	@PYTHONPATH=tests $(VENV_PYTHON) tests/hostile/fuzz.py $(FUZZ_SECONDS)
-	@PYTHONPATH=tests:tools $(VENV_PYTHON) -m core.fuzz $(FUZZ_SECONDS)
+	@PYTHONPATH=tests $(VENV_PYTHON) tests/system/hostile/fuzz.py $(FUZZ_SECONDS)
+	@PYTHONPATH=tests:tools $(VENV_PYTHON) -m system.core.fuzz $(FUZZ_SECONDS)
 
 bench: core ## Measure beside native loopback, a bridge, HAProxy, pasta and slirp4netns; writes docs/benchmarks.md
 	@tools/debian-packages.sh iperf nginx-light wrk redis-server redis-tools postgresql iproute2 strace gcc libc6-dev \

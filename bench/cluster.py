@@ -32,10 +32,10 @@ from .transactions import parse as parse_transactions
 
 sys.path.insert(0, str(HERE.parent / "tests"))
 
-from service.acting import SOURCES, Actor, start_actor
 from support.hosts import Host, Hosts
 from support.modes import MYSELF
 from support.program import Program
+from system.service.acting import SOURCES, Actor, start_actor
 
 HOSTS = 5
 NATIVE, APPSWITCH = "native", Lab.APPSWITCH

@@ -12,9 +12,9 @@ import sys
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from containers import dockerd
-from containers.images import BOX
-from containers.machine import Machine
+from external.containers import dockerd
+from external.containers.images import BOX
+from external.containers.machine import Machine
 
 from . import page
 from .lab import Lab

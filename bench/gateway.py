@@ -16,10 +16,10 @@ from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 
-from gateway.edge import OUTSIDE4, Edge
 from support.delay import slow_link
 from support.modes import MYSELF
 from support.program import wait_until
+from system.gateway.edge import OUTSIDE4, Edge
 
 from . import page
 from .lab import Lab

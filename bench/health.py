@@ -17,9 +17,9 @@ from .switch import command
 
 sys.path.insert(0, str(HERE.parent / "tests"))
 
-from health.pools import await_states, site, taught
-from service.acting import SOURCES, Actor, start_actor
 from support.hosts import Host, Hosts
+from system.health.pools import await_states, site, taught
+from system.service.acting import SOURCES, Actor, start_actor
 
 _SECONDS, _CLIENTS, _RUNS = 10, 10, 5
 #: One request at a time. The first `cold` ones take ten times as long.

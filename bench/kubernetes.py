@@ -12,8 +12,8 @@ import sys
 from collections.abc import Sequence
 from functools import partial
 
-from kubelets.lab import Lab as Cluster
-from kubelets.workloads import Namespace, container
+from external.kubelets.lab import Lab as Cluster
+from external.kubelets.workloads import Namespace, container
 
 from . import page
 from .lab import Lab

@@ -20,9 +20,9 @@ from appswitch.gossip.effect import MergeState
 from appswitch.gossip.member import Event, Member
 from appswitch.gossip.probes import Prober, _Probe
 from appswitch.gossip.settings import LAN, Timings
-from gossip.formed import KEYS, LABEL, formed, shortcuts
-from gossip.simulator import META, Host, World
-from gossip.tables import Tables, tables
+from unit.gossip.formed import KEYS, LABEL, formed, shortcuts
+from unit.gossip.simulator import META, Host, World
+from unit.gossip.tables import Tables, tables
 
 Figures = dict[str, Any]
 

@@ -19,9 +19,9 @@ from appswitch.trust.certificates import Authority, Request
 from appswitch.trust.ledger import Endpoint, Ledger, presented
 from appswitch.trust.row_signatures import RowSignatures
 from appswitch.trust.signing import SIGNATURE_SIZE, Signer
-from gossip.formed import KEYS, LABEL, formed, shortcuts
-from gossip.simulator import Host, World
-from gossip.tables import Tables, tables
+from unit.gossip.formed import KEYS, LABEL, formed, shortcuts
+from unit.gossip.simulator import Host, World
+from unit.gossip.tables import Tables, tables
 
 from . import page
 from .lab import Lab

@@ -192,8 +192,8 @@ def python() -> str:
 
 @pytest.fixture(scope="session")
 def c_program(public: Path) -> Callable[..., Path]:
-    """Builds tests/programs/src/NAME.c with gcc, once for each set of flags; gives the executable's path."""
-    sources = Path(__file__).parent / "programs" / "src"
+    """Builds tests/external/programs/src/NAME.c with gcc, once for each set of flags; gives the executable's path."""
+    sources = Path(__file__).parent / "external/programs/src"
     built: dict[tuple[str, ...], Path] = {}
 
     def build(name: str, *flags: str) -> Path:

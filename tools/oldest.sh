@@ -23,8 +23,8 @@ fi
 
 export PYTHONPATH=$libraries
 "$bin/python" -m pytest -q -k 'not Convergence and not without_the_rules' \
-  tests/table/test_table.py tests/cluster/test_replica.py tests/gossip/test_gossip_{seal,tags}.py \
-  tests/cluster/test_cluster_keys.py tests/api/test_api_web.py
+  tests/unit/table/test_table.py tests/unit/cluster/test_replica.py tests/unit/gossip/test_gossip_{seal,tags}.py \
+  tests/unit/cluster/test_cluster_keys.py tests/unit/api/test_api_web.py
 
 APPSWITCH_RUN_DIR=$(mktemp -d)/run
 export APPSWITCH_RUN_DIR

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 LIMIT = 3
-_SECURITY = "tests/security/"
+_SECURITY = "tests/system/security/"
 _FAILURES = ("failed", "error")  # an error is a failure of a fixture
 
 

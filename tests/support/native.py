@@ -1,4 +1,4 @@
-"""The same programs without AppSwitch, to show that a scenario is right: `pytest --native tests/programs`.
+"""The same programs without AppSwitch, to show that a scenario is right: `pytest --native tests/external/programs`.
 
 A network namespace with a loopback device and a hosts file stands in for the switch; needs root.
 """

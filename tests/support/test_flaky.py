@@ -61,7 +61,7 @@ def test_a_test_that_passes_alone_is_listed_and_counts_as_passed(tmp_path: Path,
 
 
 def test_real_failures_and_those_of_security_stay(tmp_path: Path) -> None:
-    files = {"test_a.py": (SOUND, FLAKY, WRONG, SKIPPED), "security/test_b.py": (SOUND, FLAKY)}
+    files = {"test_a.py": (SOUND, FLAKY, WRONG, SKIPPED), "system/security/test_b.py": (SOUND, FLAKY)}
     code, listed, last, _ = run(tmp_path, files)
     assert (code, listed) == (1, ["tests/test_a.py::test_flaky"])
     assert re.search(r"= 3 failed, 3 passed in ", last)

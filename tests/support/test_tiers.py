@@ -21,9 +21,9 @@ def test_every_pattern_matches_a_test(tier: str) -> None:
 
 
 def test_where_appswitch_cannot_run_only_pure_tests_do_and_ci_fails(tmp_path: Path) -> None:
-    for folder in ("model", "trap", "hosts"):
+    for folder in ("unit/model", "system/trap", "system/hosts"):
         (tmp_path / "tests" / folder).mkdir(parents=True)
-        (tmp_path / "tests" / folder / f"test_{folder}.py").write_text("def test_it(): pass")
+        (tmp_path / "tests" / folder / f"test_{Path(folder).name}.py").write_text("def test_it(): pass")
     (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers = slow")
 
     def run(without: str, *options: str) -> str:

@@ -53,7 +53,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("x86_64")])
         items[:] = [item for item in items if not item.get_closest_marker("x86_64")]
     yield
-    impure = [item for item in items if rank(item.nodeid, "pure") is None]
+    impure = [item for item in items if not item.nodeid.startswith("tests/unit/")]
     if impure and (reason := why_appswitch_cannot_run()):
         for item in impure:
             item.add_marker(pytest.mark.skip(f"AppSwitch cannot run on this machine: {reason}"))

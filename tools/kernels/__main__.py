@@ -22,10 +22,11 @@ _SCRIPT = """
 uname -srm
 appswitch doctor
 python3 tools/demo.py
-python3 -m pytest tests/trap/emulated.py
-python3 -m pytest tests/kernel/test_kernel_one_host.py tests/kernel/test_kernel_hosts.py::test_the_option_crosses_hosts
+python3 -m pytest tests/system/trap/emulated.py
+python3 -m pytest tests/system/kernel/test_kernel_one_host.py
+python3 -m pytest tests/system/kernel/test_kernel_hosts.py::test_the_option_crosses_hosts
 modprobe wireguard
-python3 -m pytest tests/secure/test_secure_traffic.py -k "not capture"
+python3 -m pytest tests/system/secure/test_secure_traffic.py -k "not capture"
 """
 _LONGEST = "2h"
 

@@ -1,0 +1,153 @@
+"""What people do with Docker works as with runc, and the container is a program like any other."""
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+
+from external.containers import images
+from external.containers.dockerd import HTTPD, RUN
+from external.containers.images import BOX
+from external.containers.machine import Machine
+
+GROUP = "--label appswitch.tag.group"
+PAGE = (Path(__file__).parents[3] / "docs/containers.md").read_text()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _web_and_client(docker: Machine) -> None:
+    docker.sh(f"{RUN} -d --name web -p 8080:80 {GROUP}=1 {HTTPD}; {RUN} -d --name client {GROUP}=1 {BOX}")
+    docker.wait_service("web")
+
+
+def test_reached_by_name_from_a_container_and_a_program_and_by_its_published_port(docker: Machine) -> None:
+    assert docker.sh(f"{RUN} --rm {GROUP}=1 {BOX} curl -sS http://web/") == "hello"
+    assert docker.sh("appswitch run --tag group=1 -- curl -sS http://web/") == "hello"
+    assert docker.sh("curl -sS http://127.0.0.1:8080/") == "hello"
+
+
+def test_reaches_a_program_of_the_host(docker: Machine) -> None:
+    docker.sh("echo host >index.html; appswitch run --name site --tag group=1 -- busybox httpd -f &")
+    docker.wait_service("site")
+    assert docker.sh("docker exec client wget -qO- http://site/") == "host"
+
+
+def test_another_group_is_refused_and_the_switch_says_why(docker: Machine) -> None:
+    assert "Permission denied" in docker.sh(f"{RUN} --rm --name other {GROUP}=2 {BOX} wget -qO- http://web/", 1)
+    assert ("other", "web") in [(row["client"], row["service"]) for row in docker.ask("denials")]
+    assert "web" in docker.sh("appswitch resolve web:80 --as client")
+
+
+def test_ps_shows_the_containers_own_process(docker: Machine) -> None:
+    pid = int(docker.sh("docker inspect -f {{.State.Pid}} web"))
+    [row] = [row for row in json.loads(docker.sh("appswitch ps -o json")) if row["pid"] == pid]
+    assert (row["name"], row["tags"]) == ("web", ["group=1"])
+    assert "httpd" in row["command"]
+
+
+def test_its_hostname_and_device_have_the_virtual_ip(docker: Machine) -> None:
+    vip = docker.wait_service("web")[0]["vip"]
+    own, *devices = docker.sh("docker exec web sh -c 'hostname -i; ip -4 -o address'").splitlines()
+    assert own == vip
+    assert {line.split()[1] for line in devices} == {"lo", "as0"}
+
+
+def test_data_is_not_trapped(docker: Machine) -> None:
+    docker.sh("docker exec web truncate -s 64M /www/large")
+    before = docker.ask("status")["counters"]["traps"]
+    docker.sh("docker exec client wget -qO /dev/null http://web/large")
+    assert docker.ask("status")["counters"]["traps"] - before < 100
+
+
+def test_containers_of_one_name_are_balanced_at_the_address_they_chose(docker: Machine) -> None:
+    labels = f"{GROUP}=1,2 -l appswitch.name=pair -l appswitch.ip=10.1.2.3"
+    for word in "ab":
+        docker.sh(f"{RUN} -d {labels} {BOX} sh -c 'echo {word} >index.html; httpd -f'")
+    docker.wait_service("pair", 2)
+    assert sorted(docker.sh("docker exec client wget -qO- http://pair/ http://10.1.2.3/").split()) == ["a", "b"]
+
+
+def test_exec_has_the_containers_loopback_and_its_own_user_and_exit_code(docker: Machine) -> None:
+    said = docker.sh("docker exec -u www web sh -c 'id -u; wget -qO- http://localhost/; exit 7'", 7)
+    assert said.split() == ["1000", "hello"]
+
+
+def test_exit_codes(docker: Machine) -> None:
+    docker.sh(f"{RUN} --rm {BOX} sh -c 'exit 42'", 42)
+    assert docker.sh(f"{RUN} --rm {BOX} nosuch", 127) == "appswitch: nosuch: not found in the container"
+    assert docker.sh("docker exec web /www", 126) == "appswitch: /www: Permission denied"
+
+
+def test_the_program_is_process_1_and_gets_signals(docker: Machine) -> None:
+    docker.sh(f"""{RUN} -d --name ends {BOX} sh -c 'trap "exit 4$$" TERM; httpd -f & wait'""")
+    docker.wait_service("ends")
+    assert docker.sh("docker stop -t 80 ends; docker wait ends").split() == ["ends", "41"]
+
+
+@pytest.mark.parametrize("command", [f"{RUN} --rm -it {BOX}", "docker exec -it web"], ids=["run", "exec"])
+def test_terminal(docker: Machine, command: str) -> None:
+    docker.sh(f"script -qec '{command} test -t 0' /dev/null")
+
+
+def test_pause_restart_and_kill(docker: Machine) -> None:
+    get = "docker exec client wget -qO- http://life/"
+    docker.sh(f"{RUN} -d --name life {GROUP}=1 {HTTPD}")
+    docker.wait_service("life")
+    docker.sh(f"docker pause life; touch answer; {get} >answer &")
+    assert docker.sh("docker exec client wget -qO- http://web/; cat answer") == "hello"
+    docker.sh("docker unpause life")
+    docker.until("grep hello answer")
+    docker.sh("docker restart -t 0 life")
+    assert docker.until(get) == "hello"
+    assert docker.sh("docker kill life; docker wait life").split() == ["life", "137"]
+    docker.wait_service("life", 0)
+    docker.sh(get, 1)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "--user 1000:1000 --init",
+        "--read-only --cap-drop ALL --security-opt no-new-privileges",
+        "--security-opt seccomp=unconfined -l appswitch.ip=fd00::7",
+    ],
+)
+def test_serves_with(docker: Machine, options: str) -> None:
+    script = "httpd -h /www; wget -qO- http://localhost/ http://web/"
+    assert docker.sh(f"{RUN} --rm {GROUP}=1 {options} {BOX} sh -c '{script}'").split() == ["hello", "hello"]
+
+
+def test_the_manuals_compose_file_with_its_health_check(docker: Machine) -> None:
+    text = re.findall(r"```yaml\n(version.*?)```", PAGE, re.DOTALL)[0].replace("image: busybox", f"image: {BOX}")
+    (docker.folder / "docker-compose.yml").write_text(text)
+    docker.sh("docker-compose -p shop up -d")
+    client = docker.sh("docker ps -aqf name=shop.client")
+    assert docker.sh(f"docker wait {client}; docker logs {client}").split() == ["0", "hello"]
+    assert docker.sh("curl -sS http://127.0.0.1:8081/") == "hello"
+    assert docker.sh("appswitch run --tag group=shop -- curl -sS http://store/") == "hello"
+    docker.sh("docker rm -f $(docker ps -aqf name=shop)")
+
+
+def test_an_image_cannot_choose_its_identity(docker: Machine) -> None:
+    labels = {f"com.docker.compose.{key}": "web" for key in ("project", "service", "config-hash")}
+    env = ["PATH=/bin", "APPSWITCH_TAG_GROUP=admin", "appswitch.name=web"]
+    path = images.write(docker.folder, "localhost/claims:1", Labels=labels | {"appswitch.tag.group": "admin"}, Env=env)
+    docker.sh(f"docker load -i {path}")
+    assert "appswitch: the image has the label appswitch.tag.group" in docker.refusal(f"{RUN} localhost/claims:1 true")
+    docker.sh(f"{RUN} -d --name claims {GROUP}= localhost/claims:1 httpd -f")
+    assert docker.wait_service("claims")[0]["tags"] == []
+
+
+@pytest.mark.parametrize(
+    ("options", "sentence"),
+    [
+        ("--network host -l appswitch.name=x", "leave --network host"),
+        ("-l appswitch.name=web -l appswitch.ip=10.9.9.9", "leave appswitch.ip out"),
+        ("--network none -p 8080:80", "8080"),
+    ],
+)
+def test_a_refusal_is_dockers_own_error_and_leaves_no_process(docker: Machine, options: str, sentence: str) -> None:
+    said = docker.refusal(f"{RUN} -d {options} {BOX}")
+    assert sentence in said.partition("appswitch: ")[2]
+    assert docker.attempt("grep -lE '^(runc.init|/proc/self/fd/)' -as /proc/[0-9]*/cmdline")[1] == ""

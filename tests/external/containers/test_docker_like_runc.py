@@ -1,0 +1,54 @@
+"""What a container without keys notices of its user-defined network. `make test-compose` compares much more."""
+
+import json
+
+import pytest
+
+from external.containers import dockerd
+from external.containers.dockerd import HTTPD, PLAIN, RUN
+from external.containers.images import BOX
+from external.containers.machine import Machine
+
+
+@pytest.fixture(scope="module")
+def docker(machine: Machine) -> Machine:
+    dockerd.set_up(machine)
+    machine.sh("docker network create --subnet 172.30.0.0/24 front; docker network create --subnet 172.31.0.0/24 early")
+    machine.sh(f"{RUN} -d --network front --name web {HTTPD}")
+    machine.wait_service("web")
+    return machine
+
+
+def test_the_default_route_follows_the_engines(docker: Machine) -> None:
+    assert "default via 172.30.0.1 " in docker.sh("docker exec web ip route")
+    docker.sh("docker network connect early web")  # Docker prefers the first name
+    docker.until("nsenter -n -t $(docker inspect -f {{.State.Pid}} web) ip route | grep 'default via 172.31.0.1 '")
+
+
+def test_ipv6_is_off_where_the_engine_has_it_off(docker: Machine) -> None:
+    look = "ip -6 -o address show lo"
+    assert docker.sh(f"docker exec web {look}") == docker.sh(f"{PLAIN} --rm --network front {BOX} {look}")
+
+
+def test_a_privileged_exec_is_warned(docker: Machine) -> None:
+    """By the runtime, because `docker exec --privileged` fails on a host that lacks any capability."""
+    process = {"args": ["/bin/true"], "cwd": "/", "capabilities": {"bounding": ["CAP_NET_ADMIN"]}}
+    (docker.folder / "process.json").write_text(json.dumps(process))
+    runtime = "runtime/appswitch-runc --root /run/docker/runtime-runc/moby"
+    said = docker.sh(f"{runtime} exec --process process.json $(docker inspect -f {{{{.Id}}}} web)")
+    assert said.startswith("appswitch: warning: firewall rules")
+
+
+def test_it_serves_after_its_stop_signal(docker: Machine) -> None:
+    docker.sh("docker kill -s TERM web")
+    assert docker.sh(f"{RUN} --rm --network front {BOX} wget -qO- http://web/") == "hello"
+
+
+def test_it_uses_a_way_out_that_is_connected_later_unless_the_switch_denies_egress(docker: Machine) -> None:
+    docker.sh("docker network create --internal inner; echo host >index.html; busybox httpd -p 8099")
+    get = "wget -qO- http://172.30.0.1:8099/"
+    docker.sh(f"{RUN} -d --network inner --name late {BOX}; docker network connect front late")
+    assert docker.sh(f"docker exec late {get}") == "host"
+    docker.sh("docker rm -f late web; appswitch down --force")
+    docker.up("--egress deny")
+    assert "Permission denied" in docker.refusal(f"{RUN} --rm --network front {BOX} {get}")

@@ -1,0 +1,94 @@
+"""What a container may not do with runc it may not do with AppSwitch."""
+
+import json
+
+import pytest
+
+from appswitch.container.profile import MARK
+from appswitch.linux import landlock
+from external.containers import dockerd
+from external.containers.dockerd import HTTPD, PLAIN, RUN
+from external.containers.images import BOX
+from external.containers.machine import Machine
+
+
+def rights(docker: Machine, run: str, options: str) -> list[str]:
+    """Of a container's first process, and of an exec as another user."""
+    name = docker.sh(f"{run} -d {options} {BOX} sh -c 'probe rights 0; echo end; exec sleep inf'")
+    first = docker.until(f"docker logs {name} | grep -B99 ^end")
+    assert "CapBnd" in first
+    return [first, docker.sh(f"docker exec -u 1000 {name} probe rights 0")]
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "-e LD_BIND_NOW=1 -e APPSWITCH_HIDDEN_X=1",
+        "--user 1000 --cap-add NET_ADMIN",
+        "--cap-drop ALL --security-opt no-new-privileges",
+        "--cap-add SYS_ADMIN --cap-drop SETPCAP",
+    ],
+)
+def test_capabilities_descriptors_and_calls_are_those_with_runc(docker: Machine, options: str) -> None:
+    assert rights(docker, RUN, options) == rights(docker, PLAIN, options)
+
+
+def test_the_calls_that_were_opened_in_a_profile_are_closed_again(docker: Machine) -> None:
+    names = ["unshare", "seccomp", "landlock_create_ruleset", "landlock_restrict_self"]
+    profile = {"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{"names": names, "action": "SCMP_ACT_ERRNO"}]}
+    (docker.folder / "profile.json").write_text(json.dumps(profile))
+    script = f"probe rights 0; probe rights {MARK}"
+    assert docker.sh(f"{RUN} --rm --security-opt seccomp=profile.json {BOX} sh -c '{script}'").count("EPERM") == 8
+
+
+def test_a_profile_that_keeps_capabilities_from_being_given_back_runs_nothing(docker: Machine) -> None:
+    rule = {"names": ["prctl"], "action": "SCMP_ACT_ERRNO", "args": [{"index": 0, "value": 24, "op": "SCMP_CMP_EQ"}]}
+    (docker.folder / "keeps.json").write_text(json.dumps({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [rule]}))
+    options = "--security-opt seccomp=keeps.json --security-opt no-new-privileges"
+    assert "cannot give capabilities back" in docker.sh(f"{RUN} --rm {options} {BOX} true", 125)
+
+
+def test_the_switch_does_not_set_options_with_its_own_rights(docker: Machine) -> None:
+    assert docker.sh(f"{RUN} --rm --cap-drop ALL {BOX} probe transparent") == "EPERM"
+
+
+def test_a_socket_from_outside_is_no_way_into_the_engines_namespace(docker: Machine) -> None:
+    docker.sh(f"{RUN} -d --name reuse {BOX} probe reuse 80")
+    docker.until(f": </dev/tcp/{dockerd.address(docker, 'reuse')}/80")
+    assert "['as0']" in docker.sh("docker wait reuse; docker logs reuse")
+
+
+def test_the_switchs_files_cannot_be_written_and_it_writes_none_of_the_containers(docker: Machine) -> None:
+    bait = docker.run_dir / "stats/hosts"
+    docker.sh(f"{RUN} -d --name files {BOX} sh -c 'mkdir -p {bait.parent}; touch {bait}; httpd -f'")
+    docker.wait_service("files")
+    assert "Read-only" in docker.refusal("docker exec files sh -c 'echo >>/etc/resolv.conf'")
+    # The switch goes through the programs in the order of their process ids: this one comes after the container.
+    docker.sh("appswitch run --name later -- busybox httpd -f -h /etc &")
+    docker.wait_service("later")
+    docker.sh("echo 127.0.0.9 news >>/etc/hosts")
+    docker.until("docker exec files wget -qO- http://later/hosts | grep news")
+    assert docker.sh(f"docker exec files cat {bait}") == ""
+
+
+def test_landlock_is_applied_where_the_kernel_has_it(docker: Machine) -> None:
+    """It shows in that an exec, which has a domain of its own, cannot look into the first process."""
+    code, _ = docker.attempt(f"docker exec $({RUN} -d {BOX}) readlink /proc/1/fd/1")
+    assert code == (landlock.abi() >= landlock.NETWORK)
+
+
+def test_process_ids_of_another_namespace_are_not_trusted(docker: Machine) -> None:
+    assert "different PID namespaces" in docker.refusal("unshare --pid --fork runtime/appswitch-runc create id")
+
+
+def test_with_a_user_namespace(engines: None) -> None:
+    with Machine() as docker:
+        docker.up()
+        docker.sh("echo daemon:200000:65536 | tee /etc/subuid >/etc/subgid")
+        dockerd.set_up(docker, {"userns-remap": "daemon"})
+        ours = rights(docker, RUN, "")
+        assert "200000" in ours[0]
+        assert ours == rights(docker, PLAIN, "")
+        docker.sh(f"{RUN} -d --name web -p 8080:80 {HTTPD}")
+        assert docker.until("curl -s http://127.0.0.1:8080/") == "hello"
+        assert docker.sh("docker exec web wget -qO- http://web/") == "hello"

@@ -1,0 +1,132 @@
+"""Podman, as the manual shows it."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from external.containers import crun, images, learned
+from external.containers.dockerd import HTTPD
+from external.containers.images import BOX
+from external.containers.machine import Machine
+
+GROUP = "--annotation appswitch.tag.group"
+_SETTINGS = """
+[containers]
+default_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]
+log_driver = "k8s-file"
+default_sysctls = []
+[engine]
+cgroup_manager = "cgroupfs"
+events_logger = "none"
+runtime = "runc"
+"""
+_STORAGE = '[storage]\ndriver = "vfs"\ngraphroot = "/run/podman-data"\nrunroot = "/run/podman-run"\n'
+
+
+@pytest.fixture(scope="module")
+def run(machine: Machine) -> str:
+    """The command that runs a container; `web` runs already."""
+    (machine.folder / "containers.conf").write_text(_SETTINGS)
+    (machine.folder / "storage.conf").write_text(_STORAGE)
+    machine.sh("cp containers.conf storage.conf /etc/containers")
+    machine.install("podman")
+    machine.sh(f"podman load -i {images.write(machine.folder)}")
+    command = f"podman run --pull never --cgroup-parent {machine.cgroup} -v /usr:/usr:ro --runtime appswitch"
+    machine.sh(f"{command} -d --name web -p 8080:80 {GROUP}=1 --annotation appswitch.ports=80 {HTTPD}")
+    machine.wait_service("web")
+    return command
+
+
+def test_by_name_by_group_and_by_published_port(machine: Machine, run: str) -> None:
+    assert machine.sh(f"{run} --rm {GROUP}=1 {BOX} wget -qO- http://web/") == "hello"
+    assert "Permission denied" in machine.sh(f"{run} --rm {GROUP}=2 {BOX} wget -qO- http://web/", 1)
+    assert machine.sh("curl -sS http://127.0.0.1:8080/") == "hello"
+
+
+def test_an_exec_has_nothing_of_what_was_lent(machine: Machine, run: str) -> None:
+    machine.sh(f"{run} --runtime runc -d --name plain {BOX}")
+    assert machine.sh("podman exec web probe rights 0") == machine.sh("podman exec plain probe rights 0")
+
+
+def test_privileged(machine: Machine, run: str) -> None:
+    """Here, because Docker 20.10 runs no such container on a machine whose root lacks a capability."""
+    plain = machine.sh(f"{run} --runtime runc --rm --privileged {BOX} probe rights 0")
+    ours = machine.sh(f"{run} --rm --privileged {BOX} probe rights 0 2>/dev/null")
+    assert ours == plain
+    assert machine.sh(f"{run} --rm --privileged {GROUP}=1 {BOX} wget -qO- http://web/ 2>/dev/null") == "hello"
+
+
+def test_preserved_descriptors_keep_their_numbers(machine: Machine, run: str) -> None:
+    assert machine.sh(f"{run} --rm --network none --preserve-fds 1 {BOX} sh -c 'cat <&3' 3<<<passed") == "passed"
+
+
+def test_an_images_annotations_give_no_identity_and_no_way_past_the_switch(machine: Machine, run: str) -> None:
+    claims = {"appswitch.tag.group": "1", "io.kubernetes.cri.container-type": "sandbox", "bundle": "/tmp"}
+    path = images.write(machine.folder, "localhost/claims:1", claims, WorkingDir="/www")
+    machine.sh(f"podman pull oci-archive:{path}")
+    get = "localhost/claims:1 wget -qO- http://web/"
+    assert "an image may not choose its identity" in machine.refusal(f"{run} --rm {get}")
+    assert "Permission denied" in machine.sh(f"{run} --rm {GROUP}= {get}", 1)
+
+
+def test_containers_of_a_pod_share_their_loopback(machine: Machine, run: str) -> None:
+    infra = f"--infra-image {BOX} --infra-command 'sleep inf' --cgroup-parent {machine.cgroup}"
+    machine.sh(f"podman pod create {infra} -p 8082:80 pod; podman pod start pod")
+    machine.sh(f"{run} -d --name member --pod pod {GROUP}=1 {HTTPD}")
+    machine.wait_service("member")
+    assert machine.sh(f"{run} --rm --pod pod {GROUP}=1 {BOX} wget -qO- http://127.0.0.1/") == "hello"
+    assert machine.sh("curl -sS http://127.0.0.1:8082/") == "hello"
+
+
+@pytest.mark.parametrize("network", ["host", "ns:/run/host"])
+def test_on_the_hosts_network_it_runs_natively_and_has_no_identity(machine: Machine, run: str, network: str) -> None:
+    machine.sh("ln -sf /proc/1/ns/net /run/host")
+    own = "readlink /proc/self/ns/net"
+    assert machine.sh(f"{run} --rm --network {network} {BOX} {own}") == machine.sh(own)
+    assert "leave --network" in machine.refusal(f"{run} --rm --network {network} {GROUP}=1 {BOX} true")
+
+
+def test_labels_and_published_ports(machine: Machine, run: str) -> None:
+    machine.sh(f"{run} -d --name labelled -p 8081:80 --label appswitch.tag.group=secret {HTTPD}")
+    assert "group=secret" in machine.wait_service("labelled")[0]["tags"]
+    assert "Permission denied" in machine.sh(f"{run} --rm {BOX} wget -qO- http://labelled/", 1)
+    assert machine.sh("curl -sS http://127.0.0.1:8081/") == "hello"
+
+
+def test_an_images_labels_give_no_identity(machine: Machine, run: str) -> None:
+    path = images.write(machine.folder, "localhost/labels:1", Labels={"appswitch.tag.group": "1"})
+    machine.sh(f"podman load -i {path}")
+    assert "the image has the label" in machine.refusal(f"{run} --rm localhost/labels:1 true")
+
+
+def test_networks_and_compose_projects(machine: Machine, run: str) -> None:
+    labels = "-l com.docker.compose.project=shop -l com.docker.compose.service=db -l io.podman.compose.config-hash=1"
+    machine.sh("podman network create --internal back")
+    machine.sh(f"{run} --runtime runc -d --name both --network podman,back {labels} {BOX}")
+    machine.sh(f"{run} --runtime runc -d --name inner --network back {BOX}")
+    found = learned.facts(machine, "both", engine="podman")
+    assert found["networks"] == [["back", True, False, False], ["podman", False, False, False]]
+    assert (found["name"], found["project"], found["internal"]) == ("db", "shop", False)
+    assert learned.facts(machine, "inner", engine="podman")["internal"]
+
+
+@pytest.fixture
+def _with_crun(machine: Machine, run: str) -> Iterator[None]:
+    crun.install(machine, "podman")
+    yield
+    machine.install("podman")
+
+
+@pytest.mark.usefixtures("_with_crun")
+def test_crun(machine: Machine, run: str) -> None:
+    machine.sh(
+        f"{run} -d --name light --stop-signal USR1 {GROUP}=1 {BOX} sh -c 'trap \"exit 7\" USR1; httpd -f & wait'"
+    )
+    machine.wait_service("light")
+    assert machine.sh("podman exec light wget -qO- http://web/") == "hello"
+    assert machine.sh("podman exec light probe rights 0") == machine.sh(
+        f"{run} --runtime crun --rm {BOX} probe rights 0"
+    )
+    assert machine.sh(f"{run} --rm --preserve-fds 1 {BOX} sh -c 'cat <&3' 3<<<passed") == "passed"
+    assert machine.sh("podman exec --preserve-fds 1 light sh -c 'cat <&3' 3<<<passed") == "passed"
+    assert machine.sh("podman stop -t 80 light; podman wait light").split() == ["light", "7"]

@@ -1,7 +1,0 @@
-"""One switch for the tests of one host, and hosts for the others."""
-
-from hosts.conftest import actor_on, hosts, pair
-from service.conftest import own_actor
-from service.sharing import actor, actor_file, idle, shared, shared_mode
-
-__all__ = ["actor", "actor_file", "actor_on", "hosts", "idle", "own_actor", "pair", "shared", "shared_mode"]

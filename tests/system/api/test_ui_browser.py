@@ -1,0 +1,265 @@
+"""The map in a real browser. `make pictures` runs these for the pictures of docs/map.md, and prints the times."""
+
+import json
+import random
+import shlex
+import socket
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from typing import Any
+
+import pytest
+from selenium.webdriver.common.keys import Keys
+
+from appswitch.client import ApiError
+from appswitch.switch.api.web import Server
+from appswitch.ui.site import Site
+from support.program import wait_until
+from system.api.browser import Browser
+from system.api.shop import Shop
+
+NAMES = ".box .name"
+
+
+@pytest.fixture(scope="module")
+def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
+    with closing(Browser(tmp_path_factory.mktemp("browser"))) as made:
+        yield made
+
+
+@pytest.fixture
+def browser(chromium: Browser) -> Iterator[Browser]:
+    chromium.errors()
+    yield chromium
+    chromium.driver.get("about:blank")
+
+
+@pytest.fixture
+def page(browser: Browser, shop: Shop) -> Iterator[Browser]:
+    """On the map of the shop."""
+    with shop.ui() as (_, link):
+        browser.driver.get(link)
+        browser.wait(NAMES, "guest")
+        yield browser
+        assert browser.errors() == []
+
+
+def test_a_connection_appears_and_a_refusal_with_its_reason(page: Browser, shop: Shop) -> None:
+    assert not any("web → db" in text for text in page.texts(".arrow"))
+    assert shop.web("hear('db', 5432)") == "db"
+    began = time.monotonic()
+    assert "/s" in page.wait(".arrow:not(.denied, .refused)", "web → db")
+    print(f"\nThe connection was on the map after {time.monotonic() - began:.2f} s.")
+
+    assert shop.guest.errno("call('db', 5432)")
+    assert "1 denied" in page.wait(".arrow.denied", "guest → db")
+    page.wait("[data-key=Failures]", shop.client.denials()[-1]["rule"])
+    assert page.value("getComputedStyle(document.querySelector('.arrow.denied path')).stroke") == "rgb(201, 37, 45)"
+    shop.web("outcome('db', 9)")
+    assert "1 refused" in page.wait(".arrow.refused", "port 9: no instance")
+    assert page.texts(".box.red, .box.amber") == []
+    page.press("f")
+    page.wait("#flow-rows", "allowed")
+    page.click("#verdict option:nth-child(4)")
+    wait_until(lambda: page.texts("#flow-rows td:nth-child(6)") == ["denied"], lambda: "only the denied flow")
+    fetched = page.value("performance.getEntriesByType('resource').map((entry) => new URL(entry.name).origin)")
+    assert set(fetched) == {page.value("location.origin")}
+
+
+def test_a_click_shows_details_and_commands_that_work(page: Browser, shop: Shop) -> None:
+    cache, orders, proxy = (shop.actor(name, "group=shop") for name in ("cache", "orders", "proxy"))
+    cache("greet(listen(6379), '')")
+    orders("greet(listen(8080), '')")
+    calls = [(proxy, "'web', 80", 300), (shop.web, "'cache', 6379", 420), (shop.web, "'orders', 8080", 90)]
+    calls += [(orders, "'db', 5432", 150), (shop.web, "'db', 5432", 30), (shop.guest, "'db', 5432", 2)]
+    for actor, target, times in calls:
+        actor(f"for _ in range({times}): outcome({target})")
+    page.wait(".arrow", "orders → db")
+    page.wait(".arrow", "guest → db")
+    page.click('.box[data-key="node db"]')
+    page.wait("[data-key=Instances]", "5432/tcp")
+    page.wait("[data-key='Recent flows']", "guest → db:5432")
+    assert page.texts(".tag") == ["group=shop", "tier=data"]
+    page.picture("map")
+    inspect, flows = (shlex.split(line)[1:] for line in page.texts(".command code"))
+    assert "tier=data" in shop.switch.cli(*inspect)
+    assert "guest" in shop.switch.cli(*flows)
+
+
+def test_the_keyboard_does_all_and_users_text_stays_text(page: Browser, shop: Shop) -> None:
+    tag, word = "note=<em>'a'&amp;</em>", "<em>b</em>"
+    shop.switch.run(["sh", "-c", "exec sleep 600", word], name="constructor", tags=[tag])
+    page.wait(NAMES, "constructor")
+    page.press("/", "NOTE=")
+    assert page.texts(NAMES) == ["constructor"]
+    page.press(Keys.ENTER)
+    assert page.texts(".tag") == [tag]
+    page.wait("aside", word)
+    assert page.texts("em") == []
+
+    page.press(Keys.ESCAPE, Keys.ESCAPE)
+    reached = set()
+    for key in (Keys.UP, Keys.LEFT, Keys.DOWN, Keys.RIGHT):
+        page.press(key, Keys.ENTER)
+        reached.update(page.texts("aside h2"))
+    assert len(reached) > 1
+    assert reached <= set(page.texts(NAMES))
+    for key, look in (("t", "getComputedStyle(document.body).backgroundColor"), ("+", "view.getCTM().a")):
+        before = page.value(look)
+        page.press(key)
+        assert page.value(look) != before
+
+
+class LargeCluster:
+    """In place of the API: 500 services of 14 teams on 8 hosts. Most calls stay within a team."""
+
+    def __init__(self) -> None:
+        draw = random.Random(1)
+        teams = shlex.split("edge shop search cart orders billing mail stock users media ads reports audit storage")
+        services = [
+            {"name": f"{teams[n % 14]}-{n // 14}", "tags": [f"team={teams[n % 14]}"], "host": f"host-{n % 8}"}
+            | {"vip": f"100.64.{n // 256}.{n % 256}", "port": 80, "protocol": "tcp", "program": n, "state": "up"}
+            for n in range(500)
+        ]
+        pairs = [(draw.randrange(n % 14, n // 2 + 7, 14), n) for n in range(14, 500)]
+        pairs += [((n - 1) // 2, n) for n in range(1, 14)] + [(4, 13), (3, 5), (1, 11)]
+        links = [
+            {"client": services[a]["name"], "service": services[b]["name"], "open": 1, "refusals_per_s": 0}
+            | {"connects": 60, "connects_per_s": draw.lognormvariate(2, 1.5), "refusals": 0, "reason": None}
+            for a, b in pairs
+        ]
+        links[-1] |= {"connects": 0, "open": 0, "refusals": 17, "denied": 17, "reason": "no group in common"}
+        self.documents: dict[str, Any] = {"status": {"cluster": {"name": "host-0"}}, "services": services}
+        self.documents |= {"programs": [], "flows": [], "traffic": {"links": links, "services": [], "warnings": []}}
+        self.up = True
+
+    def get(self, path: str, _: object) -> bytes:
+        if not self.up:
+            raise ApiError("no switch is up")
+        return json.dumps(self.documents[path.removeprefix("/v1/")]).encode()
+
+
+@contextmanager
+def served(api: Any) -> Iterator[str]:
+    site = Site(api, [], lambda: None)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        thread = threading.Thread(target=Server({listener: site.answer}).serve)
+        thread.start()
+        try:
+            yield site.link(listener.getsockname()[1])
+        finally:
+            listener.shutdown(socket.SHUT_RDWR)
+            thread.join()
+
+
+def check_readable(browser: Browser) -> None:
+    """Names are 9 pixels high at least, all boxes are in sight, and none covers another."""
+    assert 14 * browser.value("view.getCTM().a") >= 9
+    boxes = browser.value("[...boxes.children].map((box) => box.getBoundingClientRect())")
+    frame = browser.value("map.getBoundingClientRect()")
+    for place, a in enumerate(boxes):
+        assert frame["left"] <= a["left"] < a["right"] <= frame["right"]
+        assert frame["top"] <= a["top"] < a["bottom"] <= frame["bottom"]
+        for b in boxes[:place]:
+            assert (
+                a["right"] <= b["left"] or b["right"] <= a["left"] or a["bottom"] <= b["top"] or b["bottom"] <= a["top"]
+            )
+
+
+def test_500_services_are_grouped_and_each_can_be_reached(browser: Browser) -> None:
+    api = LargeCluster()
+    with served(api) as link:
+        browser.driver.get(link)
+        browser.wait("aside", "500 services")
+        print(f"\n500 services were on the map after {browser.value('performance.now()') / 1000:.2f} s.")
+        assert len(browser.texts(".box.group")) == len(browser.texts(".box")) == 14
+        browser.press("t")
+        browser.picture("map-groups")
+        check_readable(browser)
+
+        browser.click('.box[data-key="group team=cart"]')
+        assert set(browser.texts(".box:not(.neighbour) .name")) == {f"cart-{n}" for n in range(36)}
+        check_readable(browser)
+        browser.click("#grouping [value=host]")
+        assert browser.texts(NAMES) == [f"host-{n}" for n in range(8)]
+        browser.click("#search")
+        browser.press("storage-33", Keys.ENTER)
+        assert browser.texts("aside h2") == ["storage-33"]
+        assert browser.errors() == []
+
+        api.up = False
+        browser.wait("#problem", "no switch is up")
+        api.up = True
+        wait_until(lambda: browser.texts("#state") == ["live"], lambda: "the page to go on")
+
+
+def test_trouble_outside_names_and_the_table_of_flows(browser: Browser) -> None:
+    api = LargeCluster()
+    states = [("web", "up"), ("cart", "up"), ("cart", "draining"), ("email", "unhealthy"), ("db", "up")]
+    api.documents["status"] |= {"range": "100.64.0.0/10"}
+    api.documents["services"] = [
+        row | {"name": name, "state": state, "state_reason": "GET /health returned 500" * (state == "unhealthy")}
+        for row, (name, state) in zip(api.documents["services"], states, strict=False)
+    ]
+    idle = {"client": "web", "connects": 0, "connects_per_s": 0, "open": 0, "refusals": 0}
+    closed, typo = "no instance is ready at this port", "name not found; did you mean 'email'?"
+    api.documents["traffic"]["links"] = [
+        idle | {"service": "cart", "connects": 600, "connects_per_s": 10},
+        idle | {"service": "email", "connects": 6, "connects_per_s": 0.1, "refusals": 4},
+        idle | {"service": "192.0.2.7", "connects": 60, "connects_per_s": 1, "dns_name": "pay.example"},
+        idle | {"service": "192.0.2.8", "connects": 12, "connects_per_s": 0.2},
+        idle | {"service": "db", "refusals": 2, "denied": 2, "refused_port": 80, "reason": "no group in common"},
+        idle | {"client": "cart", "service": "emial", "refusals": 1, "unresolved": 1, "reason": typo},
+    ]
+    api.documents["traffic"]["links"][1] |= {"refused_port": 25, "reason": closed}
+    flow = {"time": "2030-01-01T12:00:00Z", "client": "web", "port": 80, "protocol": "tcp", "verdict": "allowed"}
+    api.documents["flows"] = [
+        flow | {"service": "cart", "host": "host-1", "setup_us": 240},
+        flow | {"destination": "192.0.2.7", "dns_name": "pay.example", "port": 443, "setup_us": 900},
+        flow | {"service": "db", "verdict": "denied", "rule": "no group in common"},
+        flow | {"service": "email", "port": 25, "verdict": "refused", "rule": closed},
+        flow | {"client": "cart", "destination": "emial", "port": 0, "verdict": "failed", "rule": typo},
+    ]
+    with served(api) as link:
+        browser.driver.get(link)
+        browser.wait(NAMES, "pay.example")
+        assert (browser.texts(".box.red .name"), browser.texts(".box.amber .name")) == (["! email"], ["! cart"])
+        browser.wait(".box.amber .caption", "1/2 draining")
+        assert browser.texts(".box.address .caption") == ["outside", "unresolved name", "outside"]
+        assert browser.texts("[data-key=Busiest] .row")[0].startswith("web → cart")
+        browser.press("f")
+        browser.wait("#flow-count", "5 of the last 5 flows")
+        browser.picture("map-flows")
+        browser.click("#filter")
+        browser.press("PAY 443")
+        assert browser.texts("#flow-rows td:nth-child(3)") == ["pay.example (192.0.2.7)"]
+
+        api.documents["flows"] = [flow | {"destination": "<em>pay</em>", "port": 443}]
+        browser.wait("#flow-rows", "<em>pay</em>")
+        assert browser.errors() == []
+
+
+def test_many_addresses_do_not_crowd_out_a_service(browser: Browser) -> None:
+    api = LargeCluster()
+    del api.documents["services"][1:]
+    for number, row in enumerate(api.documents["traffic"]["links"]):
+        row |= {"client": f"2001:db8::{number}", "service": "edge-0"}
+    with served(api) as link:
+        browser.driver.get(link)
+        browser.wait(NAMES, "edge-0")
+        assert browser.texts(NAMES) == ["edge-0", "unnamed clients"]
+        for _ in range(2):
+            browser.click(".box.group")
+        assert "2001:db8::0" in browser.texts(NAMES)
+
+
+def test_each_part_of_an_application_has_a_box(page: Browser, shop: Shop) -> None:
+    api, db = (shop.actor("blog", f"app.part=blog/{part}") for part in ("api", "db"))
+    db("l = listen(5432)")
+    api("s = call('127.0.0.1', 5432)")
+    page.wait(".arrow", "blog/api → blog/db")
+    assert {"blog/api", "blog/db"} == {name for name in page.texts(NAMES) if name.startswith("blog")}
+    api.close()
+    db.close()

@@ -1,0 +1,83 @@
+"""One file on several hosts, over a link with delay."""
+
+import os
+import signal
+
+from support.delay import slow_link
+from support.program import wait_until
+from system.app.fixtures import folder_on
+from system.hosts.conftest import hosts
+
+__all__ = ["folder_on", "hosts"]
+
+LISTEN = "from socket import *; s = socket(type=2); s.bind((str(), 8125)); print(s.recv(9).decode()); s.recv(9)"
+SEND = "from socket import *; socket(type=2).sendto(b'counted', ('statsd', 8125))"
+SHOP = f"""
+    strict = true
+    [db]
+    run = "SERVE 6379"
+    [migrate]
+    once = "until test -e go; do sleep 0.02; done; ASK 6379 >migrated"
+    needs = ["db"]
+    [api]
+    run = "SERVE 5000"
+    needs = ["db", "migrate"]
+    [web]
+    run = "SERVE 80"
+    needs = ["api", "stats"]
+    [stats]
+    run = "PYTHON -c '{LISTEN}'"
+    name = "statsd"
+    [syslog]
+    run = "PYTHON -c '{LISTEN}'"
+"""
+
+
+def test_the_same_file_runs_on_two_hosts(hosts, folder_on, python):
+    lab = hosts(2)
+    lab.up()
+    front, back = (folder_on(host, "shop", SHOP.replace("PYTHON", python)) for host in lab)
+    with slow_link(lab[0].namespace, 0.05):
+        up = front.start("up", "-d", "--only", "web", "api")
+        assert front.wait_state("api", "waiting")["detail"].startswith("for db to listen (it does not run here)")
+        wait_until(lambda: "unknown name" not in lab[1].control("resolve", "shop:1").stderr, lambda: "the name")
+        assert "already runs on" in back.app("up", "-d", status=1).stderr
+        migrating = back.start("up", "-d", "--only", "db", "migrate", "stats", "syslog")
+        wait_until(lambda: front.ps()["api"]["detail"].startswith("for migrate to finish"), lambda: f"{front.ps()}")
+        assert front.events() == []
+        (back.path / "go").touch()
+        assert (migrating.wait(), up.wait()) == (0, 0), f"{migrating}{up}"
+        assert (front.events("started"), back.events("started")) == (["api", "web"], ["db"])
+        assert not (front.path / "migrated").exists()
+        assert front.ask("5000>6379", "80>6379") == ["shop/db#1", "PermissionError"]
+        front.app("run", "--", python, "-c", SEND)
+        wait_until(lambda: "| counted" in back.app("logs", "stats").stdout, lambda: "the datagram")
+    assert [line.split()[0] for line in migrating.errors().splitlines() if "its UDP port" in line] == ["syslog"]
+    assert "already runs on" in front.app("up", "-d", status=1).stderr
+    assert "db does not run on this host" in front.app("restart", "db", status=1).stderr
+    lab[1].cli("stop", "migrate.ready.shop")
+    front.app("restart")
+    assert front.events("started") == ["api", "web"] * 2
+    front.app("down")
+    assert "already runs on" in front.app("up", "-d", status=1).stderr
+    back.app("down")
+    assert lab[1].ask("ps") == []
+
+
+def test_up_restarts_the_parts_of_a_switch_that_was_killed(hosts, folder_on):
+    [host] = hosts(1)
+    host.up()
+    shop = folder_on(host, "shop", '[db]\nrun = "test -e ran && exec SERVE 6379; touch ran; exec cat"\nready = "start"')
+    shop.app("up", "-d")
+    wait_until((shop.path / "ran").exists, lambda: "the first run")
+    pids = host.processes()
+    for number in (signal.SIGSTOP, signal.SIGKILL):
+        for pid in pids:
+            os.kill(pid, number)
+    assert "the switch is down" in shop.wait_state("db", "disconnected")["detail"]
+    shop.app("up", "-d")  # it starts a switch
+    host.wait_service("shop", 6379)
+    assert shop.ask("6379") == ["shop/db#1"]
+    assert len(shop.parts_left()) == 1
+    shop.app("down")
+    host.cli("down")

@@ -1,0 +1,166 @@
+"""Each case measures all that its page tells; the programs that it starts are made up, and so are their figures."""
+
+import os
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+sys.path.insert(0, str(Path(__file__).parents[3]))
+
+from bench import __main__ as host
+from bench import breakdown, cpu, footprint, forwarders, peers, stores, throughput, transactions, udp, web
+from bench.lab import Lab, Settings
+from bench.procs import Unavailable
+from bench.record import Run
+
+SHORT = Settings(rounds=2, transfer_s=0.01, transactions=1, starts=1, idle_s=0)
+#: What programs print, by a word of their command line.
+PRINTED = {
+    "redis-benchmark": '"GET","5.0"',
+    "pgbench": "tps = 5.0",
+    "wrk": "Requests/sec: 5.0",
+    "look": "1000 2000",
+    "client": "1000 2000 3000",
+    "ask": "1000",
+    "flood": "100",
+    "services": "0.5",
+}
+#: What servers have written once a client has ended.
+REPORTED = {"sink": "100 1000000000", "iperf": "0,a,1,b,2,3,0.0-1.0,1000,8000", "listen": "1000"}
+
+
+def said(argv: Sequence[str], texts: dict[str, str]) -> str:
+    return next((f"{text}\n" for word, text in texts.items() if word in argv), "")
+
+
+class Programs:
+    """In place of processes."""
+
+    def __init__(self) -> None:
+        self.servers: dict[Path, str] = {}
+
+    def spawn(self, argv: Sequence[str], out: Path | None = None, **_: object) -> object:
+        if out:
+            out.touch()
+            self.servers[out] = said(argv, REPORTED)
+        return SimpleNamespace(pid=os.getpid(), poll=lambda: None, wait=lambda seconds: 0)
+
+    def run(self, argv: Sequence[str], **_: object) -> str:
+        for out, text in self.servers.items():
+            with out.open("a") as report:
+                report.write(text)
+        return said(argv, PRINTED)
+
+    def stop(self, program: object, grace: float = 0) -> None:
+        pass
+
+
+class Switch:
+    """In place of a switch: its processes are this one and its parent."""
+
+    def __init__(self, folder: Path) -> None:
+        self.run_dir, self.env, self.carried = folder, dict[str, str](), 0
+        (folder / "table").mkdir(parents=True)
+        (folder / "table" / "data.mdb").write_bytes(bytes(1 << 20))
+
+    def __enter__(self) -> "Switch":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        pass
+
+    def run(self, *argv: str, name: str = "", transport: str = "") -> list[str]:
+        return list(argv)
+
+    def wait_service(self, name: str, server: object) -> None:
+        pass
+
+    def address(self, name: str) -> str:
+        return "100.64.1.1"
+
+    def pids(self) -> dict[int, str]:
+        return {os.getpid(): "worker-0", os.getppid(): "relay"}
+
+    def status(self) -> dict[str, Any]:
+        self.carried += 10
+        return {"counters": {"datagrams": self.carried}}
+
+
+@pytest.fixture
+def lab(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Lab:
+    for module in (throughput, transactions, web, stores, peers, forwarders, udp):
+        for name, stand_in in (
+            ("need", lambda *programs: None),
+            ("wait_listening", lambda pid, port: None),
+            ("_is_bound", lambda pid, port: True),
+            ("Namespace", lambda *_, **__: SimpleNamespace(enter=[], pid=1, ip=lambda words: "ok", close=lambda: None)),
+            ("_publish", lambda api, port: None),
+            ("Bridge", lambda procs, count=2: SimpleNamespace(server=[], client=[], ends=[[]] * count)),
+        ):
+            monkeypatch.setattr(module, name, stand_in, raising=False)
+    made = Lab(Programs(), tmp_path, SHORT)  # type: ignore[arg-type]
+    made.compiler = "cc"
+    numbers = iter(range(1000))
+    monkeypatch.setattr(made, "switch", lambda cpu=None, without="": Switch(tmp_path / f"switch{next(numbers)}"))
+    return made
+
+
+def test_all_of_one_host(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    put = lab.results.put
+    monkeypatch.setattr(throughput, "_count_traps", lambda lab, size, *_: put(throughput.TRAPS, size, "traps", [0]))
+    monkeypatch.setattr(breakdown, "_count_calls", lambda *_: put(breakdown.CASE, breakdown.CELL, "calls", [42]))
+    monkeypatch.setattr(stores, "_database", lambda lab: lambda address, port: ["postgres"])
+    monkeypatch.setattr(stores, "_postgres_program", lambda name: name)
+    monkeypatch.setattr(footprint, "SETTLE_S", 0)
+    monkeypatch.setattr(footprint, "_start", lambda lab, switch, count: [None] * count)
+    host.measure(lab, list(host.CASES))
+    assert list(lab.results.gaps()) == []
+    text = host.write(Run("2000-01-02", {"AppSwitch": "9.8.7"}, SHORT, lab.results))["benchmarks.md"]
+    assert "not measured" not in text
+
+
+def test_a_missing_peer_is_not_measured(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    def need(program: str) -> None:
+        if program == "pasta":
+            raise Unavailable("pasta is not installed")
+
+    monkeypatch.setattr(forwarders, "need", need)
+    peers.run(lab)
+    assert list(lab.results.gaps()) == [(peers.CASE, cell, "pasta", "pasta is not installed") for cell in peers.CELLS]
+
+
+def test_runs_of_redis_are_sized_by_the_previous_rate(lab: Lab) -> None:
+    counts, rates = [], iter([4000, 10_000, 9000])
+
+    def execute(argv: list[str]) -> str:
+        counts.append(int(argv[argv.index("-n") + 1]))
+        return f'"GET","{next(rates)}"'
+
+    client = stores.RedisClient(lab, execute, 6379)
+    assert [client.new_connections("db") for _ in range(2)] == [10_000, 9000]
+    assert counts == [500, 6000, 15_000]
+
+
+def test_idle_time_is_that_of_the_usable_cores() -> None:
+    stat = "cpu  9 9 9 700 70 9\ncpu0 1 1 1 100 10 1\ncpu1 1 1 1 200 20 1\ncpu10 1 1 1 400 40 1\nctxt 5\n"
+    assert cpu.parse_idle_ticks(stat, {0, 1}) == 330
+
+
+def test_the_count_of_requests_of_wrk() -> None:
+    assert web.parse_count("  4 connections\n  1207 requests in 1.00s, 1MB read\n") == 1207
+    with pytest.raises(Unavailable):
+        web.parse_count("  0 requests in 1.00s, 0B read\n")
+
+
+def test_all_of_udp(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(udp.sockperf, "measure", lambda *_: None)
+    udp.measure(lab, ["all"])
+    assert list(lab.results.gaps()) == []
+    text = udp.PAGE.write(Run("2000-01-02", {"AppSwitch": "9.8.7"}, SHORT, lab.results))["udp-benchmarks.md"]
+    missing = [line for line in text.splitlines() if "not measured" in line]
+    assert len(missing) == 5, missing
+    assert all("by sockperf" in line or "by iperf" in line for line in missing)

@@ -1,0 +1,228 @@
+"""The pages of figures: what is kept of a run, and what the pages say of it."""
+
+import json
+import signal
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+
+sys.path.insert(0, str(Path(__file__).parents[3]))
+
+from bench import __main__ as host
+from bench import cluster, machine, page, plot, scale_plot, udp
+from bench.lab import FULL, Lab
+from bench.procs import Unavailable
+from bench.record import Run
+from bench.report import scale
+
+NATIVE, BRIDGE, OWN = "native loopback", "veth + bridge", "AppSwitch"
+CELL = "1 KiB, unpinned"
+
+
+def run_of(*figures: tuple[str, str, str, Sequence[float]]) -> Run:
+    run = Run("2000-01-02", {"AppSwitch": "9.8.7", "Processor": "Abacus"}, FULL)
+    for figure in figures:
+        run.results.put(*figure)
+    return run
+
+
+def row(text: str, begins: str) -> list[str]:
+    """The cells of the one row of a page that begins so."""
+    [line] = [line for line in text.splitlines() if line.startswith(f"| {begins} ")]
+    return [cell.strip() for cell in line.strip("|").split("|")][1:]
+
+
+@pytest.fixture
+def measured(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[list[str]]:
+    """Figures go below the test's own folder; what is measured is noted here."""
+    monkeypatch.setattr(page, "KEPT", tmp_path / "kept")
+    monkeypatch.setattr(machine, "describe", lambda: {"AppSwitch": "9.8.7"})
+    handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
+    yield []
+    for number, handler in handlers.items():
+        signal.signal(number, handler)
+
+
+def made_up(measured: list[str], figures: dict[str, Sequence[float]]) -> page.Page:
+    def measure(lab: Lab, cases: Sequence[str]) -> None:
+        measured.extend(cases)
+        for variant, samples in figures.items():
+            lab.results.put("throughput", CELL, variant, samples, f"{lab.folder}/iperf is not there")
+
+    return page.Page("benchmarks", ["throughput", "other"], measure, host.write)
+
+
+def test_a_page_is_written_again_from_the_figures_that_were_kept(measured: list[str], tmp_path: Path) -> None:
+    one = made_up(measured, {NATIVE: [1, 2, 4], OWN: [3, 5, 4]})
+    first, second = tmp_path / "first", tmp_path / "second"
+    assert page.main(one, ["--write", str(first)]) == 0
+    assert measured == ["throughput", "other"]
+    kept = json.loads((tmp_path / "kept" / "benchmarks.json").read_text())
+    assert [figure["samples"] for figure in kept["figures"]] == [[1, 2, 4], [3, 5, 4]]
+    assert page.main(one, ["--again", "--write", str(second)]) == 0
+    assert len(measured) == 2, "nothing was measured the second time"
+    for name in ("benchmarks.md", "benchmarks.svg"):
+        assert (first / name).read_text() == (second / name).read_text()
+
+
+def test_a_part_is_printed_and_leaves_the_whole_run_alone(
+    measured: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert page.main(made_up(measured, {OWN: [3.0]}), ["--quick", "--only", "other"]) == 0
+    assert measured == ["other"]
+    assert row(capsys.readouterr().out, CELL)[2] == "3.00"
+    assert [path.name for path in (tmp_path / "kept").iterdir()] == ["benchmarks-part.json"]
+
+
+def test_what_is_missing_is_told(measured: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    one = made_up(measured, {NATIVE: [1.0], OWN: []})
+    assert page.main(one, ["--again"]) == 1
+    assert "measure first" in capsys.readouterr().err
+    assert page.main(one, ["--write", str(tmp_path)]) == 1
+    text = (tmp_path / "benchmarks.md").read_text()
+    assert f"- throughput, {OWN}: iperf is not there ({CELL})" in text
+    assert row(text, CELL)[2:] == ["not measured"] * 3
+
+
+@pytest.mark.parametrize(("error", "code"), [(Unavailable("run it as root"), 1), (KeyboardInterrupt(), 130)], ids=str)
+def test_a_run_that_ends_early_writes_nothing(
+    measured: list[str], tmp_path: Path, error: BaseException, code: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def measure(lab: Lab, cases: Sequence[str]) -> None:
+        raise error
+
+    assert page.main(page.Page("benchmarks", ["all"], measure, host.write), ["--write", str(tmp_path)]) == code
+    assert list(tmp_path.iterdir()) == []
+    assert capsys.readouterr().err.startswith("bench: ")
+
+
+def test_a_host_s_page_has_medians_ranges_and_what_appswitch_is_to_the_others() -> None:
+    run = run_of(
+        ("throughput", CELL, NATIVE, [10, 20, 40]),
+        ("throughput", CELL, BRIDGE, [4, 4, 4]),
+        ("throughput", CELL, OWN, [8, 9, 10]),
+        ("transactions", "blocking server, one core", NATIVE, [100]),
+        ("transactions", "blocking server, one core", OWN, [250]),
+        ("http", "keep-alive", NATIVE, [1000]),
+        ("http", "keep-alive", OWN, [1500]),
+    )
+    files = host.write(run)
+    text = files["benchmarks.md"]
+    cells = ["20.0 (10.0 to 40.0)", "4.00 (4.00 to 4.00)", "9.00 (8.00 to 10.0)", "0.45", "2.25"]
+    assert row(text, CELL) == cells
+    assert row(text, "blocking server, one core")[:3] == ["100", "250", "2.50"]
+    assert row(text, "nginx, keep-alive")[3] == "1.50"
+    for words in ("AppSwitch 9.8.7", "2000-01-02", "`make bench`"):
+        assert words in text
+    assert "idle switch" not in text, "a case that was not run has no section"
+    assert "2.2 \N{MULTIPLICATION SIGN} bridge" in files["benchmarks.svg"]
+    ElementTree.fromstring(plot.svg(run.results))
+
+
+def test_idle_cores_stand_beside_ratios() -> None:
+    lone, redis = "blocking server, unpinned", "redis, the same by address"
+    run = run_of()
+    for case, cell in (("transactions", lone), ("stores", redis)):
+        for variant, value, idle in ((NATIVE, 100, 0.1), (OWN, 250, 0.9)):
+            run.results.put(case, cell, variant, [value])
+            run.results.put(f"{case} idle cores", cell, variant, [idle])
+    text = host.write(run)["benchmarks.md"]
+    assert row(text, lone)[2:4] == row(text, redis)[3:5] == ["2.50", "0.1 / 0.9"]
+    assert "A lone blocking client reaches 0.40 of the native rate" in text
+
+
+@pytest.mark.parametrize(("cores", "words"), [("1.97 of 2", "was idle"), ("1.20 of 2", "was **not idle**")])
+def test_a_page_says_whether_the_machine_was_idle(cores: str, words: str) -> None:
+    run = run_of()
+    run.machine[machine.IDLE] = cores
+    assert f"{words} before the run ({cores} cores idle)" in " ".join(host.write(run)["benchmarks.md"].split())
+
+
+@pytest.mark.parametrize(
+    ("own", "words"),
+    [
+        ([600], "ahead of the fastest alternative measured, two HAProxy, at 1.50 times its rate."),
+        ([200], "behind the fastest alternative measured, two HAProxy, at 0.50 times its rate."),
+        ([390, 440, 450], "at 1.10 times its rate, but their runs overlap."),
+        ([], "*nginx, new connections*: no comparison was possible."),
+    ],
+)
+def test_who_is_ahead_follows_from_the_figures(own: list[float], words: str) -> None:
+    cell = "nginx, new connections"
+    rates = {NATIVE: [1000.0], OWN: own, "two HAProxy": [400.0], "slirp4netns": [100.0]}
+    run = run_of(*(("peers", cell, variant, samples) for variant, samples in rates.items()))
+    run.results.put("peers idle cores", cell, "two HAProxy", [0.3])
+    text = host.write(run)["benchmarks.md"]
+    assert row(text, cell)[2:4] == ["400 (0.40; 0.3)", "not measured"]
+    assert words in " ".join(text.split())
+
+
+@pytest.mark.parametrize(("load", "words"), [(0.3, "not saturated"), (0.9, "rates: blocking, 1 instance, native.")])
+def test_a_saturated_link_is_reported(load: float, words: str) -> None:
+    cell = "blocking, 1 instance"
+    run = run_of(
+        ("delay", cell, "native", [800]),
+        ("delay", cell, OWN, [600]),
+        ("delay worker time", cell, OWN, [250]),
+        ("delay link load", cell, "native", [load]),
+    )
+    text = cluster.PAGE.write(run)["cluster-benchmarks.md"]
+    assert row(text, cell)[2::2] == ["0.75", "250"]
+    assert words in " ".join(text.split())
+
+
+def test_a_cluster_s_page() -> None:
+    run = run_of(
+        ("connect", "blocking server, one core", "native", [50]),
+        ("connect", "blocking server, one core", OWN, [300]),
+        ("connect", "blocking server, one core", Lab.NO_CORE, [400]),
+        ("propagation", "new listener", OWN, range(1, 101)),
+        ("failure", "killed host", OWN, [4, 5, 6]),
+        ("idle", "CPU", OWN, [1, 2, 3]),
+    )
+    text = cluster.PAGE.write(run)["cluster-benchmarks.md"]
+    assert row(text, "connect(), µs; one core") == ["50.0", "300", "6.00", "400 (8.00)"]
+    assert row(text, "new listener") == ["50.0", "99.0", "100", "100"]
+    for words in ("250 µs more", "5.0 (4.0 to 6.0) s", "2.0 (1.0 to 3.0) ms"):
+        assert words in text
+
+
+def test_udp_s_page() -> None:
+    run = run_of(
+        ("exchange", "100 bytes, one core", NATIVE, [20]),
+        ("exchange", "100 bytes, one core", OWN, [25]),
+        ("sockperf", "100 bytes, one core", OWN, [10]),
+        ("one way", "8000 bytes, unpinned", OWN, [30_000, 40_000]),
+    )
+    exchanges, _, ways = udp.PAGE.write(run)["udp-benchmarks.md"].partition("## How many")
+    assert row(exchanges, "100 bytes, one core") == ["20.0", "not measured", "25.0", "not measured", "1.25"]
+    assert row(exchanges, "100 bytes, one core, by sockperf")[2] == "20.0", "two halves"
+    assert row(ways, "8000 bytes, unpinned")[2] == "35.0 (30.0 to 40.0)", "thousands"
+
+
+def test_the_page_of_simulated_clusters() -> None:
+    run = scale.Run("2000-01-02", {"AppSwitch": "9.8.7"})
+    for size in (10, 1000):
+        octets = {"datagram_octets": 100.0, "stream_octets": size}
+        run.cells += [
+            ("rows", {"size": size, "loss": 0.0}, {"times": [[0.1, 0.2, 0.3, 0.4], [0.1, 0.2, 0.3, 0.6]]}),
+            ("rows", {"size": size, "loss": 0.3}, {"times": [[0.1, 0.2, 0.3, None]]}),
+            ("detection", {"size": size, "loss": 0.0}, {"took": [1.0, 2.0]}),
+            ("detection", {"size": size, "loss": 0.3}, {"took": [2.0, 3.0]}),
+            ("joining", {"size": size}, {"seed": 2000.0}),
+            ("load", {"size": size}, octets | {"cpu": 0.004}),
+            ("everybody", {"size": size}, {"whole": [7.0, 9.0]}),
+            ("idle", {"size": size}, octets),
+            ("idle", {"size": size, "whole": True}, octets),
+        ]
+    text = scale.markdown(run)
+    assert row(text, "99.99 %, 0 % of datagrams lost") == ["0.50", "0.50"]
+    assert row(text, "99.99 %, 30 % of datagrams lost") == ["inf", "inf"], "some never knew"
+    assert row(text, "Serf: 99.99 %, 0 % lost") == ["1.60", "2.20"], "as Serf publishes it"
+    assert row(text, "until one host suspects it") == ["1.5", "1.5"]
+    assert row(text, "until all mark it as failed, max") == ["9.0", "9.0"]
+    assert row(text, "at rest, bytes/s") == ["110", "1,100"]
+    ElementTree.fromstring(scale_plot.svg(run))

@@ -1,0 +1,73 @@
+"""The sections on a secure cluster: encryption in docs/cluster-benchmarks.md, and signing in docs/scale.md."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+sys.path.insert(0, str(Path(__file__).parents[3]))
+
+from bench import cluster, page, signing
+from bench.lab import FULL, Lab, Settings
+from bench.procs import Procs
+from bench.record import Run
+from bench.report import secure
+
+BEFORE, AFTER = "# Title\n\n## First\n\nText.\n", "\n## What is not simulated\n\nMore.\n"
+
+
+def encrypted(own: list[float], wireguard: str = "wireguard-go v1") -> Run:
+    about = {"AppSwitch": "9.8.7", secure.WIREGUARD: wireguard, secure.MTU: "1420", secure.STUNNEL: "stunnel 5"}
+    run = Run("2000-01-02", about, FULL)
+    run.results.put(secure.CASE, secure.THROUGHPUT, secure.TUNNEL, [1, 2, 4])
+    run.results.put(secure.CASE, secure.THROUGHPUT, secure.APPSWITCH, own)
+    return run
+
+
+@pytest.mark.parametrize(
+    ("own", "share", "verdict"),
+    [([1, 1.9, 2], "0.95 (0.50 to 1.00)", "meets"), ([0.8, 2, 2], "0.80 (0.50 to 1.00)", "**misses**")],
+)
+def test_the_verdict_follows_from_runs_of_the_same_round(own: list[float], share: str, verdict: str) -> None:
+    text = secure.with_section(BEFORE, encrypted(own))
+    assert share in text
+    assert f"AppSwitch {verdict} its goal" in text
+    assert text.startswith(BEFORE)
+    assert secure.with_section(secure.with_section(BEFORE, encrypted([])), encrypted(own)) == text
+
+
+@pytest.mark.parametrize("wireguard", ["wireguard-go v1", secure.KERNEL])
+def test_the_section_names_its_wireguard(wireguard: str) -> None:
+    text = " ".join(secure.with_section(BEFORE, encrypted([1], wireguard)).split())
+    assert f"served by **{wireguard}**" in text
+    assert ("through a process" in text) == (wireguard != secure.KERNEL)
+
+
+def test_the_rest_of_the_page_is_written_without_losing_the_section(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    text = secure.with_section(BEFORE, encrypted([1]))
+    (tmp_path / "docs").mkdir()
+    (tmp_path / "docs" / secure.FILE).write_text(text)
+    monkeypatch.setattr(page, "ROOT", tmp_path)
+    assert cluster.write(encrypted([]))[secure.FILE].endswith(text.removeprefix(BEFORE))
+
+
+def test_signatures_are_counted_in_a_small_cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    report = signing.report
+    monkeypatch.setattr(report, "HOSTS", 10)
+    monkeypatch.setattr(report, "ROWS", (1, 20))
+    run = Run("2000-01-02", {"AppSwitch": "9.8.7"}, Settings(rounds=1))
+    signing.measure(Lab(Procs(), tmp_path, run.settings, run.results), [report.CASE])
+
+    def both(cell: str) -> list[float]:
+        return [run.results.get(report.CASE, cell, variant).samples[0] for variant in report.VARIANTS]
+
+    assert both(report.CHANGE_CHECKS) == both(report.JOIN_CHECKS) == [0, 1]
+    assert both(report.NEW_CHECKS) == [0, 10]
+    for unsigned, signed in map(both, (report.SENT, report.JOIN_SENT)):
+        assert 0 < unsigned < signed
+    text = report.with_section(BEFORE + AFTER, run)
+    assert text.startswith(f"{BEFORE}\n{report.HEADING}\n")
+    assert text.endswith(AFTER)
+    assert report.with_section(text, run) == text

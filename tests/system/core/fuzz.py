@@ -1,0 +1,168 @@
+"""The compiled core under sanitizers, fed with made-up calls (hostile/fuzz.py) and with damaged headers.
+
+python -m core.fuzz [SECONDS [SEED]]
+"""
+
+import gc
+import os
+import random
+import select
+import socket
+import struct
+import subprocess
+import sys
+import tempfile
+import time
+from dataclasses import replace
+from pathlib import Path
+
+import build_core
+
+from appswitch.header.connection import Sender
+from appswitch.linux import procmem
+from appswitch.linux.seccomp import Call
+from appswitch.model.address import pack
+from appswitch.model.node import Node
+from appswitch.table.ends import End
+from appswitch.trap import core_support
+from appswitch.trap.inbound.arrivals import Arrivals
+from appswitch.trap.waiting_calls import WaitingCall
+from support.program import DEADLINE
+from system.core import sanitizers
+from system.hostile.fuzz import PAGE, VIP, Bench, Step, step
+
+_SERVICE = struct.pack("=H2s4s8x", socket.AF_INET, (80).to_bytes(2, "big"), socket.inet_aton(VIP))
+_AT_LEAST = 15
+"""Seeds, however short the time is."""
+
+
+class CoreBench(Bench):
+    """The core has each call first."""
+
+    def __init__(self):
+        from appswitch.trap import _core
+
+        super().__init__()
+        self.core = _core
+        _core.attach(self.worker, core_support)
+
+    def handle(self, name, program, call):
+        if not self.core.answer(program, call):
+            super().handle(name, program, call)
+
+
+def likely_step(rng, arena):
+    """Mostly a call that is nearly right, for others seldom get far into the core. The listener is descriptor 0."""
+    wild, good = step(rng, arena), arena + 3 * PAGE
+    size, option = struct.pack("=i", rng.choice((0, 3, 16, 128, -1))), rng.choice((1, 4, 5, 11))
+    name, descriptor, arguments, memory, make = rng.choice(
+        [
+            *[("connect", -1, [good, 16], _SERVICE, kind) for kind in ("tcp", "nonblocking", "timed", "dup", None)],
+            *[("accept4", 0, [at, good, flags], size, None) for at in (0, good + 64) for flags in (0, 0x800)],
+            *[(name, -1, [good + 64, good], size, None) for name in ("getsockname", "getpeername")],
+            ("setsockopt", -1, [6, option, good, 4], size, rng.choice((None, "tcp"))),
+            ("getsockopt", -1, [6, option, good + 64, good], size, None),
+            *[(wild.name, wild.descriptor, wild.arguments, wild.memory, wild.make)] * 7,
+        ]
+    )
+    return replace(wild, name=name, descriptor=descriptor, arguments=arguments, memory=memory, make=make)
+
+
+def play_calls(bench, rng):
+    listen = Step(0, "listen", -1, None, [rng.choice((1, 50))], bytes(16), make=rng.choice(("tcp", "nonblocking")))
+    steps = [listen, *(likely_step(rng, bench.inhabitant.arena) for _ in range(60))]
+    bench.play(steps, transport=rng.choice(("auto", "tcp", "unix")))
+
+
+def play_calls_that_are_over(bench):
+    """Their threads use that memory for something else: it is neither believed nor written."""
+    good = bench.inhabitant.arena + 3 * PAGE
+
+    def steps():
+        yield Step(0, "listen", -1, None, [50], bytes(16), make="tcp")
+        yield Step(0, "connect", -1, None, [good, 16], _SERVICE, make="tcp")
+        yield Step(0, "getpeername", -1, None, [good + 16, good], struct.pack("=i28x", 16), vanishes=0)
+        assert procmem.read(bench.inhabitant.pid, good + 16, 16) == bytes(16)
+        yield Step(0, "connect", -1, None, [good, 16], _SERVICE, make="tcp", vanishes=0)
+        assert len(bench.worker.ends) == 1
+
+    bench.play(steps())
+
+
+def damaged(rng, header):
+    at = rng.randrange(len(header))
+    return rng.choice(
+        (
+            header[:at],
+            header[:at] + bytes([header[at] ^ 1 << rng.randrange(8)]) + header[at + 1 :],
+            header[:14] + rng.choice((0, 1, 40, 66, 2032, 2033, 65535)).to_bytes(2, "big") + header[16:] + bytes(3000),
+        )
+    )
+
+
+def play_headers(bench, rng):
+    """Whole and fresh ones are let in, and no others."""
+    worker, sender, arrivals = bench.worker, Sender(rng.randbytes), Arrivals()
+
+    def lets_in(listener, data):
+        before = bench.count("arrived")
+        with socket.create_connection(listener.row.real) as sock:
+            sock.sendall(data)
+            sock.shutdown(socket.SHUT_WR)
+            ready = select.poll()
+            ready.register(listener.real, select.POLLIN)
+            assert ready.poll(1000 * DEADLINE)
+            bench.core.arrive(arrivals, worker, listener)
+            while arrivals.headers.waiting:
+                worker.events.wait()
+        return bench.count("arrived") > before
+
+    def steps():
+        yield Step(0, "listen", -1, None, [50], bytes(16), make="tcp")
+        [listener] = worker.listeners._by_cookie.values()
+        row, client = listener.row, pack(rng.choice(("100.64.9.9", "fd00::9")))
+        for port in range(1, 10):
+            header = sender.write(worker.hosts.ring, row, client, port, row.vip, row.port, ())
+            assert [lets_in(listener, data) for data in (damaged(rng, header), header, header)] == [False, True, False]
+        worker.listeners.real_ports.renew_epoch(listener)
+        assert not lets_in(listener, header), "of the epoch before, whose counters are forgotten"
+
+    worker.hosts.join(Node(host="here", address="127.0.0.1", bind="127.0.0.1", keys=(rng.randbytes(32),)))
+    bench.play(steps())
+    worker.hosts.join(Node())
+
+
+def fuzz(seconds, first):
+    bench, seed, until = CoreBench(), first, time.monotonic() + seconds
+    descriptors = bench.descriptors()
+    try:
+        play_calls_that_are_over(bench)
+        while seed < first + _AT_LEAST or time.monotonic() < until:
+            rng = random.Random(seed)
+            play_calls(bench, rng)
+            play_headers(bench, rng)
+            seed += 1
+        counts = {name: bench.count(name) for name in ("core_calls", "core_arrivals", "unix", "tcp", "accepted")}
+        assert min(counts.values()) >= _AT_LEAST, f"the core was hardly reached: {counts}"
+        gc.collect()
+        left = [thing for thing in gc.get_objects() if type(thing) in (End, WaitingCall, Call)]
+        assert len(left) < _AT_LEAST, f"{len(left)} objects were never let go"
+        assert bench.descriptors() < descriptors + 40
+        print(counts)
+    finally:
+        print(f"seeds {first} to {seed}", flush=True)
+        bench.close()
+
+
+def under_sanitizers(seconds, seed):
+    """The exit code of a process that fuzzes."""
+    sources = [path for path in build_core.SOURCES if path.name != "notify.c"]
+    with tempfile.TemporaryDirectory(prefix="as-core-") as place:
+        env = os.environ | sanitizers.install(Path(place), [*sources, Path(__file__).parent / "src/made_up_notify.c"])
+        env["PYTHONPATH"] = os.pathsep.join([place, *map(os.path.abspath, sys.path)])
+        return subprocess.call([sys.executable, "-c", f"from core.fuzz import fuzz; fuzz({seconds}, {seed})"], env=env)
+
+
+if __name__ == "__main__":
+    seconds = float(sys.argv[1]) if sys.argv[1:] else 60.0
+    sys.exit(under_sanitizers(seconds, int(sys.argv[2]) if sys.argv[2:] else random.randrange(1 << 32)))

@@ -1,0 +1,34 @@
+/* In place of native/notify.c, for the fuzzer: asks appswitch.linux.seccomp, where tests/system/hostile/fuzz.py plays the
+ * kernel.
+ */
+#include "core.h"
+
+/* What the function returns, or the negative errno that it raises. */
+static long ask(const struct call *call, const char *function, Object rest)
+{
+    Object seccomp = FINAL(keep(PyImport_ImportModule("appswitch.linux.seccomp")));
+    Object arguments = keep(PySequence_Concat(TUPLE(integer(call->listener), unsigned_integer(call->raw.id)), rest));
+    Object result = PyObject_CallObject(keep(PyObject_GetAttrString(seccomp, function)), arguments);
+    if (result || !PyErr_ExceptionMatches(PyExc_OSError))
+        return is_true(keep(result));
+    Object type, error, traceback;
+    PyErr_Fetch(&type, &error, &traceback);
+    Py_XDECREF(type);
+    Py_XDECREF(traceback);
+    return -as_int(keep(PyObject_GetAttrString(keep(error), "errno")));
+}
+
+bool call_receive(struct call *Py_UNUSED(call)) { return false; }
+bool call_is_made(const struct call *call) { return ask(call, "valid", tuple_of(NULL, 0)); }
+bool call_answer(const struct call *call, int error) { return ask(call, "answer", TUPLE(integer(0), integer(error))); }
+void call_continue(const struct call *call) { ask(call, "proceed", tuple_of(NULL, 0)); }
+
+int call_replace(const struct call *call, int ours, int number, bool cloexec)
+{
+    return (int)-ask(call, "replace_fd", TUPLE(integer(ours), integer(number), boolean(cloexec)));
+}
+
+int call_hand_over(const struct call *call, int ours, bool cloexec)
+{
+    return (int)-ask(call, "hand_over", TUPLE(integer(ours), boolean(cloexec)));
+}

@@ -1,0 +1,165 @@
+"""The core answers the commonest calls itself, under sanitizers. ../trap compares the answers with the kernel's."""
+
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from support import modes
+from support.program import wait_until
+from support.switch import Switch
+from system.core import sanitizers
+from system.core.counting import TIMES, counted
+from system.core.scripts import CONNECTS
+
+
+@pytest.fixture(scope="module")
+def sanitized(public):
+    return sanitizers.install(public / "sanitized")
+
+
+def _switch(appswitch_command, env, workers):
+    made = Switch(modes.possible()[0], appswitch_command)
+    try:
+        owner = made.mode.switch_owner
+        up = made.start([str(appswitch_command(owner)), "up", "--workers", workers], "up", owner, env)
+        assert up.wait() == 0, up
+        assert any(
+            "sanitized/appswitch/trap/_core" in Path(f"/proc/{pid}/maps").read_text() for pid in made.processes()
+        )
+        yield made
+        status = made.ask("status")
+        assert (status["restarts"], status["counters"]["faults"]) == (0, 0), made.describe()
+    finally:
+        made.close()
+
+
+@pytest.fixture(scope="module")
+def switch(appswitch_command, sanitized):
+    yield from _switch(appswitch_command, sanitized, "1")
+
+
+@pytest.fixture
+def two_workers(appswitch_command, sanitized):
+    yield from _switch(appswitch_command, sanitized, "2")
+
+
+@pytest.mark.parametrize("transport", ["unix", "tcp"])
+def test_connect_accept_names_and_options(switch, actor_on, transport):
+    server, client = actor_on(switch, transport), actor_on(switch, options=["--transport", transport])
+    server("l = listen(80)")
+    client(f"web = gethostbyname('{transport}'); poller = select.epoll()")
+    for how, code in CONNECTS.items():
+        for waits in (True, False):
+
+            def connection(code=code, waits=waits):
+                if waits:
+                    wait_until(lambda: not switch.parked(), lambda: "the end of the last accept()")
+                    server.begin("s, peer = l.accept()")
+                    wait_until(switch.parked, lambda: "an accept() that waits")
+                client(code)
+                server.end() if waits else server("s, peer = take(l)")
+                own, peer = ([host.removeprefix("::ffff:"), port] for host, port in client("story(s)"))
+                assert server("[*story(s), peer]") == [peer, own, own]
+                client("s.send(b'x')")
+                assert server("s.recv(9).decode()") == "x"
+
+            grown = counted(switch, connection)
+            assert (grown["by_python"], grown[transport], grown["accepted"]) == (0, TIMES, TIMES), (how, waits)
+
+
+@pytest.mark.parametrize(
+    ("ip", "to"), [("10.1.2.3", "10.1.2.3"), ("10.1.2.4", "127.0.0.1"), ("fd00::5", "fd00::5"), ("fd00::6", "::1")]
+)
+def test_chosen_addresses_and_loopback(switch, actor_on, ip, to):
+    program = actor_on(switch, ip=ip)
+    program("l = listen(80, '::')")
+    code = f"s = socket(family_of('{to}')); s.connect(('{to}', 80)); take(l); assert s.getpeername()[0] == '{to}'"
+    assert counted(switch, lambda: program(code))["by_python"] == 0
+
+
+@pytest.mark.parametrize("balance", ["round-robin", "random", "spread"])
+def test_several_instances(switch, actor_on, balance):
+    for word in "ab":
+        actor_on(switch, balance, options=["--balance", balance])(f"greet(listen(80), '{word}')")
+    client, heard = actor_on(switch), Counter()
+    client(f"web = gethostbyname('{balance}')")
+    assert counted(switch, lambda: heard.update(client("[hear(web, 80) for _ in range(6)]")))["by_python"] == 0
+    assert heard.keys() == {"a", "b"}
+    assert heard["a"] == heard["b"] or balance == "random"
+
+
+def test_a_declined_connect_takes_one_turn(switch, actor_on):
+    for word in "ab":
+        actor_on(switch, ip="10.1.3.1")(
+            f"l = listen(80); l.setsockopt(SOL_SOCKET, SO_RCVBUF, 9999); greet(l, '{word}')"
+        )
+    client, heard = actor_on(switch), Counter()
+    assert counted(switch, lambda: heard.update(client("hear('10.1.3.1', 80)")))["by_python"] == 1
+    assert heard["a"] == heard["b"]
+
+
+def test_the_next_connect_knows_of_a_change_of_the_table(switch, actor_on):
+    first, second, client = actor_on(switch, ip="10.1.4.1"), actor_on(switch, ip="10.1.4.1"), actor_on(switch)
+    first("greet(listen(80), 'first')")
+    assert client("[hear('10.1.4.1', 80) for _ in range(2)]") == ["first", "first"]
+    second("greet(listen(80), 'second')")
+    assert sorted(client("[hear('10.1.4.1', 80) for _ in range(2)]")) == ["first", "second"]
+
+    def after_a_write():
+        second("more.append(socket()); more[-1].listen()")
+        client("hear('10.1.4.1', 80)")
+
+    second("more = []")
+    assert counted(switch, after_a_write)["by_python"] == 1, "the listen() alone"
+
+
+def test_a_decision_is_of_one_program(switch, actor_on):
+    actor_on(switch, ip="10.1.5.1", tags=["group=1"])("greet(listen(80), 'in')")
+    friend, stranger = actor_on(switch, tags=["group=1"]), actor_on(switch, tags=["group=2"])
+    assert [one("outcome('10.1.5.1', 80)") for one in (friend, stranger) * 2] == ["in", "EACCES"] * 2
+
+
+def test_sockets_of_a_program_s_own_namespace_are_left_to_python(switch, actor_on):
+    program = actor_on(switch, ip="10.1.6.1")
+    program("l = listen(80); call('10.1.6.1', 80)")
+    assert program("ctypes.CDLL(None).unshare(0x40000000 | (0x10000000 if os.geteuid() else 0))") == 0
+    assert program("outcome('10.1.6.1', 80)") == "ENETUNREACH"
+    program("s = socket(); udp = socket(AF_INET, SOCK_DGRAM)")
+    assert counted(switch, lambda: program("udp.getsockname()"))["by_python"] == 1
+    assert counted(switch, lambda: program("s.setsockopt(IPPROTO_TCP, TCP_NODELAY, 1)"))["by_python"] == 1
+
+
+def test_an_accept_is_woken_for_another_workers_client(two_workers, actor_on):
+    server = actor_on(two_workers, ip="10.1.7.1")
+    server("l = listen(80)")
+    client = actor_on(two_workers, ip="10.1.7.2")
+
+    def connection():
+        wait_until(lambda: not two_workers.parked(), lambda: "the end of the last accept()")
+        server.begin("l.accept()[1][0]")
+        wait_until(two_workers.parked, lambda: "an accept() that waits")
+        client("s = None; s = socket(); s.connect(('10.1.7.1', 80))")
+        assert server.end() == "10.1.7.2"
+
+    grown = counted(two_workers, connection)
+    assert (grown["in_python"], grown["accepted"]) == (0, TIMES)
+
+
+def test_calls_on_udp_and_netlink_sockets_pass(switch, actor_on):
+    program = actor_on(switch)
+    passing = """
+with socket(AF_INET, SOCK_DGRAM) as s:
+    s.setsockopt(IPPROTO_IP, IP_TOS, 16); s.connect(('127.0.0.1', 53))
+    assert (s.getsockname()[0], s.getpeername()[1], s.getsockopt(IPPROTO_IP, IP_TOS)) == ('127.0.0.1', 53, 16)
+assert getifaddrs()
+"""
+    grown = counted(switch, lambda: program(passing))
+    assert (grown["in_python"], grown["core_calls"] >= 6 * TIMES) == (0, True)
+    assert counted(switch, lambda: program("with socket(AF_INET, SOCK_DGRAM) as s: s.bind(('', 0))"))["by_python"] == 1
+
+
+def test_calls_that_python_helps_with_are_counted_apart(switch, actor_on):
+    program = actor_on(switch)
+    grown = counted(switch, lambda: program("with socket() as s: s.setsockopt(IPPROTO_TCP, TCP_NODELAY, 1)"))
+    assert (grown["by_python"], grown["in_python"]) == (0, 1)

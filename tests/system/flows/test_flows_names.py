@@ -1,0 +1,99 @@
+"""Names in flows: those that did not resolve, and those of outside addresses."""
+
+import socket
+import threading
+from contextlib import closing
+
+import pytest
+
+from appswitch.dns import message as dns
+from appswitch.model.traffic import Load
+from support import modes
+from support.program import wait_until
+from support.released import Versions, use
+from support.switch import Switch
+from system.flows.asking import flows, request
+
+LOOK_UP = """
+from socket import getaddrinfo
+def look_up(name):
+    try: return getaddrinfo(name, 80)[0][4][0]
+    except OSError: return None
+"""
+
+
+def serve_dns(sock):
+    """Knows `shop.example` alone."""
+    while (received := sock.recvfrom(512))[0]:
+        query, client = received
+        labels, kind = dns.question(query)
+        known = labels == (b"shop", b"example")
+        answers = [dns.record(dns.pointer(12), dns.A, 60, bytes([192, 0, 2, 7]))] * (known and kind == dns.A)
+        flags = dns.QR | dns.RA | dns.RD | (0 if known else dns.NXDOMAIN)
+        head = dns.HEADER.pack(int.from_bytes(query[:2]), flags, 1, len(answers), 0, 0)
+        sock.sendto(b"".join([head, query[12 : dns.question_end(query)], *answers]), client)
+
+
+@pytest.fixture
+def switch(appswitch_command):
+    with socket.socket(type=socket.SOCK_DGRAM) as sock:
+        sock.bind(("127.0.0.1", 0))
+        server = threading.Thread(target=serve_dns, args=[sock])
+        server.start()
+        try:
+            with closing(Switch(modes.possible()[0], appswitch_command)) as made:
+                made.up("--workers", "1", "--resolver", f"127.0.0.1:{sock.getsockname()[1]}")
+                yield made
+        finally:
+            sock.sendto(b"", sock.getsockname())
+            server.join()
+
+
+def test_a_failed_lookup_is_one_flow_with_a_name_that_the_client_can_reach(switch, program_on):
+    for name, group in (("payments", "shop"), ("paymnets2", "other")):
+        program_on(switch, name, options=["--tag", f"group={group}"])("held = listen(80)")
+        switch.wait_service(name)
+    web = program_on(switch, "web", options=["--tag", "group=shop", "--egress", "deny"])
+    web(LOOK_UP)
+    web("assert look_up('payments'); look_up('paymnets')")
+    assert flows(switch, 1, "client service destination port verdict rule") == [
+        ("web", None, "paymnets", 0, "failed", "name not found; did you mean 'payments'?")
+    ]
+    assert "paymnets" in switch.cli("flows")
+    assert [row["service"] for row in request(switch, "flow_totals")] == ["(other)"]
+
+    web("outcome_of(lambda: call(look_up('shop.example'), 443))")  # denied: nothing leaves
+    assert flows(switch, 1, "destination dns_name", service="shop.example") == [("192.0.2.7", "shop.example")]
+    links = {row["service"]: row for row in request(switch, "traffic", seconds=3600)["links"]}
+    assert [links["192.0.2.7"][key] for key in ("dns_name", "denied", "refused_port")] == ["shop.example", 1, 443]
+    assert (links["paymnets"]["unresolved"], links["paymnets"]["denied"]) == (1, 0)
+
+    web("for n in range(200): look_up(f'flood{n}')")
+    other = program_on(switch, "last")
+    other(LOOK_UP)
+    other("look_up('the-end')")
+    wait_until(lambda: flows(switch, 1, "client", service="the-end"), lambda: "the last lookup")
+    assert 0 < len(flows(switch, 1, "destination", service="flood*", limit=1000)) < 200
+
+
+def test_details_of_a_load_travel_apart_from_what_older_hosts_read():
+    load = Load(refusals=3, reason="no", denied=2, refused_port=80)
+    assert Load.of(load.packed()).with_details(load.details() | {"later": 1}) == load
+    assert Load.of(load.packed()).with_details({}).denied == 0
+    with pytest.raises(TypeError):
+        load.with_details({"denied": "many"})
+
+
+@pytest.mark.slow
+def test_a_host_of_the_last_release_exchanges_flows_and_traffic(hosts, program_on, appswitch_command, public):
+    new, old = lab = hosts(2)
+    use(old, Versions(appswitch_command, public, "0.2.0").released)
+    new.up("--node-interface", "eth0", "--node-name", "new", "--resolver", "127.0.0.1:1")
+    old.up("--join", new.token(), "--node-name", "old")
+    lab.await_members()
+    program_on(old, "early")("visit('127.0.0.1', 9)")
+    program_on(new, "late")(LOOK_UP + "look_up('paymnets')")
+    for host in (new, old):
+        assert flows(host, 2, "client port verdict", all_hosts=True) == [("early", 9, "refused"), ("late", 0, "failed")]
+        found = request(host, "traffic", all_hosts=True, seconds=3600)
+        assert ([row["client"] for row in found["links"]], found["warnings"]) == (["early", "late"], [])

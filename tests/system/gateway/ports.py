@@ -1,0 +1,11 @@
+"""Finds a gateway's real port."""
+
+from contextlib import closing
+
+from appswitch.table import gateways
+from appswitch.table.store import Table
+
+
+def real_port(host):
+    with closing(Table(str(host.run_dir / "table"), readonly=True)) as table:
+        return gateways.gateways(table.records, "")[0].connections

@@ -1,0 +1,119 @@
+"""The host has an address in the range that names' addresses usually come from, as with Tailscale or a carrier."""
+
+import contextlib
+import ipaddress
+import socket
+import threading
+from collections.abc import Callable, Iterator
+
+from support.hosts import Host, Hosts
+from system.service.acting import Actor
+
+Start = Callable[..., Actor]
+USUAL, OTHER = ipaddress.ip_network("100.64.0.0/10"), ipaddress.ip_network("198.18.0.0/15")
+OWN = "100.101.102.103"
+
+
+@contextlib.contextmanager
+def own_server(host: Host) -> Iterator[None]:
+    """The host has an interface like tailscale0, and at its address a server that says `own`, by TCP and UDP."""
+    host.namespace.ip("link add ts0 type veth peer name ts1")
+    host.namespace.ip("link set ts0 up")
+    host.namespace.ip(f"addr add {OWN}/32 dev ts0")
+    for half in ("0.0.0.0/1", "128.0.0.0/1"):  # a VPN's way to have a default route beside the host's own
+        host.namespace.ip(f"route add {half} dev ts0")
+    listener = host.namespace.call(lambda: socket.create_server((OWN, 90)))
+    datagrams = host.namespace.call(lambda: socket.socket(type=socket.SOCK_DGRAM))
+    datagrams.bind((OWN, 90))
+
+    def serve_tcp() -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                connection, _ = listener.accept()
+                with connection:
+                    connection.sendall(b"own")
+
+    def serve_udp() -> None:
+        while (found := datagrams.recvfrom(100))[0] != b"end":
+            datagrams.sendto(b"own", found[1])
+
+    threads = [threading.Thread(target=work) for work in (serve_tcp, serve_udp)]
+    for thread in threads:
+        thread.start()
+    try:
+        yield
+    finally:
+        listener.shutdown(socket.SHUT_RDWR)
+        with host.namespace.call(lambda: socket.socket(type=socket.SOCK_DGRAM)) as last:
+            last.sendto(b"end", (OWN, 90))
+        for thread in threads:
+            thread.join()
+        listener.close()
+        datagrams.close()
+
+
+def vip(host: Host, name: str) -> ipaddress.IPv4Address:
+    [row] = host.wait_service(name, 80)
+    return ipaddress.IPv4Address(row["vip"])
+
+
+def check_reach(client: Actor) -> None:
+    """The host's own address is reached, by both protocols; one that nobody has is nobody's."""
+    assert client(f"call('{OWN}', 90).recv(9).decode()") == "own"
+    client(f"s = udp(); s.connect(('{OWN}', 90))")
+    assert client("talk(s, b'?')") == "own"
+    assert client.errno("call('100.64.99.99', 90)") == "EHOSTUNREACH"
+
+
+def test_a_new_cluster_takes_another_range_and_all_hosts_have_it(hosts: Callable[..., Hosts], udp_on: Start) -> None:
+    one, two = lab = hosts(2)
+    with own_server(one):
+        told = one.control("up", status=0).stdout
+        assert f"Names get addresses in {OTHER}, because this host has {OWN} (ts0) in {USUAL}." in told
+        udp_on(one, "alone")("greet(listen(80), 'alone')")
+        assert vip(one, "alone") in OTHER
+        # The cluster that the running switch begins has it, too, and those that join by its token, and later.
+        one.control("up", "--node-interface", "eth0", status=0)
+        assert str(USUAL) not in two.control("up", "--join", one.token(), status=0).stdout
+        for _ in range(2):
+            lab.await_members()
+            server = udp_on(two, "web")
+            server("greet(listen(80), 'web')")
+            assert vip(one, "web") in OTHER
+            client = udp_on(one, options=["--wait-for", "late:80"])
+            assert client("call('web', 80).recv(9).decode()") == "web"
+            assert client("gethostbyname('web')") == str(vip(one, "web"))
+            client.begin("call('late', 80).recv(9).decode()")
+            late = udp_on(two, "late")
+            late("greet(listen(80), 'late')")
+            assert client.end() == "late"
+            assert client(f"call('{OWN}', 90).recv(9).decode()") == "own"
+            for actor in (server, late):
+                actor.close()
+            two.control("down", status=0)
+            two.up()
+
+
+def test_a_cluster_that_is_there_keeps_its_range_and_the_hosts_own_addresses_are_reached(
+    hosts: Callable[..., Hosts], udp_on: Start
+) -> None:
+    one, two, three = lab = hosts(3)
+    two.up("--node-interface", "eth0")
+    with own_server(one):
+        told = one.control("up", "--join", two.token(), status=0).stdout
+        assert f"Names have addresses in {USUAL}, where this host has {OWN} (ts0)" in told
+        assert f"--range {OTHER}, and those of all other hosts" in told
+        # A switch with another range joins while it runs.
+        three.up("--range", str(OTHER))
+        assert "--wait-for may not" in three.control("join", two.token(), status=0).stdout
+        lab.await_members()
+        for host in lab:
+            udp_on(host, f"web-{host.number}")(f"greet(listen(80), 'web {host.number}')")
+        for host in lab:
+            client = udp_on(host)
+            for other in lab:
+                assert vip(host, f"web-{other.number}") in (OTHER if other is three else USUAL)
+                assert client(f"call('web-{other.number}', 80).recv(9).decode()") == f"web {other.number}"
+            if host is one:
+                check_reach(client)
+                assert one.cli("resolve", f"{OWN}:90", "-o", "json")["ports"][0]["decision"] == "outside"

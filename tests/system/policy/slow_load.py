@@ -1,0 +1,11 @@
+"""Makes a switch load its policy slowly."""
+
+import fcntl
+from contextlib import contextmanager
+
+
+@contextmanager
+def slow_policy_load(host):
+    with open(host.run_dir / "state/policy.lock", "wb") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield

@@ -1,0 +1,123 @@
+"""Owners on several hosts. Version 0.2.0, which ignores them, stands for a host that does not keep to them."""
+
+import os
+import signal
+import socket
+from contextlib import closing
+
+from appswitch.model.gateway import NO_WAY_OUT
+from appswitch.table import compiled
+from appswitch.table.store import Table
+from support.policies import ALLOWED, SERVE, apply, enforce, outcome, owner
+from support.program import wait_until
+from support.released import Versions, use
+from system.kernel.conftest import kernel_on
+from system.kernel.using import await_transport, transport
+
+__all__ = ["kernel_on"]
+GATEWAY = "--gateway", "eth0", "--egress-gateway"
+
+
+def problems(host):
+    return " ".join(host.ask("status")["problems"])
+
+
+def gateways(host):
+    return [row["name"] for row in host.members() if row["gateway"]]
+
+
+def test_a_host_that_ignores_owners_gains_nothing(hosts, udp_on, appswitch_command, public):
+    new, old = hosts(2)
+    versions = Versions(appswitch_command, public, "0.2.0")
+    use(old, versions.released)
+    new.up("--node-interface", "eth0", "--node-name", "new", "--workers", "1")
+    text = owner("name = 'db*'\ntag = 'tier=db'\ngateway = true", "host = 'new'")
+    apply(new, text)
+    old.up("--join", new.token(), "--node-name", "old", "--workers", "1", *GATEWAY)
+    squatter, guest = udp_on(old, "db1", ip="10.9.0.1"), udp_on(old, "guest")
+    squatter(SERVE)
+    guest(SERVE)
+    new.wait_service("guest", count=2)
+    assert (new.services("db1"), gateways(new)) == ([], [])
+    assert "too old to enforce the policy's owners (old)" in problems(new)
+    assert "too old to enforce, or have not yet said that they can: old" in apply(new, text, status=1).stderr
+
+    db = udp_on(new, "db1", ip="10.9.0.2")
+    db(SERVE)
+    assert db("gethostbyname('db1')") == "10.9.0.2"
+    old.wait_service("10.9.0.2", count=2)
+    assert outcome(guest, "10.9.0.2") == ALLOWED
+    assert not set(outcome(squatter, "10.9.0.2")) & set(ALLOWED)
+    last = new.ask("denials")[-1]
+    assert "root on host old may not claim the name 'db1', which line 1 of policy 1" in last["rule"]
+
+    apply(new, "default = 'group'")
+    wait_until(lambda: (len(new.services("10.9.0.1")), gateways(new)) == (2, ["old"]), lambda: "the rows to return")
+
+    # Today's command does not hand owners to an old switch, but the old command does.
+    use(old, versions.today)
+    assert "the running switch is too old to enforce owners" in apply(old, text, status=1).stderr
+    use(old, versions.released)
+    apply(old, text)
+    wait_until(lambda: not (new.services("10.9.0.1") or gateways(new)), lambda: "the rows to go")
+    use(old, versions.today)
+    old.control("up", "--upgrade", status=0)
+    wait_until(lambda: "reserves for others: db1" in problems(old), lambda: problems(old))
+    assert "this gateway is not used, because host old may not be a gateway" in old.control("up", status=0).stderr
+    assert "this gateway is not used" in problems(old)
+    wait_until(lambda: "too old" not in problems(new), lambda: problems(new))
+
+
+def test_a_gateway_that_is_not_entitled_stops_serving(hosts, udp_on):
+    edge, outside = hosts(2)
+    edge.up("--node-interface", "eth0", "--node-name", "edge", "--workers", "1", *GATEWAY)
+    shop = udp_on(edge, "shop", options=["--expose", "8080:80", "--at", "gateways", "--egress", "gateway"])
+    shop("l = listen(80, backlog=512)")
+
+    def serves():
+        with outside.namespace.call(socket.socket) as sock:
+            is_open = sock.connect_ex((edge.address, 8080)) == 0
+        return is_open, shop(f"outcome_of(lambda: call('{outside.address}', 443).close())")
+
+    with outside.namespace.call(lambda: socket.create_server((outside.address, 443), backlog=512)):
+        wait_until(lambda: serves() == (True, None), lambda: str(serves()))
+        assert "A gateway loses its claim" in apply(edge, owner("gateway = true", "host = 'other'")).stdout
+        wait_until(lambda: serves() == (False, "EACCES"), lambda: str(serves()))
+        assert edge.ask("denials")[-1]["rule"] == NO_WAY_OUT
+        with closing(Table(str(edge.run_dir / "table"))) as table:
+            enforce(table, owner("gateway = true", "host = 'edge'"))
+            wait_until(lambda: serves() == (True, None), lambda: str(serves()))
+            enforce(table, owner("name = 'shop'", "host = 'other'"))
+            wait_until(lambda: serves() == (False, "EACCES"), lambda: str(serves()))
+
+
+def test_kernel_programs_cross_hosts_only_with_a_header(hosts, kernel_on):
+    one, two = lab = hosts(2)
+    lab.up("--workers", "1")
+    server, client = kernel_on(two, "web"), kernel_on(one, "db")
+    server("greet(listen(80), 'hello')")
+    one.wait_service("web")
+    await_transport(one, client, "web", "kernel")
+    ask = "outcome_of(lambda: read_all(call('web', 80)))"
+
+    # Only the server's host has owners, and the client's host does not hear that the direct path is closed.
+    router = two.role("router")
+    with closing(Table(str(two.run_dir / "table"))) as table:
+        os.kill(router, signal.SIGSTOP)
+        try:
+            enforce(table, owner("name = 'db'", "user = 'postgres'"))
+            compiled.wait(table.directory, table.version())
+            assert client(ask) != "hello"
+        finally:
+            os.kill(router, signal.SIGCONT)
+        wait_until(lambda: client(ask) != "hello" and two.ask("denials"), lambda: "a denial by the server's host")
+        assert "may not claim the name 'db'" in two.ask("denials")[-1]["rule"]
+        enforce(table, owner("name = 'db'", "user = 'root'"))
+        assert not [record for record in table.records.of_kind(compiled.GATES) if not record.host]
+        await_transport(one, client, "web", "fallback")
+        enforce(table, "")
+    await_transport(one, client, "web", "kernel")
+    with closing(Table(str(one.run_dir / "table"))) as table:
+        enforce(table, owner("name = 'db'", "user = 'root'"))
+        compiled.wait(table.directory, table.version())
+    assert transport(one, client, "web") == "fallback"

@@ -1,0 +1,202 @@
+"""`apply --cut` ends exactly the forbidden connections, in every state, and reports those that it cannot judge."""
+
+import json
+import os
+import signal
+import socket
+from contextlib import ExitStack
+
+import pytest
+
+from appswitch.model.policy.document.reader import read
+from appswitch.model.policy.party import Party
+from appswitch.model.policy.rule_index import RuleIndex
+from appswitch.model.policy.verdict import Access, Policy
+from appswitch.switch.policy.cut_verdict import Peer, outcomes
+from appswitch.table import changes
+from support.policies import DENIED, apply, rule
+from support.ports import quiet_ports
+from support.program import DEADLINE, wait_until
+from support.released import Versions, use
+from system.policy.fixtures import DENY, OWN, ROOT, only
+
+#: Whether each of the sockets `cs` is still open.
+OPEN = "[outcome_of(lambda: c.send(b'x')) == 1 for c in cs]"
+#: The first byte of each connection that arrives at `l`, up to the one that says "$".
+REQUESTS = """
+def requests():
+    said = ''
+    while '$' not in said:
+        first = outcome_of(lambda: take(l)[0].recv(1).decode())
+        assert first != 'ETIMEDOUT', said
+        said += first if len(first) == 1 else ''
+    return said
+"""
+
+
+def cut(switch, text, status=0):
+    return json.loads(apply(switch, text, "--cut", "-o", "json", status=status).stdout)
+
+
+@only(ROOT)
+@pytest.mark.parametrize("workers", ["1", "2"])
+def test_forbidden_requests_in_a_queue_are_never_served(switch, actor_on, workers):
+    switch.control("down", status=0)
+    switch.up("--workers", workers)
+    port = next(quiet_ports())
+    db = actor_on(switch, "db", options=["--expose", f"127.0.0.1:{port}:80"])
+    db("l = listen(80, backlog=200); small = listen(81, backlog=0)" + REQUESTS)
+    good = actor_on(switch, "good")
+    bad = [actor_on(switch, "bad", options=["--transport", way]) for way in ("unix", "tcp")]
+    good("cs = [call('db', 80) for _ in range(70)]; [c.send(b'%d' % (n % 10)) for n, c in enumerate(cs)]")
+    good("filler = call('db', 81); filler.send(b'f')")
+    for client in bad:
+        client("cs = [call('db', 80), call('db', 80)]; [c.send(b'!') for c in cs]; cs.pop().close()")
+        client("cs.append(begin_call('db', 81)[0]); outcome_of(lambda: cs[-1].send(b'!'))")  # it waits for room
+    bad[1]("with begin_call('db', 81)[0] as gone: gone.send(b'!')")
+    with socket.create_connection(("127.0.0.1", port), DEADLINE) as outside:
+        outside.send(b"!")
+        wait_until(lambda: switch.ask("status")["counters"]["exposed"], switch.describe)
+        assert cut(switch, DENY + rule("allow", "name = 'good'"))["cut"] == 8
+        with pytest.raises(ConnectionResetError):
+            outside.recv(1)
+    assert [client(OPEN) for client in bad] == [[False, False]] * 2
+    assert cut(switch, DENY + rule("allow", "name = 'good'"))["cut"] == 0
+    good("call('db', 80).send(b'$')")
+    assert db("requests()") == "0123456789" * 7 + "$"
+    good.begin("call('db', 81).send(b'$')")
+    assert db("(l := small) and requests()") == "f$"
+    good.end()
+
+    good(f"s = socket(1, 5); s.connect('{switch.run_dir}/state/queues-0')")
+    assert good("outcome_of(lambda: s.send(bytes(4)) and s.recv(99).hex())") in ("", "EPIPE", "ECONNRESET")
+
+
+@only(OWN)
+def test_undumpable_suspended_and_half_closed(switch, actor_on):
+    db, web = both = actor_on(switch, "db"), actor_on(switch, "web")
+    db("l = listen(80)")
+    web("cs = [call('db', 80) for _ in range(3)]; cs[0].shutdown(1)")
+    db("cs = [take(l)[0] for _ in range(3)]; cs[1].shutdown(1); l.close()")
+    for program in both:
+        # Both ends of the last connection are in no process: they are on their way through a Unix socket.
+        program("import socket as so; a, b = so.socketpair(); so.send_fds(a, [b'.'], [cs[2].fileno()])")
+        program("cs.pop().close(); import ctypes; ctypes.CDLL(None).prctl(4, 0, 0, 0, 0)")
+        os.kill(program.pid, signal.SIGSTOP)
+    try:
+        result = cut(switch, DENY, status=3)
+    finally:
+        for program in both:
+            os.kill(program.pid, signal.SIGCONT)
+    assert (result["cut"], db(OPEN), web(OPEN)) == (2, [False] * 2, [False] * 2)
+    [line] = result["unjudged"]
+    assert "denied, but its socket is out of the switch's reach" in line["text"]
+
+
+def test_retagged_instances_on_another_host_that_listen_no_more(hosts, udp_on):
+    one, two = lab = hosts(2)
+    lab.up()
+    web, servers = udp_on(one, "web"), []
+    web("cs, us = [], []")
+    for port in (80, 81):
+        servers.append(db := udp_on(two, "db"))
+        db(f"l = listen({port}); u = udp({port})")
+        one.wait_service("db", port, 2)
+        web(f"cs.append(call('db', {port})); us.append(udp()); us[-1].connect(('db', {port})); us[-1].send(b'?')")
+        db("cs = [take(l)[0]]; l.close(); u.recv(9)")
+    two.cli("tag", "1", "is=ok")
+    one.cli("tag", "web", "is=ok")
+    servers[0]("l = listen(82)")
+    real_port = one.wait_service("db", 82)[0]["address"].rpartition(":")[2]
+    wait_until(lambda: len(one.services("db")) == 3, one.describe)
+    two.namespace.drop(f"tcp dport {real_port}")
+    web("connecting = begin_call('db', 82)[0]")
+
+    assert cut(one, DENY + rule("allow", "tag = 'is=ok'", "tag = 'is=ok', port = [80, 81]"))["cut"] == 2
+    assert (web(OPEN), web("pending_error(connecting)")) == ([True, False], "ECONNRESET")
+    servers[0]("echo(u)")
+    assert web("[outcome_of(lambda: talk(u, b'?')) for u in us]") == ["?", DENIED[1]]
+
+    two.kill()
+    wait_until(lambda: one.members("failed"), one.describe)
+    [line] = cut(one, DENY + rule("allow", "", "tag = 'is=ok'"), status=3)["unjudged"]
+    assert ("does not tell the other program's tags" in line["text"], web(OPEN)[0]) == (True, True)
+    assert (cut(one, DENY, status=3)["unjudged"], web(OPEN)[0]) == ([], False)
+
+
+def test_a_gateway_cuts_for_a_host_that_knows_no_policy(hosts, udp_on, appswitch_command, public):
+    edge, old, outside = hosts(3)
+    use(old, Versions(appswitch_command, public).released)
+    edge.up("--node-interface", "eth0", "--gateway", "eth0", "--egress-gateway")
+    old.up("--join", edge.token())
+    ports = ["--expose", "8080:80", "--expose", "8080:80/udp", "--at", "gateways", "--egress", "gateway"]
+    publisher, shop = udp_on(edge, "shop", options=ports), udp_on(old, "shop")
+    shop("l = listen(80); echo(udp(80))")
+    edge.wait_service("shop", count=2)
+    publisher("1")
+    with ExitStack() as stack:
+
+        def visit(kind):
+            sock = stack.enter_context(outside.namespace.call(lambda: socket.socket(type=kind)))
+            sock.settimeout(DEADLINE)
+            return sock.connect_ex((edge.address, 8080)) == 0 and sock
+
+        tcp, udp = wait_until(lambda: visit(socket.SOCK_STREAM), edge.describe), visit(socket.SOCK_DGRAM)
+        shop("s = take(l)[0]")
+        udp.send(b"?")
+        assert udp.recv(1) == b"?"
+        # Meanwhile the egress gateway is still connecting for a program.
+        stack.enter_context(outside.namespace.call(lambda: socket.create_server((outside.address, 443))))
+        outside.namespace.drop("tcp dport 443")
+        publisher.begin(f"outcome_of(lambda: socket().connect(('{outside.address}', 443)))")
+        wait_until(outside.namespace.dropped, edge.describe)
+
+        cut(edge, DENY, status=3)
+        outside.namespace.pass_all()
+        with pytest.raises(ConnectionResetError):
+            tcp.recv(1)
+        udp.send(b"?")
+        wait_until(lambda: outside.address in [row["client"] for row in edge.ask("denials")], edge.describe)
+        assert publisher.end() == "ECONNRESET"
+
+
+def test_the_servers_host_cuts_what_a_client_on_the_last_release_keeps(hosts, actor_on, appswitch_command, public):
+    new, old = lab = hosts(2)
+    use(old, Versions(appswitch_command, public, "0.2.0").released)
+    lab.up()
+    db = actor_on(new, "db", tags=["is=secret"])
+    db("l = listen(80); cs = []")
+    old.wait_service("db")
+    for tag in ("is=good", "is=bad"):
+        actor_on(old, "web", tags=[tag])("c = call('db', 80)")
+        db("cs.append(take(l)[0])")
+    db("l.close()")
+    wait_until(lambda: not old.services("db"), old.describe)
+    apply(new, rule("deny", "tag = 'is=bad'", "tag = 'is=secret'"), "--cut", status=None)
+    assert db(OPEN) == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("text", "possible"),
+    [
+        (DENY + rule("allow", "", "name = 'db'"), {True}),
+        (DENY + rule("allow", "", "name = 'other', tag = 'a=b'"), {False}),
+        (DENY + rule("allow", "name = 'other'", "tag = 'a=b'"), {False}),
+        (DENY + rule("allow", "", "user = 'www'"), {True, False}),
+        (rule("deny", "", "tag = 'a=b'") + rule("allow"), {True, False}),
+        ("", {True, False}),
+    ],
+)
+def test_a_doubt_matters_only_if_a_rule_depends_on_it(text, possible):
+    document = read(text)
+    access = Access(Policy("p", RuleIndex(document.compiled), document.default))
+    assert outcomes(access, Party("web"), Peer(Party("db"), "no tags"), 80, serving=False) == possible
+
+
+def test_a_relay_that_does_not_react_is_noticed(tmp_path):
+    watcher = changes.Watcher(str(tmp_path), "cut")
+    changes.wake(str(tmp_path), "cut")
+    watcher.clear()  # it has begun, and never finishes
+    assert not changes.wait_until_handled(str(tmp_path), "cut", 0)
+    watcher.close()
+    assert changes.wait_until_handled(str(tmp_path), "cut", 0)

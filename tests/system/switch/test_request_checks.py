@@ -1,0 +1,59 @@
+"""The edges of requests and messages."""
+
+import socket
+
+import pytest
+
+from appswitch.linux import fd_passing
+from appswitch.model.identity import Refusal
+from appswitch.switch.program_request import COMMAND_KEPT, WAITS, check_request
+from appswitch.switch.registry import Registry
+from support.modes import MYSELF
+from system.switch.claims import RANGE, claim
+
+
+def test_only_a_program_with_a_name_or_address_publishes() -> None:
+    wish = {"options": {"expose": ["8080:80"]}}
+    for who in ({"name": "web"}, {"ip": "10.0.0.1"}):
+        assert check_request(wish | who).options.expose
+    with pytest.raises(Refusal, match="without a name"):
+        check_request(wish)
+
+
+def test_a_message_is_skipped_also_when_its_sender_has_died() -> None:
+    ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    with ours, theirs:
+        ours.send(b"never read")
+        theirs.send(b"first")
+        theirs.send(b"second")
+        theirs.close()
+        fd_passing.skip(ours)
+        assert ours.recv(9) == b"second"
+
+
+def test_a_user_has_so_many_programs_and_root_any_number() -> None:
+    registry = Registry(RANGE, per_user=1)
+    for uid in (0, 0, MYSELF.uid + 1, MYSELF.uid + 2):
+        claim(registry, uid)
+    with pytest.raises(Refusal, match="the limit"):
+        claim(registry, MYSELF.uid + 1)
+
+
+def test_no_hostname_takes_another_programs_name() -> None:
+    registry = Registry(RANGE)
+    claim(registry, 0, name="web")
+    with pytest.raises(Refusal, match="the hostname 'web' is already a name of"):
+        claim(registry, name="mine", hostname="web")
+
+
+def test_other_hosts_are_told_which_names_are_shared() -> None:
+    registry = Registry(RANGE, ["db-*"])
+    for name in ("db-1", "web", None):
+        assert [told.open for told in registry._claims(claim(registry, name=name))] == [name == "db-1"]
+
+
+def test_a_request_may_go_up_to_its_limits() -> None:
+    word = "x" * COMMAND_KEPT
+    assert check_request({"argv": [word], "options": {"wait_for": ["db"] * WAITS}}).argv == (word,)
+    with pytest.raises(Refusal, match="at most"):
+        check_request({"options": {"wait_for": ["db"] * (WAITS + 1)}})

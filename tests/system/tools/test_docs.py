@@ -1,0 +1,53 @@
+"""Every link leads somewhere, every page is in the index, and the command reference is current."""
+
+import re
+from pathlib import Path
+
+import cli_reference
+import pytest
+
+ROOT = Path(__file__).parents[3]
+DOCS = sorted((ROOT / "docs").glob("*.md"))
+
+
+def prose(page: Path) -> str:
+    return re.sub(r"(?ms)^```.*?^```", "", page.read_text())
+
+
+def links(page: Path) -> list[str]:
+    return [link for link in re.findall(r"\]\(([^)\s]+)\)", re.sub(r"`[^`\n]*`", "", prose(page))) if "://" not in link]
+
+
+def anchors(page: Path) -> set[str]:
+    """As GitHub makes them of the headings."""
+    headings = re.findall(r"(?m)^#+ (.*)", prose(page))
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def broken(page: Path) -> list[str]:
+    found = []
+    for link in links(page):
+        path, _, anchor = link.partition("#")
+        target = page.parent / path if path else page
+        if not target.exists() or (anchor and anchor not in anchors(target)):
+            found.append(link)
+    return found
+
+
+@pytest.mark.parametrize("page", [*sorted(ROOT.glob("*.md")), *DOCS], ids=lambda page: str(page.relative_to(ROOT)))
+def test_links_lead_somewhere(page: Path) -> None:
+    assert broken(page) == []
+
+
+def test_a_missing_page_or_heading_is_noticed(tmp_path: Path) -> None:
+    page = tmp_path / "a.md"
+    page.write_text("# The `top`\n[fine](a.md#the-top) [page](b.md) [heading](#bottom)\n")
+    assert broken(page) == ["b.md", "#bottom"]
+
+
+def test_the_index_has_every_page() -> None:
+    assert {page.name for page in DOCS} - set(links(ROOT / "docs/README.md")) == {"README.md"}
+
+
+def test_the_command_reference_is_current() -> None:
+    assert cli_reference.PAGE.read_text() == cli_reference.text(), "run `make cli-reference`"

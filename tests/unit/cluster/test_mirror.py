@@ -1,0 +1,259 @@
+"""Between a table and the replica: own rows go out, others' come in, and a new router takes over without a blink."""
+
+import logging
+import select
+
+from appswitch.cluster import mirror as module
+from appswitch.cluster import rows
+from appswitch.cluster.ring import Ring
+from appswitch.model.address import pack
+from appswitch.model.identity import Claim
+from appswitch.model.service import Place
+from appswitch.table import codec, poke
+from unit.cluster.mirrors import CLIENT, VIP, hosts, row
+
+__all__ = ["hosts"]
+
+
+def test_rows_and_claims_arrive_as_they_are_written(hosts):
+    a, b = hosts
+    a.table.put_service(row())
+    a.table.put_program(1, {})
+    a.table.set_claims(VIP, [Claim("web", VIP, 1000)])
+    b.hear(a.mirror.changed([codec.service_key(row()), VIP]))
+    assert b.table.lookup(VIP, 80)[0] == [row(host="a", listener="", cookie=0)]
+    assert b.table.vip_of("web") == VIP
+    assert b.mirror.programs["a"] == 1
+    assert a.mirror.changed([codec.service_key(row()), VIP]) == []  # nothing new
+    a.table.delete_services([row()])
+    a.table.set_claims(VIP, [])
+    b.hear(a.mirror.changed([codec.service_key(row()), VIP]))
+    assert b.table.lookup(VIP, 80) == ([], False)
+    assert b.table.vip_of("web") is None
+    assert b.refused == 0
+
+
+def test_keys_come_to_other_hosts_by_news_and_by_states(hosts):
+    a, b = hosts
+    ring = Ring.founded(bytes(32))
+    b.hear(a.mirror.set_ring(ring))
+    assert b.rings == [ring]
+    later = ring.add(bytes(range(32)))
+    a.mirror.set_ring(later)
+    assert a.mirror.compare() == []
+    a.sync(b)
+    assert b.rings == [ring, later]
+    b.mirror.gone("a")
+    b.write()
+    assert b.mirror.rings == {"a": later}, "kept: what it has does not change while it is away"
+    assert b.refused == 0
+
+
+def test_what_no_poke_told_is_found_by_comparing(hosts):
+    a, b = hosts
+    for n in range(3):
+        a.table.put_service(row(n))
+    b.hear(a.mirror.compare())
+    assert b.remote() == [("a", 0), ("a", 1), ("a", 2)]
+    a.table.delete_services([row(1)])
+    b.hear(a.mirror.compare())
+    assert b.remote() == [("a", 0), ("a", 2)]
+    assert a.mirror.compare() == []
+
+
+def test_what_others_cannot_use_stays_here(hosts):
+    a, b = hosts
+    a.table.put_service(row(1, alone=True))
+    a.table.put_service(row(2, epoch=b"", real=("127.0.0.1", 5)))
+    a.table.set_claims(CLIENT, [Claim(None, CLIENT, 1000)])
+    b.hear(a.mirror.compare())
+    b.hear(a.mirror.changed([codec.service_key(row(1)), CLIENT]))
+    assert b.remote() == []
+    assert b.table.names_of(CLIENT) is None
+
+
+def test_a_poke_about_another_host_s_row_says_nothing(hosts):
+    a, b = hosts
+    b.table.put_service(row(7))
+    a.hear(b.mirror.compare())
+    (theirs,) = a.table.all_services()
+    assert a.mirror.changed([codec.service_key(theirs), b"junk", b""]) == []
+
+
+def test_many_rows_are_written_in_batches(hosts, monkeypatch):
+    a, b = hosts
+    monkeypatch.setattr(module, "AT_ONCE", 10)
+    for n in range(35):
+        a.table.put_service(row(n))
+    a.mirror.compare()
+    b.mirror.merge(a.mirror.replica.states())
+    turns = 1
+    while b.mirror.write():
+        turns += 1
+    assert turns == 4
+    assert len(b.remote()) == 35
+
+
+def test_the_rows_of_a_host_that_is_gone_go(hosts):
+    a, b = hosts
+    a.table.put_service(row())
+    a.table.set_claims(VIP, [Claim("web", VIP, 1000)])
+    b.hear(a.mirror.compare())
+    b.mirror.gone("a")
+    b.write()
+    assert b.table.lookup(VIP, 80) == ([], False)
+    b.mirror.alive("a")
+    b.write()
+    assert len(b.table.lookup(VIP, 80)[0]) == 1
+
+
+def test_where_a_host_s_relay_is_comes_and_goes_with_it(hosts):
+    a, b = hosts
+    place = Place(("10.0.0.1", 5), b"12345678")
+    a.table.set_relay("", place)
+    b.hear(a.mirror.changed([]))
+    assert b.table.relay("a") == place
+    b.start(2)  # a new router
+    b.mirror.disinherit()
+    b.write()
+    assert b.table.relay("a") is None
+    b.mirror.alive("a")
+    b.sync(a)
+    assert b.table.relay("a") == place
+    a.table.set_relay("", None)
+    b.hear(a.mirror.changed([]))
+    assert b.table.relay("a") is None
+    assert b.mirror.programs["a"] == 0
+    a.table.set_relay("", place)
+    b.hear(a.mirror.compare())
+    b.mirror.gone("a")
+    b.write()
+    assert b.table.relay("a") is None
+
+
+def test_a_new_router_takes_the_rows_over_without_a_blink(hosts):
+    """What is right stays, what changed meanwhile follows at the first sync."""
+    a, b = hosts
+    for n in range(3):
+        a.table.put_service(row(n))
+    a.table.set_claims(VIP, [Claim("web", VIP, 1000)])
+    b.hear(a.mirror.compare())
+    b.start(2)
+    assert b.remote() == [("a", 0), ("a", 1), ("a", 2)]
+    a.table.delete_services([row(1)])
+    a.table.set_claims(VIP, [])
+    a.table.set_claims(pack("10.1.1.1"), [Claim("db", pack("10.1.1.1"), 1000)])
+    a.mirror.compare()
+    b.mirror.alive("a")
+    b.write()
+    assert len(b.remote()) == 3  # not known yet
+    b.sync(a)
+    assert b.remote() == [("a", 0), ("a", 2)]
+    assert b.table.vip_of("web") is None
+    assert b.table.vip_of("db") == pack("10.1.1.1")
+    assert b.mirror.replica.epoch > 2 << 32
+
+
+def test_the_rows_of_hosts_unheard_of_go_in_the_end(hosts):
+    a, b = hosts
+    a.table.put_service(row())
+    b.hear(a.mirror.compare())
+    b.start(2)
+    b.write()
+    assert len(b.remote()) == 1
+    b.mirror.disinherit()
+    b.write()
+    assert b.remote() == []
+
+
+def test_a_router_that_forgot_its_epoch_outdoes_what_others_know(hosts):
+    a, b = hosts
+    a.table.put_service(row(1))
+    b.hear(a.mirror.compare())
+    a.table.set_epoch(0)  # as after a restart of the whole switch
+    a.table.delete_services([row(1)])
+    a.table.put_service(row(2))
+    a.start(0)
+    a.mirror.alive("b")
+    for _ in range(2):
+        a.sync(b)
+    assert b.remote() == [("a", 2)]
+    assert a.table.epoch() == a.mirror.replica.epoch
+
+
+def test_rows_that_are_none_are_refused_and_the_others_taken(hosts):
+    a, b = hosts
+    good, bad = rows.service_key(row(1)), rows.service_key(row(2))
+    effects = a.mirror.replica.change({good: rows.service_value(row(1)), bad: b"junk", b"?": b"of a later version"})
+    b.hear(effects.broadcasts)
+    assert b.remote() == [("a", 1)]
+    assert b.refused == 1
+
+
+def test_a_claim_that_does_not_hold_is_logged_where_it_was_made(hosts, caplog):
+    a, b = hosts
+    a.table.set_claims(VIP, [Claim("web", VIP, 1000)])
+    b.table.set_claims(VIP, [Claim("web", VIP, 1001)])
+    with caplog.at_level(logging.WARNING, "appswitch.router"):
+        b.hear(a.mirror.compare())
+        a.hear(b.mirror.compare())
+    (record,) = caplog.records
+    assert "web of user 1001 is held by web of user 1000 on host a" in record.getMessage()
+
+
+def test_records_come_and_go_with_their_host_and_wake_watchers(hosts):
+    a, b = hosts
+    a.sync(b)
+    watcher = b.table.records.watch("note")
+    for value in ([1], None, [2]):
+        assert not select.select([watcher.fd], [], [], 0)[0]
+        a.table.records.put("note", "key/x", value)
+        b.hear(a.mirror.changed([poke.RECORDS]))
+        assert b.table.records.get("note", "key/x", "a") == value
+        assert select.select([watcher.fd], [], [], 0)[0]
+        watcher.clear()
+    watcher.close()
+    b.hear(a.mirror.replica.change({b"rnote/bad": b"\xc1"}).broadcasts)
+    assert (b.refused, b.table.records.of_kind("note")) == (1, [("a", "key/x", [2])])
+    b.start(2)
+    b.mirror.gone("a")
+    b.write()
+    assert b.table.records.of_kind("note") == []
+
+
+def test_a_restricted_mirror_exchanges_nothing_that_a_connection_needs(hosts):
+    a, b = hosts
+    a.mirror.restrict({"policy"})
+    for host in hosts:
+        host.table.put_service(row())
+        host.table.set_relay("", Place(("10.0.0.1", 9), b"12345678"))
+        for kind in ("policy", "gateway"):
+            host.table.records.put(kind, "", 1)
+
+    def exchanged():
+        a.hear(b.mirror.compare())
+        b.hear(a.mirror.compare())
+        return [
+            (bool(one.remote()), bool(one.table.relay(other.name)), len(one.table.records.of_host(other.name)))
+            for one, other in ((a, b), (b, a))
+        ]
+
+    assert exchanged() == [(False, False, 1)] * 2
+    a.mirror.unrestrict(["b"])
+    assert exchanged() == [(True, True, 2)] * 2
+
+
+def test_a_row_that_finds_no_room_is_written_later_and_holds_up_no_other(hosts, monkeypatch):
+    def no_room(*_):
+        raise OSError(28, "No space left on device")
+
+    a, b = hosts
+    b.table.put_service(row())
+    b.table.records.put("policy", "", 1)
+    with monkeypatch.context() as patch:
+        patch.setattr(a.table.records, "apply", no_room)
+        a.hear(b.mirror.compare())
+    assert (a.remote(), a.mirror.is_written) == ([("b", 1)], False)
+    a.mirror.retry()
+    a.write()
+    assert (a.table.records.get("policy", "", "b"), a.mirror.is_written) == (1, True)

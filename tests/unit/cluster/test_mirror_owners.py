@@ -1,0 +1,135 @@
+"""Host b uses only those rows of host a that the owners grant to it."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from appswitch.gateway.destinations import Destinations
+from appswitch.model.address import pack
+from appswitch.model.containers.container import Attachment
+from appswitch.model.containers.sandbox import Sandbox
+from appswitch.model.gateway import Gateway
+from appswitch.model.identity import Claim
+from appswitch.model.policy.party import Party
+from appswitch.model.virtual_ip import DEFAULT_RANGE
+from appswitch.switch.policy import owners
+from appswitch.switch.router.policy_gate import PolicyGate
+from appswitch.table import gateways
+from appswitch.table.policy import CAPABILITIES, USERS
+from support.policies import enforce, owner
+from support.program import wait_until
+from unit.cluster.mirrors import VIP, hosts, row
+
+__all__ = ["hosts"]
+BOX = pack("100.64.1.2")
+
+
+def usable(host):
+    host.write()
+    table = host.table
+    found = {
+        "service": table.lookup(VIP, 80)[0],
+        "name": table.vip_of("web"),
+        "hostname": table.vip_of("www"),
+        "publication": list(gateways.publications(table.records, "b")),
+        "gateway": gateways.gateways(table.records, "b"),
+        "sandbox": table.sandboxes.called("short"),
+    }
+    return {what for what, value in found.items() if value}
+
+
+@pytest.fixture
+def filled(hosts):
+    a, b = hosts
+    a.table.put_service(row(uid=33))
+    a.table.set_claims(VIP, [Claim("web", VIP, 33), Claim("www", VIP, 33)])
+    a.table.records.put(gateways.PUBLICATION, "1", ["web", VIP, 33, ["gateways"], [[80, 80, 6, 1]]])
+    gateways.put_gateway(a.table.records, Gateway("a", True, []))
+    places = (Attachment("10.244.0.5", 24, routed=True), Attachment("172.17.0.2", 16))
+    a.table.sandboxes.put(1, Sandbox(1, "box", BOX, (("app", "x"),), places, aliases=("short",)))
+    b.hear(a.mirror.compare())
+    assert len(usable(b)) == 6
+    return a, b
+
+
+@pytest.mark.parametrize(
+    ("claim", "lost"),
+    [
+        ("name = 'web'", {"service", "name", "publication"}),
+        ("name = 'www'", {"hostname"}),
+        ("ip = '100.64.1.1'", {"service", "name", "hostname", "publication"}),
+        ("tag = 'group=1'", {"service"}),
+        ("gateway = true", {"gateway"}),
+        ("name = 'box'", {"sandbox"}),
+        ("name = 'short'", {"sandbox"}),
+        ("tag = 'app=*'", {"sandbox"}),
+        ("ip = '10.244.0.0/16'", {"sandbox"}),
+        ("ip = '172.17.0.0/16'", set()),
+    ],
+)
+def test_rows_go_and_return_with_the_policy(filled, claim, lost):
+    _, b = filled
+    everything = usable(b)
+    for by, missing in (("b", lost), ("a", set()), ("b", lost)):
+        enforce(b.table, owner(claim, f"host = '{by}'"))
+        assert everything - usable(b) == missing
+    enforce(b.table, "")
+    assert usable(b) == everything
+
+
+def test_a_users_name_may_arrive_after_its_rows(filled):
+    a, b = filled
+    enforce(b.table, owner("name = 'w*'", "user = 'www'"))
+    for name, count in ((None, 2), ("www", 6), ("other", 2)):
+        a.table.records.put(USERS, "33", name)
+        b.hear(a.mirror.compare())
+        assert len(usable(b)) == count
+
+
+def test_rows_go_while_an_owned_name_has_their_address(filled):
+    _, b = filled
+    enforce(b.table, owner("name = 'db*'", "host = 'b'"))
+    b.table.set_claims(VIP, [Claim("db1", VIP, 0)])
+    assert usable(b) == {"gateway", "sandbox"}
+    enforce(b.table, owner("name = 'db?'", "host = 'b'"))
+    assert usable(b) == {"gateway", "sandbox"}
+    b.table.set_claims(VIP, [])
+    assert len(usable(b)) == 6
+
+
+def test_the_router_follows_the_policy_without_news_from_other_hosts(filled):
+    _, b = filled
+
+    async def main():
+        running = asyncio.create_task(PolicyGate(b.table, b.mirror, SimpleNamespace(), "", starting=False).run())
+        for text, vip in ((owner("name = 'web'", "host = 'b'"), None), ("", VIP)):
+            enforce(b.table, text)
+            await asyncio.to_thread(wait_until, lambda vip=vip: b.table.vip_of("web") == vip, lambda: "the rows")
+        running.cancel()
+
+    asyncio.run(main())
+
+
+def test_a_gateway_that_is_not_entitled_lets_nobody_out(hosts):
+    table = hosts[0].table
+    destinations = Destinations(SimpleNamespace(table=table, deny=lambda *denial: denial[-1]), DEFAULT_RANGE)
+    enforce(table, owner("gateway = true", "host = 'b'"))
+    assert "host a may not be a gateway" in destinations.denial(Party(host="b"), pack("192.0.2.1"), 443, 6)
+
+
+@pytest.mark.parametrize(("announced", "is_old"), [(None, True), (True, True), (["policy", "owners"], False)])
+def test_a_failed_member_is_judged_by_what_was_last_heard(hosts, announced, is_old):
+    a, b = hosts
+    a.table.records.put(USERS, CAPABILITIES, announced)
+    b.hear(a.mirror.compare())
+    b.table.set_members({"a": {"own": False, "state": "alive"}})
+    assert owners.too_old(b.table) == ["a"] * is_old
+    b.mirror.gone("a")
+    b.write()
+    for state, counts in (("failed", True), ("left", False)):
+        members = {
+            name: {"own": False, "state": state} | b.mirror.last_seen(name)._asdict() for name in ("a", "unknown")
+        }
+        b.table.set_members(members)
+        assert owners.too_old(b.table) == ["a"] * (is_old and counts)
