@@ -268,9 +268,9 @@ class Worker:
         return end
 
     def _is_an_end(self, sock: Borrowed) -> bool:
-        """Whether it can be one: connected by TCP, or a Unix socket that the switch has made."""
+        """Return whether it can be an end: a connected TCP socket, or a Unix socket of ours that is no listener."""
         if sock.getsockopt(socket.SOL_SOCKET, socket.SO_DOMAIN) == socket.AF_UNIX:
-            return self.peers.ours(sock)
+            return not sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and self.peers.ours(sock)
         try:
             return bool(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] not in (_TCP_CLOSE, _TCP_LISTEN))
         except OSError:
