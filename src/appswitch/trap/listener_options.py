@@ -6,6 +6,7 @@ import socket
 from contextlib import closing
 from socket import IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET
 
+from appswitch.linux import sockopt
 from appswitch.linux.sockopt import SO_BUF_LOCK, SO_OOBINLINE, SO_RCVBUF, SO_RCVLOWAT, SO_REUSEADDR, SO_SNDBUF
 from appswitch.linux.view import View, release, view
 from appswitch.trap import receive_windows
@@ -18,13 +19,15 @@ _INHERITED = (
     (SOL_SOCKET, socket.SO_RCVTIMEO, 16),
     (SOL_SOCKET, socket.SO_SNDTIMEO, 16),
 )
-_TCP = "NODELAY MAXSEG CORK KEEPIDLE KEEPINTVL KEEPCNT DEFER_ACCEPT CONGESTION USER_TIMEOUT FASTOPEN NOTSENT_LOWAT"
 #: The kernel does not tell which options were set, so these are compared with a new socket's.
 _COMPARED = {
     *((SOL_SOCKET, name) for name in (SO_REUSEADDR, socket.SO_REUSEPORT, SO_OOBINLINE, SO_RCVLOWAT)),
     *((IPPROTO_IP, name) for name in (socket.IP_TOS, socket.IP_TTL)),
     *((IPPROTO_IPV6, name) for name in (socket.IPV6_TCLASS, socket.IPV6_UNICAST_HOPS)),
-    *((IPPROTO_TCP, getattr(socket, f"TCP_{name}")) for name in _TCP.split()),
+    *((IPPROTO_TCP, name) for name in (socket.TCP_NODELAY, socket.TCP_MAXSEG, socket.TCP_CORK, socket.TCP_CONGESTION)),
+    *((IPPROTO_TCP, name) for name in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT)),
+    *((IPPROTO_TCP, name) for name in (socket.TCP_DEFER_ACCEPT, socket.TCP_USER_TIMEOUT, socket.TCP_FASTOPEN)),
+    (IPPROTO_TCP, sockopt.TCP_NOTSENT_LOWAT),
 }
 #: Each with its bit in SO_BUF_LOCK.
 _BUFFERS = {(SOL_SOCKET, SO_SNDBUF): 1, (SOL_SOCKET, SO_RCVBUF): 2}

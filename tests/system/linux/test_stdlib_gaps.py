@@ -1,25 +1,119 @@
-"""A Python that was built for old kernels lacks some names."""
+"""AppSwitch runs on a Python that was built against old headers, as conda's and uv's are."""
 
-from collections.abc import Callable
+import ast
+from collections.abc import Callable, Iterator
+from pathlib import Path
 
 import pytest
 
+import appswitch
+from appswitch.linux import stdlib_gaps
 from support import modes
 from support.switch import Switch
 
-LACKING = """
-import os, signal
-for name in ("pidfd_open", "P_PIDFD", "memfd_create", "MFD_ALLOW_SEALING", "pidfd_send_signal"):
-    vars(os).pop(name, None), vars(signal).pop(name, None)
+#: The modules whose contents depend on the build, with the names that every build for Linux 3.10 and glibc 2.17 has.
+#: Add a name only if it is that old. Otherwise add it to linux/stdlib_gaps.py, or its number to linux/sockopt.py.
+ALWAYS_PRESENT = {
+    "fcntl": """
+        F_DUPFD_CLOEXEC F_GETFL F_RDLCK F_SETFL F_SETPIPE_SZ F_UNLCK F_WRLCK LOCK_EX LOCK_NB LOCK_SH fcntl flock ioctl
+        lockf
+    """,
+    "mmap": "PAGESIZE PROT_READ mmap",
+    "os": """
+        CLD_EXITED CLD_TRAPPED EFD_CLOEXEC EFD_NONBLOCK O_ACCMODE O_APPEND O_CLOEXEC O_CREAT O_DIRECTORY O_EXCL
+        O_NOCTTY O_NOFOLLOW O_NONBLOCK O_PATH O_RDONLY O_RDWR O_TRUNC O_WRONLY PRIO_PROCESS P_ALL P_PID PathLike R_OK
+        SCHED_OTHER SEEK_SET SPLICE_F_MOVE SPLICE_F_NONBLOCK ST_RDONLY WEXITED WNOHANG WNOWAIT WSTOPPED W_OK X_OK
+        _exit access chdir chmod chown chroot close closerange defpath devnull dup dup2 environ environb eventfd
+        eventfd_read eventfd_write execv execve fchdir fchmod fchown fork fsdecode fsencode fspath fstat fsync
+        ftruncate fwalk get_terminal_size getegid geteuid getgrouplist getgroups getpid getppid getpriority getsid
+        isatty kill killpg link listdir lstat makedev makedirs mkdir mkfifo open openpty path pathsep pipe pipe2
+        posix_fallocate posix_spawn pread pwrite pwritev read readlink rename replace rmdir sched_getaffinity
+        sched_getscheduler set_blocking set_inheritable seteuid setgroups setpriority setresgid setresuid setsid
+        splice stat statvfs strerror symlink sync sysconf truncate umask uname unlink urandom waitid waitpid
+        waitstatus_to_exitcode write writev
+    """,
+    "resource": "RLIMIT_AS RLIMIT_CPU RLIMIT_DATA RLIMIT_FSIZE RLIMIT_NOFILE RLIM_INFINITY getrlimit setrlimit",
+    "select": """
+        EPOLLERR EPOLLET EPOLLHUP EPOLLIN EPOLLONESHOT EPOLLOUT EPOLLPRI EPOLLRDHUP POLLHUP POLLIN POLLOUT POLLRDHUP
+        epoll poll select
+    """,
+    "signal": """
+        SIGALRM SIGCHLD SIGCONT SIGHUP SIGINT SIGKILL SIGPIPE SIGQUIT SIGSYS SIGTERM SIGTRAP SIGTSTP SIGUSR1 SIGUSR2
+        SIGXFSZ SIG_BLOCK SIG_DFL SIG_IGN SIG_SETMASK SIG_UNBLOCK Signals alarm default_int_handler getsignal
+        pthread_sigmask raise_signal set_wakeup_fd signal strsignal valid_signals
+    """,
+    "socket": """
+        AF_INET AF_INET6 AF_NETLINK AF_PACKET AF_UNIX AF_UNSPEC AI_NUMERICHOST AddressFamily CMSG_SPACE IPPROTO_IP
+        IPPROTO_IPV6 IPPROTO_TCP IPPROTO_UDP IPV6_TCLASS IPV6_UNICAST_HOPS IPV6_V6ONLY IP_TOS IP_TTL MSG_CMSG_CLOEXEC
+        MSG_CTRUNC MSG_DONTWAIT MSG_ERRQUEUE MSG_NOSIGNAL MSG_OOB MSG_PEEK MSG_TRUNC NETLINK_ROUTE SCM_RIGHTS
+        SHUT_RDWR SHUT_WR SOCK_CLOEXEC SOCK_DGRAM SOCK_NONBLOCK SOCK_RAW SOCK_SEQPACKET SOCK_STREAM SOL_SOCKET
+        SOMAXCONN SO_ACCEPTCONN SO_DOMAIN SO_ERROR SO_KEEPALIVE SO_LINGER SO_OOBINLINE SO_PASSCRED SO_PEERCRED
+        SO_PRIORITY SO_RCVBUF SO_RCVTIMEO SO_REUSEADDR SO_REUSEPORT SO_SNDBUF SO_SNDTIMEO SO_TYPE SocketKind
+        TCP_CONGESTION TCP_CORK TCP_DEFER_ACCEPT TCP_FASTOPEN TCP_INFO TCP_KEEPCNT TCP_KEEPIDLE TCP_KEEPINTVL
+        TCP_MAXSEG TCP_NODELAY TCP_QUICKACK TCP_USER_TIMEOUT create_connection create_server dup getaddrinfo
+        gethostname has_dualstack_ipv6 htons if_indextoname if_nametoindex inet_aton inet_ntoa inet_ntop inet_pton
+        recv_fds send_fds sethostname socket socketpair
+    """,
+    "termios": "FIONREAD TCSAFLUSH error tcgetattr tcsetattr tcsetwinsize",
+    "time": """
+        CLOCK_BOOTTIME CLOCK_MONOTONIC clock_gettime clock_gettime_ns monotonic monotonic_ns process_time sleep
+        strftime thread_time time
+    """,
+}
+FILLED = {f"{module.__name__}.{name}" for module, names in stdlib_gaps.NAMES.items() for name in names}
+REMOVE_FILLED = f"""
+import _socket, fcntl, os, signal
+for name in {sorted(FILLED)}:
+    module, _, name = name.partition(".")
+    vars(globals()[module]).pop(name, None)
+vars(_socket).pop("TCP_NOTSENT_LOWAT", None)
 """
 CONNECT = (
     "import socket; server = socket.create_server(('', 80)); socket.create_connection(('me', 80)); server.accept()"
 )
 
 
+def used_names(source: str) -> Iterator[str]:
+    """Yield each name that the source takes from those modules. A computed name is yielded as its expression."""
+    nodes = list(ast.walk(ast.parse(source)))
+    imports = (alias for node in nodes if isinstance(node, ast.Import) for alias in node.names)
+    # `_socket` and `_signal` have the same names as their wrappers.
+    modules = {alias.asname or alias.name: alias.name.lstrip("_") for alias in imports}
+    modules = {local: module for local, module in modules.items() if module in ALWAYS_PRESENT}
+    for node in nodes:
+        match node:
+            case ast.ImportFrom(str(module), aliases, 0) if module.lstrip("_") in ALWAYS_PRESENT:
+                yield from (f"{module.lstrip('_')}.{alias.name}" for alias in aliases)
+            case ast.Attribute(ast.Name(local), name) if local in modules:
+                yield f"{modules[local]}.{name}"
+            case ast.Call(ast.Name("getattr"), [ast.Name(local), name]) if local in modules:
+                yield f"{modules[local]}.{ast.unparse(name)}"
+
+
+@pytest.fixture(scope="module")
+def uses() -> dict[Path, set[str]]:
+    return {path: set(used_names(path.read_text())) for path in Path(appswitch.__file__).parent.rglob("*.py")}
+
+
+def test_each_form_of_use_is_found() -> None:
+    source = "import _socket, os as o\nfrom fcntl import A\no.b()\ngetattr(_socket, c)\ngetattr(o, 'd', None)"
+    assert set(used_names(source)) == {"fcntl.A", "os.b", "socket.c"}
+
+
+def test_the_source_uses_no_name_that_an_old_build_lacks(uses) -> None:
+    known = FILLED | {f"{module}.{name}" for module, names in ALWAYS_PRESENT.items() for name in names.split()}
+    assert {str(path): names - known for path, names in uses.items() if names - known} == {}
+
+
+def test_filled_constants_have_the_values_of_this_build() -> None:
+    for module, names in stdlib_gaps.NAMES.items():
+        constants = {name: value for name, value in names.items() if isinstance(value, int)}
+        assert {name: getattr(module, name) for name in constants} == constants
+
+
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
-def test_the_switch_works_without_them(new_switch: Callable[..., Switch], tmp_path, python: str) -> None:
-    (tmp_path / "sitecustomize.py").write_text(LACKING)
+def test_the_switch_works_without_the_newer_names(new_switch: Callable[..., Switch], tmp_path, python: str) -> None:
+    (tmp_path / "sitecustomize.py").write_text(REMOVE_FILLED)
     switch = new_switch(env={"PYTHONPATH": str(tmp_path)})
     switch.up()
     switch.up("--upgrade")

@@ -29,10 +29,8 @@ from appswitch.trap.worker import Worker
 #: Which options were set is not stored, so the next worker copies those that programs commonly set.
 _COMMON_OPTIONS = [
     (_socket.IPPROTO_IP, _socket.IP_TOS),
-    *(
-        (_socket.IPPROTO_TCP, getattr(_socket, f"TCP_{name}"))
-        for name in ("NODELAY", "KEEPIDLE", "KEEPINTVL", "KEEPCNT", "USER_TIMEOUT")
-    ),
+    *((_socket.IPPROTO_TCP, name) for name in (_socket.TCP_NODELAY, _socket.TCP_USER_TIMEOUT)),
+    *((_socket.IPPROTO_TCP, name) for name in (_socket.TCP_KEEPIDLE, _socket.TCP_KEEPINTVL, _socket.TCP_KEEPCNT)),
 ]
 
 
