@@ -20,6 +20,7 @@ from appswitch.gateway.waiting_client import WaitingClient
 from appswitch.header import egress, proxy2
 from appswitch.header.connection import EPOCH_SIZE, Header, verify
 from appswitch.header.refused import Malformed, Stale, Truncated
+from appswitch.linux.acceptor import Acceptor
 from appswitch.model.address import unpack
 from appswitch.model.service import TCP, Place
 from appswitch.peer import listening
@@ -46,7 +47,7 @@ class Egress:
         self._key = ""
         self._listener: socket.socket | None = None
         self._windows: LastingWindows | None = None
-        self._acceptor: accepting.Acceptor | None = None
+        self._acceptor: Acceptor | None = None
         #: For hurried clients: until when a destination counts as one that answers.
         self._answered: dict[_Address, float] = {}
 
@@ -80,7 +81,7 @@ class Egress:
     def _accept(self, key: str, listener: socket.socket) -> None:
         self._key, self._listener = key, listener
         listener.listen(accepting.BACKLOG)
-        self._acceptor = accepting.Acceptor(self._context.loop, listener, self._admit)
+        self._acceptor = accepting.new_acceptor(self._context.loop, listener, self._admit)
         self._acceptor.start()
 
     def _move_into_tunnel(self, key: str) -> None:

@@ -14,12 +14,16 @@ from contextlib import suppress
 from functools import partial
 from socket import SO_ACCEPTCONN, SO_REUSEADDR, SOL_SOCKET
 
-from appswitch.gateway.accepting import BACKLOG, Acceptor
+from appswitch.gateway.accepting import BACKLOG, new_acceptor
 from appswitch.gateway.context import Context
 from appswitch.gateway.target import Target
+from appswitch.linux.timers import Timer
 from appswitch.model.publication import client_families
 
 log = logging.getLogger("appswitch.gateway")
+
+#: Seconds until a port listens again that the previous gateway shut down as it exited.
+_REOPEN_DELAY = 0.1
 
 Admit = Callable[[Target, _socket.socket, str, int], None]
 
@@ -30,7 +34,10 @@ class IngressPort:
     def __init__(self, context: Context, sock: socket.socket, target: Target, admit: Admit) -> None:
         self._sock, self._target = sock, target
         self._families = client_families(context.settings.balancers, v4=sock.family == socket.AF_INET)
-        self._acceptor = Acceptor(context.loop, sock, partial(admit, target), self.update)
+        self._reopen = Timer(context.loop, self.update)
+        self._acceptor = new_acceptor(
+            context.loop, sock, partial(admit, target), lambda: self._reopen.start(_REOPEN_DELAY)
+        )
 
     def update(self) -> bool:
         """Listen or refuse, by the instances that there are now. Returns whether it listens."""
@@ -39,7 +46,7 @@ class IngressPort:
         if wanted and (listens or self._listen()):
             self._acceptor.start()
             return True
-        self._acceptor.stop()
+        self.stop()
         if listens:
             with suppress(OSError):  # the previous gateway has just done the same
                 sock.shutdown(socket.SHUT_RDWR)
@@ -48,6 +55,7 @@ class IngressPort:
 
     def stop(self) -> None:
         """Stop accepting, and leave the socket as it is."""
+        self._reopen.cancel()
         self._acceptor.stop()
 
     def _listen(self) -> bool:

@@ -2,7 +2,8 @@
 
 Other processes: `seccomp`, `procmem`, `pidfd`, `procfs`, `ptrace`, `epoll`, `signals`, `capabilities`.
 A program's network: `namespace`, `device`, `netlink`, `rules`, `landlock`. The host's: `addresses`, `routes`, `links`.
-Sockets: `sockaddr`, `sockopt`, `sock_diag`, `udp_diag`, `ports`. Waiting: `event_loop`, `timerfd`, `signalfd`.
+Sockets: `sockaddr`, `sockopt`, `sock_diag`, `udp_diag`, `ports`. Waiting: `event_loop`, `acceptor`, `timers`,
+`timerfd`, `signalfd`.
 What this system lacks or refuses: `features`, `probe`, `access`.
 """
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from appswitch.linux.timers import Callback, Timers
 
-Ready = Callable[[int], None]
+Ready = Callable[[int], object]
 
 
 class EventLoop(Timers):
@@ -27,6 +27,11 @@ class EventLoop(Timers):
         """Call `ready` with the events whenever `fd` has some of `events`, an error or a hang-up."""
         self._epoll.register(fd, events)
         self._ready[fd] = ready
+
+    def on_readable(self, fd: int, callback: Callback) -> Callback:
+        """Call `callback` whenever `fd` is readable. Returns the function that ends the watch."""
+        self.watch(fd, select.EPOLLIN, lambda _: callback())
+        return lambda: self.forget(fd)
 
     def change(self, fd: int, events: int) -> None:
         """Watch for other events."""

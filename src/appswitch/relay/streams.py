@@ -8,7 +8,6 @@ messages, each after its length in two octets.
 
 from __future__ import annotations
 
-import errno
 import json
 import logging
 import os
@@ -19,7 +18,8 @@ import time
 from collections import Counter
 from collections.abc import Callable
 
-from appswitch.dns.forward import Poller
+from appswitch.linux.acceptor import Acceptor
+from appswitch.linux.event_loop import EventLoop
 from appswitch.model.address import pack
 
 NAME = "dns.sock"
@@ -41,7 +41,7 @@ class Streams:
 
     def __init__(
         self,
-        poller: Poller,
+        poller: EventLoop,
         path: str,
         resolve: Resolve,
         *,
@@ -59,10 +59,10 @@ class Streams:
         # By their last progress: all have the same time to wait, so this is the order of the deadlines.
         self._open: dict[_Connection, float] = {}
         self._programs: Counter[int] = Counter()
-        self._spare = os.open("/dev/null", os.O_RDONLY | os.O_CLOEXEC)
         self._listener = _listen(path)
         self._inode = os.stat(path).st_ino
-        poller.watch(self._listener.fileno(), select.EPOLLIN, self._accept)
+        self._acceptor = Acceptor(poller, self._listener.fileno(), self._on_accept)
+        self._acceptor.start()
 
     def __len__(self) -> int:
         """Connections."""
@@ -85,9 +85,8 @@ class Streams:
         """Close everything."""
         for connection in list(self._open):
             connection.close()
-        self.poller.forget(self._listener.fileno())
+        self._acceptor.stop()
         self._listener.close()
-        os.close(self._spare)
         try:
             if os.stat(self._path).st_ino == self._inode:
                 os.unlink(self._path)
@@ -116,33 +115,17 @@ class Streams:
         self._programs[program] += 1
         _Stream(self, sock, program, server)
 
-    def _accept(self, _events: int) -> None:
-        for _ in range(16):
-            try:
-                sock, _ = self._listener.accept()
-            except OSError as problem:
-                if problem.errno in (errno.EMFILE, errno.ENFILE):
-                    self._turn_away()
-                return
-            if len(self._open) >= self._limit:
-                sock.close()
-                continue
-            credentials = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
-            if struct.unpack("3i", credentials)[1] != os.geteuid():
-                log.warning("connection to %s closed: it is another user's", self._path)
-                sock.close()
-                continue
+    def _on_accept(self, fd: int, _address: object) -> None:
+        sock = socket.socket(fileno=fd)
+        credentials = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
+        if len(self._open) >= self._limit:
+            sock.close()
+        elif struct.unpack("3i", credentials)[1] != os.geteuid():
+            log.warning("connection to %s closed: it is another user's", self._path)
+            sock.close()
+        else:
             sock.setblocking(False)
             _Delivery(self, sock)
-
-    def _turn_away(self) -> None:
-        """Out of descriptors: take the next caller and close it, or the listener would be ready for ever."""
-        os.close(self._spare)
-        try:
-            self._listener.accept()[0].close()
-        except OSError:
-            pass
-        self._spare = os.open("/dev/null", os.O_RDONLY | os.O_CLOEXEC)
 
 
 def _listen(path: str) -> socket.socket:

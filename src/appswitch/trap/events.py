@@ -57,6 +57,11 @@ class Events(Timers):
         epoll.add(self._epoll.fileno(), fd, events, handle)
         return handle
 
+    def on_readable(self, fd: int, callback: Callback) -> Callback:
+        """Call `callback` whenever `fd` is readable. Returns the function that ends the watch."""
+        handle = self.watch(fd, lambda _: callback())
+        return lambda: self.unwatch(fd, handle)
+
     def unwatch(self, sock: _socket.socket | int, handle: int) -> None:
         if self._callbacks.pop(handle, None) is not None:
             self._epoll.unregister(sock)

@@ -18,6 +18,7 @@ from itertools import islice
 from typing import Final
 
 from appswitch.linux import sock_diag
+from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.view import View
 from appswitch.model.address import MAPPED, unpack
 from appswitch.model.routing import balance
@@ -58,7 +59,7 @@ class Listeners:
     """The listeners of this worker's programs, and what is known of others that were passed to its programs.
 
     `arrived` is told that something is in the queue of a listener on which calls wait, or that it was shut down;
-    `at_real_port` that somebody has connected to its real port; `changed` that this row is in the table, or gone.
+    `changed` that this row is in the table, or gone. `new_acceptor`: see `RealPorts`.
     """
 
     def __init__(
@@ -73,7 +74,7 @@ class Listeners:
         alone: bool,
         per_user: int,
         arrived: Report,
-        at_real_port: Report,
+        new_acceptor: Callable[[Listener], Acceptor],
         changed: Callable[[Service], None],
     ) -> None:
         """`alone`: there is no other worker. `per_user`: listeners of a user, but for root's and our own user's."""
@@ -84,7 +85,7 @@ class Listeners:
         self._events = events
         self.reserved_ports = ReservedPorts(events, pending, supervisor)
         self.alone = alone
-        self.real_ports = RealPorts(table, events, hosts, at_real_port, self.reserved_ports.keep_again)
+        self.real_ports = RealPorts(table, events, hosts, new_acceptor, self.reserved_ports.keep_again)
         self.changed = changed
         #: Called a moment after calls that may have made connections.
         self.at_rest: Callable[[], object] = lambda: None

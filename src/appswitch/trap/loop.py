@@ -74,7 +74,7 @@ class Loop:
         if core.why_not() is None:
             from appswitch.trap import _core
 
-            reactions.real_port_ready = partial(_core.arrive, reactions.arrivals)
+            reactions.arrivals.on_ready = partial(_core.arrive, reactions.arrivals)
         self._worker = Worker(self._supervisor, settings, reactions)
         self._events = self._worker.events
         self._opened = OpenedPorts(self._worker)

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import errno
 import os
-import select
 import socket
 import struct
 from collections.abc import Generator, Iterator
 from contextlib import ExitStack, closing, suppress
 from itertools import islice
 
+from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.sockopt import SO_NETNS_COOKIE
 from appswitch.linux.view import view
 from appswitch.peer import handoff
@@ -76,15 +76,10 @@ class QueueExport:
         with suppress(OSError):  # a full disk must not keep a worker from starting
             self._sock.bind(path)
             self._sock.listen()
-            # Edge-triggered, so that the worker does not spin while it is out of descriptors.
-            worker.events.watch(self._sock.fileno(), self._on_clients, select.EPOLLIN | select.EPOLLET)
+            Acceptor(worker.events, self._sock.fileno(), self._admit, worker.is_short).start()
 
-    def _on_clients(self, _events: int) -> None:
-        with suppress(OSError):
-            while True:
-                self._admit(self._sock.accept()[0])
-
-    def _admit(self, client: socket.socket) -> None:
+    def _admit(self, fd: int, _address: object) -> None:
+        client = socket.socket(fileno=fd)
         # The directory keeps other users out. An accepted socket is in the caller's namespace, which exposes programs.
         if len({sock.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8) for sock in (client, self._sock)}) > 1:
             client.close()

@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from appswitch.trap.calls import accept
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
-from appswitch.trap.sockets import Listener
 from appswitch.trap.transports import remote
-from appswitch.trap.worker import Worker
 
 
 class ListenerReactions:
@@ -18,7 +14,7 @@ class ListenerReactions:
     def __init__(self) -> None:
         self.arrivals, self.published = Arrivals(), PublishedPorts()
         self.queue_ready = accept.resume
-        self.real_port_ready: Callable[[Worker, Listener], None] = self.arrivals.take
+        self.real_port_acceptor = self.arrivals.new_acceptor
         self.row_changed = self.published.changed
         self.note_late = accept.announced_late
         self.handshake_escalated = remote.take_over

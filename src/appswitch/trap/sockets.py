@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from appswitch.header.connection import Header
 from appswitch.header.window import Windows
+from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.sockopt import (
     SO_BINDTODEVICE,
     SO_BINDTOIFINDEX,
@@ -76,7 +77,7 @@ class Listener:
     `held`: while they wait, `number` is a copy of the Unix listener: as natively, a call that waits keeps it open.
     `windows`: which headers of other hosts have come to it since its epoch was chosen.
     `admitted`: by their patterns. Of a header like these the compiled core checks the MAC and the counter alone.
-    `former`: its real port outside the tunnel, for a while after the cluster has become secure.
+    `acceptor`: accepts at `real`. `former`: at its port outside the tunnel, for a while after the cluster turns secure.
     `accepted_by`: threads that have called accept(), and from where; `kills`: a Unix pair could kill one (sigpipe.py).
     """
 
@@ -92,9 +93,8 @@ class Listener:
     options: Options = field(default_factory=dict)
     inherited: list[tuple[int, int, bytes]] = field(default_factory=list)
     waiting: dict[int, WaitingCall] = field(default_factory=dict)
-    real_handle: int = 0
-    former: int = -1
-    former_handle: int = 0
+    acceptor: Acceptor | None = None
+    former: Acceptor | None = None
     handle: int = 0
     number: int = -1
     before: int = 0

@@ -20,6 +20,7 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 from appswitch.linux import epoll, procfs, sock_diag
+from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.routes import is_routed
 from appswitch.linux.seccomp import Call
 from appswitch.model.routing.egress import Virtual
@@ -92,8 +93,8 @@ class Reactions(Protocol):
     def queue_ready(self, worker: Worker, listener: Listener, /) -> None:
         """Calls that wait on it can go on."""
 
-    def real_port_ready(self, worker: Worker, listener: Listener, /) -> None:
-        """Somebody has connected to its real port."""
+    def real_port_acceptor(self, worker: Worker, listener: Listener, /) -> Acceptor:
+        """Return a new acceptor for the listener's real port."""
 
     def row_changed(self, worker: Worker, row: Service, /) -> None:
         """Its row was put into the table, or taken out."""
@@ -141,7 +142,7 @@ class Worker:
             alone=self.alone,
             per_user=settings.listeners_per_user,
             arrived=partial(reactions.queue_ready, self),
-            at_real_port=partial(reactions.real_port_ready, self),
+            new_acceptor=partial(reactions.real_port_acceptor, self),
             changed=partial(reactions.row_changed, self),
         )
         self.listeners.at_rest = GivingBack(self.events, self.ends, supervisor).look

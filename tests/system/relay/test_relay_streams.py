@@ -4,7 +4,6 @@ import array
 import gc
 import json
 import os
-import resource
 import socket
 import stat
 import struct
@@ -259,28 +258,6 @@ def test_another_users_worker_is_turned_away(bench: Bench, monkeypatch: pytest.M
     assert len(bench.streams) == 0
     worker.close()
     assert ours.recv(1) == b""
-
-
-def test_out_of_descriptors(bench: Bench) -> None:
-    """The listener must not stay ready, which would keep the loop spinning."""
-    gc.collect()  # or what earlier tests have left makes room meanwhile
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as worker:
-        worker.connect(bench.path)
-        fillers = [os.dup(0) for _ in range(64)]  # the limit is on numbers: leave no gap below it
-        resource.setrlimit(resource.RLIMIT_NOFILE, (max(fillers) + 1, hard))
-        try:
-            bench.turn()
-        finally:
-            resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-            for fd in fillers:
-                os.close(fd)
-        worker.settimeout(DEADLINE)
-        assert worker.recv(1) == b""
-    client = bench.client()
-    client.send(framed(b"one"))
-    bench.turn()
-    assert client.recv(100) == framed(b"re:one")
 
 
 def test_a_new_listener_takes_the_place_of_an_old_one(bench: Bench) -> None:

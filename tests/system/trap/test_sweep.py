@@ -47,7 +47,7 @@ def scene(tmp_path, monkeypatch):
         alone=True,
         per_user=1000,
         arrived=None,
-        at_real_port=None,
+        new_acceptor=None,
         changed=changed.append,
     )
     scene = SimpleNamespace(table=table, events=events, supervisor=supervisor, listeners=listeners, changed=changed)

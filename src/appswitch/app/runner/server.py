@@ -29,6 +29,7 @@ from appswitch.app.runner.clients import Client
 from appswitch.app.runner.runner import Runner
 from appswitch.app.state import Record, StateDir
 from appswitch.control import wire
+from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.event_loop import EventLoop
 from appswitch.switch import processes
 
@@ -64,7 +65,7 @@ class _Server:
         self._warning = ""
         self._saved: Record | None = None
         listener.setblocking(False)
-        self._loop.watch(listener.fileno(), select.EPOLLIN, self._on_connection)
+        Acceptor(self._loop, listener.fileno(), self._on_accept).start()
         self._handle_signals()
 
     def run(self) -> None:
@@ -100,9 +101,9 @@ class _Server:
 
         self._loop.watch(reader, select.EPOLLIN, on_signal)
 
-    def _on_connection(self, _: int) -> None:
+    def _on_accept(self, fd: int, _address: object) -> None:
         with suppress(OSError):
-            sock, _address = self._listener.accept()
+            sock = socket.socket(fileno=fd)
             if wire.credentials(sock)[1] in (0, os.geteuid()):
                 self._clients.append(Client(self._loop, sock, self._on_request, self._on_close))
             else:

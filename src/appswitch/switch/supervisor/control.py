@@ -12,7 +12,7 @@ from functools import partial
 
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
-from appswitch.linux.timers import Timer
+from appswitch.linux.acceptor import Acceptor
 from appswitch.switch import other_hosts
 from appswitch.switch.loop import Loop
 from appswitch.switch.registry import Entry
@@ -58,6 +58,10 @@ def listen(path: str, mode: int, gid: int | None) -> socket.socket:
     return listener
 
 
+def _log_exhaustion(error: OSError) -> None:
+    log.warning("no client can be accepted for a while: %s", error)
+
+
 class Control:
     """`handle` is called with each whole request and its descriptors, which it must close; what it raises as
     SwitchError is told the client. `late` is called when a client's time is over, `gone` when a client is dropped.
@@ -76,16 +80,16 @@ class Control:
         self._uid = os.geteuid()
         #: Each with the id of its timeout.
         self._clients: dict[Client, int] = {}
-        self._accept_retry = Timer(loop, self._accept)
+        self._acceptor: Acceptor | None = None
 
     def open(self, listener: socket.socket) -> None:
         """Let clients come."""
         self._listener = listener
-        self._accept()
-
-    def _accept(self) -> None:
-        assert self._listener is not None
-        self._loop.watch(self._listener.fileno(), select.EPOLLIN, self._on_arrival)
+        # One client a turn, so that a burst waits in the kernel's queue and does not count against the limits.
+        self._acceptor = Acceptor(
+            self._loop, listener.fileno(), self._on_accept, _log_exhaustion, batch=1, retry_delay=_PAUSE
+        )
+        self._acceptor.start()
 
     def __contains__(self, client: Client) -> bool:
         return client in self._clients
@@ -132,7 +136,8 @@ class Control:
 
     def close(self, reason: str) -> None:
         """No more clients; those that are pending are told."""
-        self._accept_retry.cancel()
+        if self._acceptor is not None:
+            self._acceptor.stop()
         if self._listener is not None:
             self._loop.close_later([self._listener.detach()])
             self._listener = None
@@ -146,17 +151,8 @@ class Control:
         if self._listener is not None:
             self._listener.detach()
 
-    def _on_arrival(self, _: int) -> None:
-        assert self._listener is not None
-        try:
-            sock, _address = self._listener.accept()
-        except (BlockingIOError, ConnectionError):
-            return
-        except OSError as error:
-            log.warning("no client can be accepted for a while: %s", error)
-            self._loop.forget(self._listener.fileno())
-            self._accept_retry.start(_PAUSE)
-            return
+    def _on_accept(self, fd: int, _address: object) -> None:
+        sock = socket.socket(fileno=fd)
         sock.setblocking(False)
         client = Client(sock)
         if self._crowded(client.uid):

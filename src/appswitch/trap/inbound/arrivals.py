@@ -10,12 +10,14 @@ import logging
 import os
 import resource
 import time
+from collections.abc import Callable
 from functools import partial
 
 from appswitch.header import proxy2
 from appswitch.header.connection import Header, pattern, verify
 from appswitch.header.keys import KeyRing
 from appswitch.header.refused import Refused, Truncated
+from appswitch.linux.acceptor import Acceptor
 from appswitch.model.address import pack, show
 from appswitch.model.flow import to_instance
 from appswitch.model.policy.party import Party
@@ -24,7 +26,7 @@ from appswitch.model.service import TCP
 from appswitch.peer.handoff import Note
 from appswitch.peer.header_reader import MAX_WAITING, HeaderReader, Inbound
 from appswitch.peer.source_check import check_source
-from appswitch.peer.tcp import reset
+from appswitch.peer.tcp import reset, socket_of
 from appswitch.table.ends import INGRESS, REMOTE
 from appswitch.trap import core, memory
 from appswitch.trap.calls import accept
@@ -50,15 +52,23 @@ class Arrivals:
     def __init__(self) -> None:
         self.headers = HeaderReader(min(MAX_WAITING, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 8), WAITING)
         self._queued: dict[int, int] = {}
+        #: Handles a readable real port. The compiled core replaces it, and calls `take` for what it declines.
+        self.on_ready: Callable[[Worker, Listener], None] = self.take
+
+    def new_acceptor(self, worker: Worker, listener: Listener) -> Acceptor:
+        """Return an acceptor that admits the connections to the listener's real port."""
+
+        def on_accept(fd: int, address: tuple[str, int]) -> None:
+            self.admit(worker, listener, socket_of(fd), address[:2])
+
+        on_ready = partial(self.on_ready, worker, listener)
+        return Acceptor(worker.events, listener.real, on_accept, worker.is_short, on_ready=on_ready)
 
     def take(self, worker: Worker, listener: Listener) -> None:
-        """Admit those that wait at a listener's real port."""
-        try:
-            for sock, address in real_port.arrivals(listener):
-                self.admit(worker, listener, sock, address)
-        except OSError as error:
-            worker.is_short(error)
-            worker.listeners.real_ports.pause(listener)
+        """Admit the connections that wait at a listener's real ports."""
+        for acceptor in (listener.former, listener.acceptor):
+            if acceptor is not None:
+                acceptor.accept_pending()
 
     def admit(
         self, worker: Worker, listener: Listener, sock: _socket.socket, address: tuple[str, int], received: bytes = b""

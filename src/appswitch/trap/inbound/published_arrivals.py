@@ -14,13 +14,14 @@ from __future__ import annotations
 
 import _socket
 import contextlib
-import errno
 import logging
 import os
 import socket
 from collections.abc import Iterator
+from functools import partial
 from socket import SO_REUSEADDR, SOL_SOCKET
 
+from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.sockopt import SO_ACCEPTCONN
 from appswitch.linux.view import View, release, view
 from appswitch.model.address import pack
@@ -29,9 +30,8 @@ from appswitch.model.exposure import PATIENCE, Place, seen_as, unanswered
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import OPEN
 from appswitch.peer.handoff import Note
-from appswitch.peer.tcp import reset, reset_when_lost
+from appswitch.peer.tcp import reset, reset_when_lost, socket_of
 from appswitch.table.ends import INGRESS
-from appswitch.trap.backlog_waiters import RETRY
 from appswitch.trap.inbound import engine_ports
 from appswitch.trap.inbound.ingress_delivery import deliver
 from appswitch.trap.options import ProgramOptions
@@ -40,30 +40,26 @@ from appswitch.trap.worker import Worker
 
 log = logging.getLogger("appswitch.worker")
 
-#: So many are taken at a time: a flood must not keep programs waiting.
-_AT_ONCE = 64
 _BACKLOG = 1024
-_INET, _STREAM = int(socket.AF_INET), int(socket.SOCK_STREAM)  # which family it is matters to nobody here
-_OUT_OF = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
 Taken = tuple[_socket.socket, str, int]
 """A connection, and the address and port of its other end."""
 
 
 class PublishedPort:
-    """A published port, shared by this worker's programs that publish it; `handle` is not 0 while it is watched.
+    """A published port, shared by this worker's programs that publish it.
 
     `held`: a connection that was taken when every queue was full; `held_for`: an instance of this worker that may get
     it. `only`: the program in whose engine's namespace the port is; 0 for one of the host's.
     """
 
-    __slots__ = ("handle", "held", "held_for", "only", "place", "programs", "seen", "sock", "takers", "vip")
+    __slots__ = ("acceptor", "held", "held_for", "only", "place", "programs", "seen", "sock", "takers", "vip")
+    acceptor: Acceptor
 
     def __init__(self, place: Place, vip: bytes, fd: int, only: int = 0) -> None:
         self.place, self.vip, self.only = place, vip, only
         self.sock: View = view(fd)
         self.programs: set[int] = set()
-        self.handle = 0
         self.held: Taken | None = None
         self.held_for: tuple[Service, Note] | None = None
         self.seen = -1
@@ -86,7 +82,7 @@ class PublishedPorts:
             key = program.identity.vip, place, 0
             gate = self._gates.get(key)
             if gate is None:
-                gate = self._gates[key] = PublishedPort(place, program.identity.vip, fd)
+                gate = self._add(worker, PublishedPort(place, program.identity.vip, fd))
             else:
                 os.close(fd)
             gate.programs.add(program.number)
@@ -111,6 +107,12 @@ class PublishedPorts:
             if gate.held and gate.held_for:
                 yield gate.held[0].fileno(), *gate.held_for
 
+    def _add(self, worker: Worker, gate: PublishedPort) -> PublishedPort:
+        on_accept, update = partial(self._on_accept, worker, gate), partial(self._open_or_shut, worker, gate)
+        gate.acceptor = Acceptor(worker.events, gate.sock.fileno(), on_accept, worker.is_short, on_shutdown=update)
+        self._gates[gate.vip, gate.place, gate.only] = gate
+        return gate
+
     def _close(self, worker: Worker, gate: PublishedPort) -> None:
         del self._gates[gate.vip, gate.place, gate.only]
         gate.programs.clear()
@@ -133,7 +135,7 @@ class PublishedPorts:
             key = row.vip, place, row.program
             if key not in self._gates:
                 try:
-                    self._gates[key] = PublishedPort(place, row.vip, program.engine.bind(place), row.program)
+                    self._add(worker, PublishedPort(place, row.vip, program.engine.bind(place), row.program))
                 except OSError as error:
                     log.error("%s of %s is not open at its engine's address: %s", place, row.name, error.strerror)
                 else:
@@ -148,7 +150,8 @@ class PublishedPorts:
         takers = self._takers(worker, gate)
         if any(worker.listeners.get(row.cookie) for row in takers):
             if self._listen(gate) and gate.held is None:
-                self._watch(worker, gate)
+                gate.acceptor.start()
+                worker.listeners.vigilant = True
             return
         if gate.only:
             self._close(worker, gate)
@@ -185,37 +188,16 @@ class PublishedPorts:
             return False
         return True
 
-    def _watch(self, worker: Worker, gate: PublishedPort) -> None:
-        if not gate.handle:
-            gate.handle = worker.events.watch(gate.sock.fileno(), lambda _: self._arrived(worker, gate))
-        worker.listeners.vigilant = True
-
     def _unwatch(self, worker: Worker, gate: PublishedPort) -> None:
-        worker.events.unwatch(gate.sock, gate.handle)
-        gate.handle = 0
-        worker.listeners.vigilant = any(gate.handle for gate in self._gates.values())
+        gate.acceptor.stop()
+        worker.listeners.vigilant = any(gate.acceptor.started for gate in self._gates.values())
 
     # they come --------------------------------------------------------------------------------------
 
-    def _arrived(self, worker: Worker, gate: PublishedPort) -> None:
-        for _ in range(_AT_ONCE):
-            try:
-                fd, address = gate.sock._accept()  # type: ignore[attr-defined]
-            except BlockingIOError:
-                return
-            except OSError as error:
-                if error.errno == errno.EINVAL:  # shut down
-                    self._open_or_shut(worker, gate)
-                    return
-                if error.errno in _OUT_OF:
-                    self._pause(worker, gate)
-                    return
-                continue
-            sock = _socket.socket(_INET, _STREAM, 0, fd)
-            reset_when_lost(sock)
-            taken = sock, address[0], address[1]
-            if not self._admit(worker, gate, taken) or not gate.programs:
-                return
+    def _on_accept(self, worker: Worker, gate: PublishedPort, fd: int, address: tuple[str, int]) -> None:
+        sock = socket_of(fd)
+        reset_when_lost(sock)
+        self._admit(worker, gate, (sock, address[0], address[1]))
 
     def _admit(self, worker: Worker, gate: PublishedPort, taken: Taken) -> bool:
         """Bring it to an instance. False when there is no room now: then it is held, and no other taken meanwhile."""
@@ -256,11 +238,6 @@ class PublishedPorts:
         reset(sock)
         self._open_or_shut(worker, gate)
         return True
-
-    def _pause(self, worker: Worker, gate: PublishedPort) -> None:
-        """No descriptor is left for another connection: wait for some to be given back."""
-        self._unwatch(worker, gate)
-        worker.events.call_later(RETRY, lambda: self._go_on(worker, gate))
 
     def _go_on(self, worker: Worker, gate: PublishedPort) -> None:
         if not gate.programs:

@@ -7,15 +7,15 @@ kernel's queue when a worker ends, and the next one goes on with them. A new epo
 from __future__ import annotations
 
 import _socket
-import errno
 import logging
 import os
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 
 from appswitch.header.connection import EPOCH_SIZE
 from appswitch.header.window import Windows
+from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.sockopt import NO_DEVICE, SO_BINDTOIFINDEX
 from appswitch.linux.view import view
 from appswitch.model.address import pack, show
@@ -23,7 +23,7 @@ from appswitch.model.service import Service
 from appswitch.peer.hosts import Hosts
 from appswitch.peer.listening import OVERLAP, enters_tunnel, listen
 from appswitch.peer.replay_windows import LastingWindows
-from appswitch.peer.tcp import reset, socket_of
+from appswitch.peer.tcp import reset
 from appswitch.table.counters import Counters
 from appswitch.table.store import Table
 from appswitch.trap.events import Events
@@ -31,15 +31,12 @@ from appswitch.trap.sockets import Listener
 
 log = logging.getLogger("appswitch.worker")
 
-#: So many are taken at a time: a flood must not keep other programs waiting.
-_AT_ONCE = 64
-#: Seconds until a worker without descriptors looks again at what has come from other hosts.
-_PAUSE = 0.1
-
 
 class RealPorts:
-    """The real ports of this worker's listeners: opened, attended to, closed. `arrived` is told that somebody has
-    connected to one; `keep` has the supervisor hold copies of a listener's descriptors.
+    """Opens, watches and closes the real ports of this worker's listeners.
+
+    `new_acceptor` returns an acceptor for a listener's real port. `keep` has the supervisor hold copies of a listener's
+    descriptors.
     """
 
     def __init__(
@@ -47,13 +44,13 @@ class RealPorts:
         table: Table,
         events: Events,
         hosts: Hosts,
-        arrived: Callable[[Listener], object],
+        new_acceptor: Callable[[Listener], Acceptor],
         keep: Callable[[Listener], None],
     ) -> None:
         self._table = table
         self._events = events
         self._hosts = hosts
-        self._arrived = arrived
+        self._new_acceptor = new_acceptor
         self._keep = keep
 
     def open(self, listener: Listener) -> None:
@@ -109,19 +106,8 @@ class RealPorts:
         )
 
     def _watch(self, listener: Listener) -> None:
-        listener.real_handle = self._events.watch(listener.real, lambda _: self._arrived(listener))
-
-    def pause(self, listener: Listener) -> None:
-        """There is no room for what comes to it: it stays in the kernel's queue for a moment."""
-        self._close_former(listener)
-        port, handle = listener.real, listener.real_handle
-        self._events.unwatch(port, handle)
-
-        def go_on() -> None:
-            if listener.real == port and listener.real_handle == handle:
-                self._watch(listener)
-
-        self._events.call_later(_PAUSE, go_on)
+        listener.acceptor = self._new_acceptor(listener)
+        listener.acceptor.start()
 
     def set_refusing(self, listener: Listener, refusing: bool) -> None:
         """Refuse new connections, so that their clients fail over, or take them again.
@@ -142,10 +128,10 @@ class RealPorts:
                 self.reopen(listener)
 
     def _close_former(self, listener: Listener) -> None:
-        if listener.former >= 0:
-            self._events.forget(listener.former_handle)
-            close(listener.former)
-            listener.former = -1
+        if listener.former is not None:
+            listener.former.stop()
+            close(listener.former.fd)
+            listener.former = None
 
     def _move_into_tunnel(self, listener: Listener) -> bool:
         """Both ports take the same headers for a while, so that no connect fails. Returns whether that was possible."""
@@ -157,7 +143,8 @@ class RealPorts:
         real, address = opened
         listener.windows = windows.copy()
         windows.let_go()
-        listener.former, listener.former_handle = listener.real, listener.real_handle
+        listener.former = listener.acceptor or self._new_acceptor(listener)  # an inherited port has none yet
+        listener.former.start()
         listener.row = replace(row, real=(address, real.getsockname()[1]), version=row.version + 1)
         listener.real = real.detach()
         self._watch(listener)
@@ -166,8 +153,10 @@ class RealPorts:
 
     def close(self, listener: Listener) -> None:
         self._close_former(listener)
+        if listener.acceptor is not None:
+            listener.acceptor.stop()
+            listener.acceptor = None
         if listener.real >= 0:
-            self._events.forget(listener.real_handle)
             close(listener.real)
             listener.real = -1
         _forget_windows(listener)
@@ -209,30 +198,6 @@ def close(real: int) -> None:
     except OSError:
         pass  # it does not listen any more
     os.close(real)
-
-
-def arrivals(listener: Listener) -> Iterator[tuple[_socket.socket, tuple[str, int]]]:
-    """(connection, address of its other end) of those that wait at the listener's real port now.
-
-    OSError: there is no descriptor, or no memory, for the next one.
-    """
-    ports = [listener.real, *([listener.former] if listener.former >= 0 else [])]
-    port = ports.pop()
-    for _ in range(_AT_ONCE):
-        if listener.real < 0:
-            return  # one of them was the last that it could take
-        try:
-            fd, address = view(port)._accept()  # type: ignore[attr-defined]
-        except BlockingIOError:
-            if not ports:
-                return
-            port = ports.pop()
-            continue
-        except OSError as error:
-            if error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM):
-                raise
-            continue
-        yield socket_of(fd), address[:2]
 
 
 def turn_away(counters: Counters, listener: Listener, arrival: _socket.socket, address: tuple[str, int]) -> None:

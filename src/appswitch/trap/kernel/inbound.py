@@ -15,21 +15,17 @@ from contextlib import suppress
 from appswitch.channel import messages
 from appswitch.kernel import layout
 from appswitch.kernel.hooks import Hooks
-from appswitch.linux.timers import Timer
+from appswitch.linux.acceptor import Acceptor
 from appswitch.peer import tcp
 from appswitch.peer.dialer import LAST_TIMEOUT
 from appswitch.peer.handoff import Note
 from appswitch.table.ends import INGRESS
-from appswitch.trap.calls import accept
 from appswitch.trap.sockets import Listener
 from appswitch.trap.worker import Worker
 
 _PREFIX = "stand-in-"
-_AT_ONCE = 32
 #: While so many connections wait for room in the program's queue, further ones wait in the Unix listener's.
 _MAX_DIALING = 8
-#: Seconds until another try when there is no descriptor.
-_PAUSE = 0.1
 
 
 def key_of(cookie: int) -> str:
@@ -62,10 +58,10 @@ class Server:
     ) -> None:
         self._worker, self._hooks, self._stand_in, self._gate = worker, hooks, stand_in, gate
         self.listener, self.port = listener, port
-        self._dialing = self._handle = 0
+        self._dialing = 0
         self._closed = False
-        self._pause = Timer(worker.events, self._resume)
-        self._resume()
+        self._acceptor = Acceptor(worker.events, stand_in.fileno(), self._on_accept, worker.is_short)
+        self._acceptor.start()
 
     def is_open(self) -> bool:
         gate = None if self._closed else self._hooks.gate(self.port)
@@ -77,38 +73,18 @@ class Server:
 
     def close(self) -> None:
         self._closed = True
-        self._pause.cancel()
-        self._suspend()
+        self._acceptor.stop()
         with suppress(OSError):
             self._stand_in.shutdown(socket.SHUT_RDWR)  # the supervisor has a copy
         self._stand_in.close()
 
-    def _resume(self) -> None:
-        if not (self._handle or self._closed):
-            self._handle = self._worker.events.watch(self._stand_in.fileno(), self._take)
-
-    def _suspend(self) -> None:
-        self._worker.events.unwatch(self._stand_in, self._handle)
-        self._handle = 0
-
-    def _take(self, _events: int) -> None:
-        worker = self._worker
-        for _ in range(_AT_ONCE):
-            if self._dialing >= _MAX_DIALING:
-                self._suspend()
-                return
-            try:
-                if (taken := accept.take(worker, self._stand_in)) is None:
-                    return
-                self.listener.accepts += 1
-                self._dial(tcp.socket_of(taken[0]), taken[1])
-            except OSError as error:
-                if not worker.is_short(error):
-                    raise
-                self._suspend()
-                self._pause.start(_PAUSE)
-                return
-            worker.backlog_waiters.made(self.listener.cookie)
+    def _on_accept(self, carrier: int, _address: object) -> None:
+        if (taken := self._worker.receiver.receive(carrier)) is not None:
+            self.listener.accepts += 1
+            self._dial(tcp.socket_of(taken[0]), taken[1])
+            self._worker.backlog_waiters.made(self.listener.cookie)
+        if self._dialing >= _MAX_DIALING:
+            self._acceptor.stop()
 
     def _dial(self, near: _socket.socket, note: Note) -> None:
         """The source address is random, so that ports in TIME_WAIT never run out."""
@@ -135,7 +111,8 @@ class Server:
             stop()
             self._dialing -= 1
             finish()
-            self._resume()
+            if not self._closed:
+                self._acceptor.start()
 
         far.connect_ex(("127.0.0.1", self.port))
         if tcp.is_under_way(far):

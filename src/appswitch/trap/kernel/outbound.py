@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import _socket
 import errno
+import os
 import select
 import socket
 from functools import partial
@@ -15,7 +16,7 @@ from functools import partial
 from appswitch.kernel import layout
 from appswitch.kernel.hooks import Hooks
 from appswitch.linux import clock
-from appswitch.linux.timers import Timer
+from appswitch.linux.acceptor import Acceptor
 from appswitch.model.address import is_v4, unpack
 from appswitch.model.flow import FALLBACK, NO_OWNER, Flow
 from appswitch.model.gateway import NO_WAY_OUT
@@ -40,9 +41,6 @@ from appswitch.trap.transports.gateway import GatewayConnect
 from appswitch.trap.worker import Worker
 
 _DNS = 53
-_AT_ONCE = 32
-#: Seconds until another try when there is no descriptor.
-_PAUSE = 0.1
 
 
 class FallbackPort:
@@ -50,41 +48,25 @@ class FallbackPort:
 
     def __init__(self, worker: Worker, program: Program, hooks: Hooks, fd: int) -> None:
         self._worker, self._program, self._hooks = worker, program, hooks
-        self._sock = tcp.socket_of(fd)
-        self._pause = Timer(worker.events, self._watch)
-        self._watch()
+        self._acceptor = Acceptor(worker.events, fd, self._on_accept, worker.is_short)
+        self._acceptor.start()
 
     def close(self) -> None:
-        """The program may have connected and written just before it exited."""
-        while self._accept():
+        """Drain the queue and close, because the program may have connected and written just before it exited."""
+        self._acceptor.start()
+        while self._acceptor.accept_pending():
             pass
-        self._pause.cancel()
-        self._worker.events.unwatch(self._sock, self._handle)
-        self._sock.close()
+        self._acceptor.stop()
+        os.close(self._acceptor.fd)
 
-    def _watch(self) -> None:
-        self._handle = self._worker.events.watch(self._sock.fileno(), self._on_ready)
-
-    def _on_ready(self, _events: int) -> None:
-        for _ in range(_AT_ONCE):
-            if not self._accept():
-                return
-
-    def _accept(self) -> bool:
-        try:
-            near = tcp.socket_of(self._sock._accept()[0])  # type: ignore[attr-defined]
-        except OSError as error:
-            if self._worker.is_short(error):
-                self._worker.events.unwatch(self._sock, self._handle)
-                self._pause.start(_PAUSE)
-            return False
+    def _on_accept(self, fd: int, _address: object) -> None:
+        near = tcp.socket_of(fd)
         state = self._hooks.state(near)
         if state.path == layout.FALLBACK:
             end = End(0, self._program.number, REMOTE, socket.AF_INET, False, state[2:4], state[:2])
             _Connect(self._worker, self._program, end, near).start()
         else:
             tcp.reset(near)
-        return True
 
 
 class _Connect(DetachedConnect):
