@@ -140,6 +140,17 @@ def test_the_hosts_loopback_and_names_are_hidden(host, kernel_on):
     assert program(f"subprocess.check_output({nested}, text=True)") == "('127.0.0.1', 80)\n"
 
 
+def test_the_fallback_prefers_a_full_queue_to_a_stalled_instance(host, kernel_on, udp_on):
+    stalled, busy, client = udp_on(host, "pool"), udp_on(host, "pool"), kernel_on(host)
+    stalled("pool = listen(80); waiting = call('127.0.0.1', 80)")
+    wait_until(lambda: [row["state"] for row in host.services("pool", 80)] == ["stalled"], host.describe)
+    busy("pool = listen(80, backlog=0)")
+    before = host.counters()["fallback"]
+    client("socks = [call('pool', 80) for _ in range(4)]")
+    wait_until(lambda: host.counters()["fallback"] == before + 4, host.describe)
+    busy("[take(pool)[0].close() for _ in range(4)]")
+
+
 def test_other_generators_and_published_ports(lab, host, kernel_on, udp_on):
     published = ["--expose", "8080:80"]
     for make_server, make_client in ((kernel_on, udp_on), (udp_on, kernel_on)):

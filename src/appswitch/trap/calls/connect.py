@@ -31,7 +31,6 @@ from appswitch.model.routing import cluster_ip
 from appswitch.model.routing.egress import OUTSIDE, Nobody, Outside, leave
 from appswitch.model.routing.resolve import Audited, Decision, Deny, Reach, Refuse, where
 from appswitch.model.service import KERNEL_LISTENER, Service
-from appswitch.model.states import STALLED
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
 from appswitch.table.ends import REMOTE, TCP, UNIX, End
@@ -44,6 +43,7 @@ from appswitch.trap.transports import egress, full_queue, remote, tcp, unix
 from appswitch.trap.transports.attempt import Attempt, inside, raw_connect
 from appswitch.trap.transports.background import BackgroundConnect
 from appswitch.trap.transports.gateway import GatewayConnect
+from appswitch.trap.transports.local_failover import offer
 from appswitch.trap.worker import Handler, Worker
 
 _DNS = 53
@@ -366,38 +366,25 @@ def try_instances(attempt: Attempt, reach: Reach, ordered: Sequence[Service], no
     """The picked instance, or the next one when it refuses; the error only when all have failed."""
     worker, port = attempt.worker, note.server_port
     attempt.reach = reach
-    full: Service | None = None
-    code = errno.ECONNREFUSED
-    for index, row in enumerate(ordered):
-        if full is not None and row.state == STALLED != full.state:
-            break  # better to wait for one that accepts
-        if row.remote:
-            code = _go_remote(attempt, ordered[index:], note)
-            if code == 0:
-                return
-            break
-        listener = _note_server(attempt, row)
-        if listener is not None and listener.waiting and worker.listeners.accepting.still_waited_for(listener):
-            _join(attempt, row.transport, partial(to_waiting_call, worker, listener), note)
-            return
-        try:
-            carrier = handoff.open_carrier(row.listener)
-        except BlockingIOError:
-            full = full or row
-        except (ConnectionRefusedError, FileNotFoundError):
-            worker.listeners.refused(row)
-            worker.counters.add("passed_over")
+    taken, full, untried = offer(
+        worker, ordered, partial(_reserve, attempt), (ConnectionRefusedError, FileNotFoundError)
+    )
+    if taken is not None:
+        row, slot = taken
+        if isinstance(slot, Listener):
+            _join(attempt, row.transport, partial(to_waiting_call, worker, slot), note)
         else:
-            try:
-                _join(attempt, row.transport, partial(_by_carrier, carrier), note, queued=True)
-            finally:
-                carrier.close()
-            return
-    if full is not None:
+            with closing(slot):
+                _join(attempt, row.transport, partial(_by_carrier, slot), note, queued=True)
+        return
+    code = _go_remote(attempt, untried, note) if untried else errno.ECONNREFUSED
+    if code == 0:
+        return
+    if full:
         program, call = attempt.program, attempt.call
-        _note_server(attempt, full)
+        _note_server(attempt, full[0])
         full_queue.wait(
-            attempt, full, note, lambda: worker.handle(partial(connect, began=attempt.began), program, call)
+            attempt, full[0], note, lambda: worker.handle(partial(connect, began=attempt.began), program, call)
         )
     elif (fallback := next(attempt.fallbacks, None)) is not None:
         attempt.row, attempt.to = None, 0
@@ -411,6 +398,14 @@ def try_instances(attempt: Attempt, reach: Reach, ordered: Sequence[Service], no
             _refuse(attempt, reach.destination, port)
     else:
         raise Failure(code)
+
+
+def _reserve(attempt: Attempt, row: Service) -> Listener | _socket.socket:
+    """Return the instance's listener if a thread waits in its accept(), or else a carrier in its accept queue."""
+    listener = _note_server(attempt, row)
+    if listener is not None and listener.waiting and attempt.worker.listeners.accepting.still_waited_for(listener):
+        return listener
+    return handoff.open_carrier(row.listener)
 
 
 def _note_server(attempt: Attempt, row: Service) -> Listener | None:

@@ -9,10 +9,10 @@ from collections.abc import Callable, Sequence
 from appswitch.model.address import unpack
 from appswitch.model.flow import to_instance
 from appswitch.model.service import Service
-from appswitch.model.states import STALLED
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
 from appswitch.trap.calls import accept
+from appswitch.trap.transports.local_failover import offer
 from appswitch.trap.worker import Worker
 
 
@@ -23,23 +23,13 @@ def deliver(
 
     Otherwise returns those whose queues are full; the others have closed their listeners.
     """
-    full: list[Service] = []
-    for row in ordered:
-        if full and row.state == STALLED != full[0].state:
-            break  # better to wait for one that accepts
-        try:
-            bring(worker, row, sock, note_for(row))
-        except BlockingIOError:
-            full.append(row)
-        except OSError:
-            worker.listeners.refused(row)
-            worker.counters.add("passed_over")
-        else:
-            worker.counters.add("exposed")
-            worker.flows.add(to_instance(unpack(client), row, "ingress"))
-            sock.close()
-            return None
-    return full
+    taken, full, _ = offer(worker, ordered, lambda row: bring(worker, row, sock, note_for(row)))
+    if taken is None:
+        return full
+    worker.counters.add("exposed")
+    worker.flows.add(to_instance(unpack(client), taken[0], "ingress"))
+    sock.close()
+    return None
 
 
 def bring(worker: Worker, row: Service, sock: _socket.socket, note: Note) -> None:

@@ -38,6 +38,7 @@ from appswitch.trap.transports import full_queue, remote
 from appswitch.trap.transports.attempt import flow_of
 from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.transports.gateway import GatewayConnect
+from appswitch.trap.transports.local_failover import offer
 from appswitch.trap.worker import Worker
 
 _DNS = 53
@@ -117,26 +118,16 @@ class _Connect(DetachedConnect):
         worker, port = self.worker, self.end.peer[1]
         rows = worker.balancer.order(reach, self.program)
         worker.balancer.count(rows)
-        full: Service | None = None
-        for index, row in enumerate(rows):
-            if row.remote:
-                remote.dial(self, reach, port, rows[index:], self._began, FALLBACK)
-                return
-            try:
-                ingress_delivery.bring(worker, row, self._near, self._note)
-            except BlockingIOError:
-                full = full or row
-            except OSError:
-                worker.listeners.refused(row)
-                worker.counters.add("passed_over")
-            else:
-                self._delivered(reach, row)
-                return
-        if full is None:
-            self._refuse(flow_of(worker, self.program, *self.end.peer).refused())
+        taken, full, rest = offer(worker, rows, lambda row: ingress_delivery.bring(worker, row, self._near, self._note))
+        if taken is not None:
+            self._delivered(reach, taken[0])
+        elif rest:
+            remote.dial(self, reach, port, rest, self._began, FALLBACK)
+        elif full:
+            full_queue.put(worker, full[0], self._near.fileno(), self._note)
+            self._delivered(reach, full[0])
         else:
-            full_queue.put(worker, full, self._near.fileno(), self._note)
-            self._delivered(reach, full)
+            self._refuse(flow_of(worker, self.program, *self.end.peer).refused())
 
     def _delivered(self, reach: Reach, row: Service) -> None:
         self.worker.counters.add("fallback")
