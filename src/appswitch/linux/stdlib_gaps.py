@@ -33,8 +33,15 @@ NAMES: dict[object, dict[str, object]] = {
         "MFD_ALLOW_SEALING": 2,
     },
     signal: {"pidfd_send_signal": _pidfd_send_signal},
-    fcntl: {"F_ADD_SEALS": 1033, "F_SEAL_SEAL": 1, "F_SEAL_SHRINK": 2, "F_SEAL_GROW": 4, "F_SEAL_WRITE": 8}
-    | {"F_OFD_GETLK": 36, "F_OFD_SETLK": 37},
+    fcntl: {
+        "F_ADD_SEALS": 1033,
+        "F_SEAL_SEAL": 1,
+        "F_SEAL_SHRINK": 2,
+        "F_SEAL_GROW": 4,
+        "F_SEAL_WRITE": 8,
+        "F_OFD_GETLK": 36,
+        "F_OFD_SETLK": 37,
+    },
 }
 
 
