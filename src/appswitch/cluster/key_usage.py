@@ -1,58 +1,58 @@
-"""How many packets each of the cluster's keys has sealed on all hosts together: never too few. Pure.
+"""Estimates how many packets each cluster key has sealed on all hosts together. It never underestimates. Pure.
 
-A sealed packet has a random nonce, so one key may seal no more than 2^32 of them (gossip.seal). Nobody sees them all:
-each host counts a packet of its own once for every host there is, and takes over what another host has counted if that
-is more. So the busiest host's count is never below the sum, and has in it what hosts that are gone had sealed.
+Nonces are random, so a key may seal at most 2^32 packets (gossip.seal). No host sees them all. Instead, each host
+multiplies its own packets by the number of hosts, and adopts any higher count that another host reports. The busiest
+host's count is therefore never below the true sum, and includes the packets of hosts that have left.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-#: NIST SP 800-38D, 8.3.
+#: The limit of NIST SP 800-38D, 8.3.
 LIMIT = 1 << 32
-#: Then another key is to seal: early, for versions that do not count have sealed with it, too.
+#: The count at which the key is rotated. It is early, because versions that do not count have used the key too.
 RENEWAL = LIMIT // 2
-#: A count is told to others when it has grown by so much, and kept so many packets of each host ahead.
-_TOLD, _AHEAD = LIMIT // 256, 4096
+#: A count is broadcast when it has grown by the first value. It is saved ahead by the second, in packets per host.
+_BROADCAST_STEP, _SAVE_AHEAD = LIMIT // 256, 4096
 
 
-class Wear:
-    """By the keys' names. `kept`: what `to_keep` gave last, before a restart."""
+class KeyUsage:
+    """The packet count of each key, by name. `saved` is the last result of `to_save` before a restart."""
 
-    def __init__(self, kept: Mapping[str, int]) -> None:
-        self._counts, self._kept = dict(kept), dict(kept)
-        self._told: dict[str, int] = {}
+    def __init__(self, saved: Mapping[str, int]) -> None:
+        self._counts, self._saved = dict(saved), dict(saved)
+        self._broadcast: dict[str, int] = {}
 
-    def of(self, key: str) -> int:
+    def count_of(self, key: str) -> int:
         return self._counts.get(key, 0)
 
     def add(self, key: str, packets: int, hosts: int) -> None:
-        """This host has sealed so many more, and so many hosts there are."""
-        self._counts[key] = self.of(key) + packets * max(1, hosts)
+        """Count packets that this host has sealed, in a cluster of `hosts` hosts."""
+        self._counts[key] = self.count_of(key) + packets * max(1, hosts)
 
-    def heard(self, key: str, count: int) -> None:
-        """Another host has counted so many; it is for the caller to see that there is such a key."""
+    def merge(self, key: str, count: int) -> None:
+        """Adopt another host's count if it is higher. The caller must check that the key exists."""
         count = min(count, LIMIT)
-        self._counts[key] = max(self.of(key), count)
-        self._told[key] = max(self._told.get(key, 0), count)
+        self._counts[key] = max(self.count_of(key), count)
+        self._broadcast[key] = max(self._broadcast.get(key, 0), count)
 
-    def to_tell(self, key: str) -> int | None:
-        """What others should hear of this key; None while they know enough."""
-        count = self.of(key)
-        if count < self._told.get(key, 0) + _TOLD:
+    def to_broadcast(self, key: str) -> int | None:
+        """Return the count to broadcast for this key, or None if it has grown too little since the last broadcast."""
+        count = self.count_of(key)
+        if count < self._broadcast.get(key, 0) + _BROADCAST_STEP:
             return None
-        self._told[key] = count
+        self._broadcast[key] = count
         return count
 
-    def to_keep(self, hosts: int) -> dict[str, int] | None:
-        """What a restart is to begin with, no less than will have been counted then; None while that holds."""
-        if all(count <= self._kept.get(key, 0) for key, count in self._counts.items()):
+    def to_save(self, hosts: int) -> dict[str, int] | None:
+        """Return new counts to save for a restart, or None while the saved ones are still ahead of the real ones."""
+        if all(count <= self._saved.get(key, 0) for key, count in self._counts.items()):
             return None
-        self._kept = {key: count + _AHEAD * max(1, hosts) for key, count in self._counts.items()}
-        return dict(self._kept)
+        self._saved = {key: count + _SAVE_AHEAD * max(1, hosts) for key, count in self._counts.items()}
+        return dict(self._saved)
 
 
-def worn(count: int) -> float:
-    """The part of its packets that a key has sealed, for people."""
+def used_fraction(count: int) -> float:
+    """Return the fraction of the limit that a key has used, rounded for display."""
     return round(count / LIMIT, 4)

@@ -35,7 +35,7 @@ from appswitch.relay.cut import Cuts, retag
 from appswitch.relay.egress_conversations import EgressConversations
 from appswitch.relay.egress_gateways import DatagramGateways
 from appswitch.relay.engine_ports import EnginePorts, Outsider
-from appswitch.relay.fast_path import Burst
+from appswitch.relay.fast_path import FastPath
 from appswitch.relay.health import HealthWatch
 from appswitch.relay.host_socket import OtherHost, PeerRelays
 from appswitch.relay.listener_queries import ABOUT_TCP, ListenerQuestions
@@ -107,7 +107,7 @@ class Datagrams:
         self._programs: dict[Owner, Program] = {}
         self._health = HealthWatch(poller, table, self._flows, self._offload, self._programs)
         self._under: dict[bytes, list[Program]] = {}
-        self._bursts: dict[int, Burst] = {}
+        self._bursts: dict[int, FastPath] = {}
         self.neighbours = Neighbours(table, self._virtual, self._outcomes)
         self._hosts.renewed = self._place
         self._turns: dict[tuple[bytes, int], int] = {}
@@ -169,7 +169,7 @@ class Datagrams:
         if program.identity is not None:
             self._programs[program.id] = program
             self._under.setdefault(program.identity.vip, []).append(program)
-            self._bursts[program.id] = Burst(
+            self._bursts[program.id] = FastPath(
                 program, self._flows.hops(program.id), self._remote, self._stats, self._offload.noted
             )
             self._sandboxes.attach(program)
@@ -232,7 +232,7 @@ class Datagrams:
 
     # ---- what programs send ----
 
-    def burst(self, program: Program) -> Burst | None:
+    def burst(self, program: Program) -> FastPath | None:
         """What carries this program's next packets where that is quick."""
         return self._bursts.get(program.id)
 

@@ -1,7 +1,8 @@
-"""The datagrams of conversations that are known and go on as they came: of interest is nothing but their key.
+"""The fast path: forwards datagrams of known conversations that need no rewriting.
 
-The rest was checked when the conversation began. Several that lie in a device one after the other go on as one batch,
-which costs the receiver's kernel less than as many packets; a batch that a program sent goes on whole.
+Only the conversation's key is read, because everything else was checked on its first datagram. Consecutive datagrams of
+one conversation are coalesced into a batch, which costs the receiver's kernel less than separate packets. A batch that
+a program sent is forwarded whole.
 """
 
 from __future__ import annotations
@@ -20,70 +21,77 @@ from appswitch.relay.host_socket import OtherHost
 from appswitch.relay.program import Program
 from appswitch.relay.remote_conversations import RemoteConversations
 
-#: First byte of a packet without IP options; headers of a packet with UDP, by the version of IP.
+#: The first byte of an IPv4 header without options, and the sizes of the IPv4 and IPv6 headers.
 _PLAIN_V4, _V4, _V6 = 0x45, 20, 40
 _UDP_HEADER = 8
-#: Larger datagrams are not put together: to hold them costs more memory, and time for it, than it saves.
-_JOINED = 2048
-_LARGEST = 65507
-#: Datagrams of a batch that cost about as much as one packet.
-_AS_ONE = 8
+#: Larger datagrams are not coalesced: buffering them costs more memory and time than it saves.
+_MAX_COALESCED_SIZE = 2048
+_MAX_PAYLOAD = 65507
+#: This many datagrams in a batch cost about as much as one separate packet.
+_DATAGRAMS_PER_PACKET = 8
 
 
-class Burst:
-    """What carries one program's packets; `hops` are its, as long as it is attached. `noted`: see Flow.due."""
+class FastPath:
+    """Forwards the packets of one program.
+
+    `hops` is that program's part of the connection tracking table. `record` is called when `Flow.due` reaches zero.
+    """
 
     def __init__(
         self,
         program: Program,
         hops: dict[bytes, Hop],
-        across: RemoteConversations,
+        remote: RemoteConversations,
         stats: Stats,
-        noted: Callable[[Flow, int], None],
+        record: Callable[[Flow, int], None],
     ) -> None:
-        self._hops, self._remote, self._stats, self._noted = hops, across, stats, noted
+        self._hops, self._remote, self._stats, self._record = hops, remote, stats, record
         self._kind = kind = program.kind
-        self._before = before = device.BEFORE[kind]
+        self._ip_offset = ip_offset = device.BEFORE[kind]
         self._link = device.LINK[kind]
-        self._has_header = before > self._link
-        self._shortest = before + _V4 + _UDP_HEADER
-        # Where is what, by the version of IP: reckoned once.
-        self._key4, self._key6 = slice(before + 12, before + 24), slice(before + 8, before + 44)
-        self._flags4, self._protocol4, self._protocol6 = before + 6, before + 9, before + 6
-        # What stands before the packet if it is a usual one, and whether it can be put together with others.
-        self._usual4 = self._usual(_V4, device.V4_HEADER)
-        self._usual6 = self._usual(_V6, device.V6_HEADER)
-        # What datagrams of a batch have in common: all but IPv4's identification and checksum, up to the addresses.
-        self._alike4 = slice(0, before + 4), slice(before + 6, before + 10)
-        self._alike6 = slice(0, before + 8), slice(0, 0)
-        self._held: list[bytes] = []
+        self._has_header = ip_offset > self._link
+        self._min_frame = ip_offset + _V4 + _UDP_HEADER
+        # Offsets of the fields in a frame, computed once for each IP version.
+        self._key4, self._key6 = slice(ip_offset + 12, ip_offset + 24), slice(ip_offset + 8, ip_offset + 44)
+        self._flags4, self._protocol4, self._protocol6 = ip_offset + 6, ip_offset + 9, ip_offset + 6
+        # Maps each common frame prefix to whether such a frame can be coalesced.
+        self._prefixes4 = self._common_prefixes(_V4, device.V4_HEADER)
+        self._prefixes6 = self._common_prefixes(_V6, device.V6_HEADER)
+        # The header bytes that a batch shares, up to the addresses: all but IPv4's identification and checksum.
+        self._shared_slices4 = slice(0, ip_offset + 4), slice(ip_offset + 6, ip_offset + 10)
+        self._shared_slices6 = slice(0, ip_offset + 8), slice(0, 0)
+        self._buffered: list[bytes] = []
         self._hop: Hop | None = None
-        self._most = 0
-        self._alike, self._mark = self._alike4, (b"", b"")
+        self._max_batch = 0
+        self._shared_slices, self._shared_bytes = self._shared_slices4, (b"", b"")
 
-    def _usual(self, start: int, ethernet: bytes) -> dict[bytes, bool]:
+    def _common_prefixes(self, start: int, ethernet: bytes) -> dict[bytes, bool]:
+        """Return the common frame prefixes for an IP version, each with whether it allows coalescing."""
         link = ethernet if self._link else b""
         if not self._has_header:
             return {link: False}
-        left = Unfinished(start)
-        return {vnet.pack(left, len(link)) + link: True, vnet.pack(vnet.FINISHED, len(link)) + link: False}
+        offload = Unfinished(start)
+        return {vnet.pack(offload, len(link)) + link: True, vnet.pack(vnet.FINISHED, len(link)) + link: False}
 
-    def carry(self, frame: bytes, now: float, more: bool) -> int:
-        """How many packets' work that was; 0: it must be looked at closely. `more` may come at once: see `flush`."""
-        before = self._before
-        if len(frame) < self._shortest:
+    def forward(self, frame: bytes, now: float, more: bool) -> int:
+        """Forward a frame, and return its cost in packets, or 0 if it needs the slow path.
+
+        If `more` frames may follow immediately, it can be buffered until `flush`.
+        """
+        ip_offset = self._ip_offset
+        if len(frame) < self._min_frame:
             return 0
-        first = frame[before]
+        first = frame[ip_offset]
         if first == _PLAIN_V4:
-            at = self._flags4
-            # UDP, and no fragment
-            if frame[self._protocol4] != UDP or frame[at] & 0x3F or frame[at + 1]:
+            offset = self._flags4
+            # Only unfragmented UDP qualifies.
+            if frame[self._protocol4] != UDP or frame[offset] & 0x3F or frame[offset + 1]:
                 return 0
             hop = self._hops.get(frame[self._key4])
-            usual = self._usual4.get(frame[:before])
+            can_coalesce = self._prefixes4.get(frame[:ip_offset])
         elif first >> 4 == 6 and frame[self._protocol6] == UDP:
             hop = self._hops.get(frame[self._key6])
-            usual = self._usual6.get(frame[:before])
+            can_coalesce = self._prefixes6.get(frame[:ip_offset])
         else:
             return 0
         if hop is None or hop.change is not None:
@@ -92,98 +100,100 @@ class Burst:
         if type(to) is Program:
             if to.kind != self._kind or to.failing:
                 return 0
-            if flow.due:  # before it is there: whoever hears it may answer
+            if flow.due:  # record it before delivery, because the receiver may reply immediately
                 flow.due -= 1
                 if not flow.due:
-                    self._noted(flow, 0 if usual is None else len(frame) - before)
-            if self._held and hop is self._hop and self._is_alike(frame):
-                self._held.append(frame)
-                if len(self._held) >= self._most:
+                    self._record(flow, 0 if can_coalesce is None else len(frame) - ip_offset)
+            if self._buffered and hop is self._hop and self._fits_batch(frame):
+                self._buffered.append(frame)
+                if len(self._buffered) >= self._max_batch:
                     self.flush()
                 return 1
-            if usual is None:
-                return self._batch(frame, to, hop, now)
+            if can_coalesce is None:
+                return self._forward_batch(frame, to, hop, now)
             flow.seen = now
-            if self._held:
+            if self._buffered:
                 self.flush()
-            if more and usual and self._hold(frame, hop):
+            if more and can_coalesce and self._start_batch(frame, hop):
                 return 1
             self._stats.add("datagrams")
             try:
                 os.write(to.fd, frame)
             except OSError:
-                pass  # no room: lost
+                pass  # the device's queue is full, so the datagram is dropped
             return 1
-        if usual is None or type(to) is not OtherHost:
+        if can_coalesce is None or type(to) is not OtherHost:
             return 0
-        at = before + (_V4 if first == _PLAIN_V4 else _V6)
+        offset = ip_offset + (_V4 if first == _PLAIN_V4 else _V6)
         if (
-            frame[at + 4 : at + 6] != (len(frame) - at).to_bytes(2, "big")
+            frame[offset + 4 : offset + 6] != (len(frame) - offset).to_bytes(2, "big")
             or not self._remote.is_there(to)
             or to.failing
         ):
             return 0
         flow.seen = now
-        marked = frame[before + 1] if first == _PLAIN_V4 else (first & 15) << 4 | frame[before + 1] >> 4
-        self._remote.send(to, frame[at + _UDP_HEADER :], marked)
+        traffic_class = frame[ip_offset + 1] if first == _PLAIN_V4 else (first & 15) << 4 | frame[ip_offset + 1] >> 4
+        self._remote.send(to, frame[offset + _UDP_HEADER :], traffic_class)
         return 1
 
-    def _is_alike(self, frame: bytes) -> bool:
-        one, other = self._alike
-        return len(frame) == len(self._held[0]) and (frame[one], frame[other]) == self._mark
+    def _fits_batch(self, frame: bytes) -> bool:
+        one, other = self._shared_slices
+        return len(frame) == len(self._buffered[0]) and (frame[one], frame[other]) == self._shared_bytes
 
-    def _hold(self, frame: bytes, hop: Hop) -> bool:
-        """Keep the datagram until `flush`, for others that may come to be sent with it."""
-        before = self._before
-        v4 = frame[before] == _PLAIN_V4
-        at = before + (_V4 if v4 else _V6)
-        size = len(frame) - at - _UDP_HEADER
-        total = frame[before + 2 : before + 4] if v4 else frame[before + 4 : before + 6]
-        if not 0 < size <= _JOINED or int.from_bytes(total, "big") != len(frame) - (before if v4 else at):
+    def _start_batch(self, frame: bytes, hop: Hop) -> bool:
+        """Start a batch with this datagram. Return False if it cannot be coalesced."""
+        ip_offset = self._ip_offset
+        v4 = frame[ip_offset] == _PLAIN_V4
+        offset = ip_offset + (_V4 if v4 else _V6)
+        size = len(frame) - offset - _UDP_HEADER
+        total = frame[ip_offset + 2 : ip_offset + 4] if v4 else frame[ip_offset + 4 : ip_offset + 6]
+        if not 0 < size <= _MAX_COALESCED_SIZE or int.from_bytes(total, "big") != len(frame) - (
+            ip_offset if v4 else offset
+        ):
             return False
-        if int.from_bytes(frame[at + 4 : at + 6], "big") != len(frame) - at:
+        if int.from_bytes(frame[offset + 4 : offset + 6], "big") != len(frame) - offset:
             return False
-        self._held, self._hop, self._most = [frame], hop, min(vnet.MOST, _LARGEST // size)
-        self._alike = one, other = self._alike4 if v4 else self._alike6
-        self._mark = frame[one], frame[other]
+        self._buffered, self._hop, self._max_batch = [frame], hop, min(vnet.MOST, _MAX_PAYLOAD // size)
+        self._shared_slices = one, other = self._shared_slices4 if v4 else self._shared_slices6
+        self._shared_bytes = frame[one], frame[other]
         return True
 
     def flush(self) -> None:
-        """Hand over what is held. Before anything else that the program has sent is."""
-        held, hop = self._held, self._hop
-        if not held or hop is None:
+        """Deliver the buffered datagrams. Call this before handling any other packet of the program, to keep the order."""
+        buffered, hop = self._buffered, self._hop
+        if not buffered or hop is None:
             return
-        self._held, self._hop = [], None
-        self._stats.add("datagrams", len(held))
-        with suppress(OSError):  # no room: lost
-            if len(held) == 1:
-                os.write(hop.to.fd, held[0])
+        self._buffered, self._hop = [], None
+        self._stats.add("datagrams", len(buffered))
+        with suppress(OSError):  # a full queue drops the datagrams
+            if len(buffered) == 1:
+                os.write(hop.to.fd, buffered[0])
                 return
-            start = _V4 if held[0][self._before] == _PLAIN_V4 else _V6
-            at = self._before + start
-            left = Unfinished(start, len(held[0]) - at - _UDP_HEADER)
-            parts = batches.joined(held, self._before, at)
-            parts[0] = vnet.pack(left, self._link) + held[0][vnet.SIZE : self._before] + parts[0]
+            start = _V4 if buffered[0][self._ip_offset] == _PLAIN_V4 else _V6
+            offset = self._ip_offset + start
+            offload = Unfinished(start, len(buffered[0]) - offset - _UDP_HEADER)
+            parts = batches.joined(buffered, self._ip_offset, offset)
+            parts[0] = vnet.pack(offload, self._link) + buffered[0][vnet.SIZE : self._ip_offset] + parts[0]
             os.writev(hop.to.fd, parts)
 
-    def _batch(self, frame: bytes, to: Program, hop: Hop, now: float) -> int:
-        """A batch that the program sent, to one that can take it whole."""
-        before, link = self._before, self._link
-        ethernet = device.V4_HEADER if frame[before] == _PLAIN_V4 else device.V6_HEADER
-        if not self._has_header or (link and frame[before - link : before] != ethernet):
+    def _forward_batch(self, frame: bytes, to: Program, hop: Hop, now: float) -> int:
+        """Forward a batch that the program sent to a receiver that accepts batches. Return the cost as `forward` does."""
+        ip_offset, link = self._ip_offset, self._link
+        ethernet = device.V4_HEADER if frame[ip_offset] == _PLAIN_V4 else device.V6_HEADER
+        if not self._has_header or (link and frame[ip_offset - link : ip_offset] != ethernet):
             return 0
-        left = vnet.unpack(frame[: vnet.SIZE], link)
-        start = _V4 if frame[before] == _PLAIN_V4 else _V6
-        length = len(frame) - before - start
-        if not left.segment or not packets.fits(left, start, length):
+        offload = vnet.unpack(frame[: vnet.SIZE], link)
+        start = _V4 if frame[ip_offset] == _PLAIN_V4 else _V6
+        length = len(frame) - ip_offset - start
+        if not offload.segment or not packets.fits(offload, start, length):
             return 0
-        at = before + start
-        if frame[at + 4 : at + 6] != length.to_bytes(2, "big"):
+        offset = ip_offset + start
+        if frame[offset + 4 : offset + 6] != length.to_bytes(2, "big"):
             return 0
         self.flush()
-        count = -(-(length - _UDP_HEADER) // left.segment) or 1
+        count = -(-(length - _UDP_HEADER) // offload.segment) or 1
         hop.flow.seen = now
         self._stats.add("datagrams", count)
         with suppress(OSError):
             os.write(to.fd, frame)
-        return 1 + count // _AS_ONE
+        return 1 + count // _DATAGRAMS_PER_PACKET

@@ -249,7 +249,7 @@ class Relay:
                 break
             left -= 1
             if burst is not None:
-                work = burst.carry(frame, now, left > 0)
+                work = burst.forward(frame, now, left > 0)
                 if work:
                     left -= work - 1
                     continue

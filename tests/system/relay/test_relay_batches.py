@@ -225,7 +225,7 @@ def test_a_program_that_leaves_takes_its_way_along(bench: Bench) -> None:
     begun(bench)
     flows = bench.relay._datagrams
     assert flows is not None
-    assert isinstance(flows.burst(bench.relay._programs[1]), fast_path.Burst)
+    assert isinstance(flows.burst(bench.relay._programs[1]), fast_path.FastPath)
     program = bench.relay._programs[1]
     bench.relay._detach(program)
     assert flows.burst(program) is None

@@ -109,12 +109,12 @@ def test_states_are_read_up_to_their_limits() -> None:
 
 
 def test_a_keys_wear_is_told_in_steps_and_heard(tmp_path: Path) -> None:
-    step, there, here = key_usage.LIMIT // 256, key_usage.Wear({}), key_usage.Wear({})
+    step, there, here = key_usage.LIMIT // 256, key_usage.KeyUsage({}), key_usage.KeyUsage({})
     there.add("key", step, 1)
-    assert there.to_tell("key") == step
+    assert there.to_broadcast("key") == step
     with contextlib.closing(Table(str(tmp_path / "table"))) as table:
-        mirror = Mirror(table, "a", 1, pytest.fail, pytest.fail, here.heard)
+        mirror = Mirror(table, "a", 1, pytest.fail, pytest.fail, here.merge)
         mirror.alive("b")
         mirror.message(pack([CHANGE, "b", 1, 1, [[rows.WEAR, pack(["key", step])]]]))
         mirror.write()
-    assert here.of("key") == step
+    assert here.count_of("key") == step

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any
 
-from appswitch.cluster.key_usage import Wear, worn
+from appswitch.cluster.key_usage import KeyUsage, used_fraction
 from appswitch.cluster.keys import new_secret
 from appswitch.cluster.ring import KeyRefused, Ring, name_of
 from appswitch.gossip.member import Member, State
@@ -32,7 +32,7 @@ class KeyChanges:
         use: Callable[[Ring], None],
         rings: Mapping[str, Ring],
         members: Callable[[], Iterable[Member]],
-        wear: Wear,
+        wear: KeyUsage,
     ) -> None:
         self.ring, self._wear = ring, wear
         self._use, self._rings, self._members = use, rings, members
@@ -112,7 +112,7 @@ class KeyChanges:
                 {
                     "key": name,
                     "primary": name == self.ring.primary,
-                    "worn": worn(self._wear.of(name)),
+                    "worn": used_fraction(self._wear.count_of(name)),
                     "hosts": hosts - len(missing),
                     "of": hosts,
                     "missing": [{"host": member.name, "state": _STATES[member.state]} for member in missing],

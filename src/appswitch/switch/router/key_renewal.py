@@ -10,7 +10,7 @@ import logging
 import random
 from collections.abc import Callable
 
-from appswitch.cluster.key_usage import LIMIT, RENEWAL, Wear
+from appswitch.cluster.key_usage import LIMIT, RENEWAL, KeyUsage
 from appswitch.cluster.ring import KeyRefused
 from appswitch.switch.router.key_changes import KeyChanges
 
@@ -31,7 +31,7 @@ class KeyRenewal:
 
     def __init__(
         self,
-        wear: Wear,
+        wear: KeyUsage,
         key_changes: KeyChanges,
         sealed: Callable[[], int],
         hosts: Callable[[], int],
@@ -60,19 +60,19 @@ class KeyRenewal:
     def heard(self, key: str, count: int) -> None:
         """Another host has counted so many packets of a key."""
         if self._key_changes.ring.has(key):
-            self._wear.heard(key, count)
+            self._wear.merge(key, count)
 
     def _count(self) -> None:
         key, hosts, sealed = self._key_changes.ring.primary, self._hosts(), self._sealed()
         self._wear.add(key, sealed - self._counted, hosts)
         self._counted = sealed
-        if (kept := self._wear.to_keep(hosts)) is not None:
+        if (kept := self._wear.to_save(hosts)) is not None:
             self._keep({name: count for name, count in kept.items() if self._key_changes.ring.has(name)})
-        if (count := self._wear.to_tell(key)) is not None:
+        if (count := self._wear.to_broadcast(key)) is not None:
             self._tell(key, count)
 
     def _is_due(self) -> bool:
-        return self._wear.of(self._key_changes.ring.primary) >= RENEWAL
+        return self._wear.count_of(self._key_changes.ring.primary) >= RENEWAL
 
     async def _renew(self) -> None:
         worn = self._key_changes.ring.primary
@@ -86,6 +86,6 @@ class KeyRenewal:
                 "key %s has used %d %% of its encryption limit, and could not be rotated (%s): fix that, or "
                 "rotate it with `appswitch key add`, then `appswitch key use`",
                 worn,
-                100 * self._wear.of(worn) // LIMIT,
+                100 * self._wear.count_of(worn) // LIMIT,
                 error,
             )

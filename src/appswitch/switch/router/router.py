@@ -23,7 +23,7 @@ from appswitch import __version__
 from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
 from appswitch.cluster import keys
-from appswitch.cluster.key_usage import Wear
+from appswitch.cluster.key_usage import KeyUsage
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.ring import KeyRefused, Ring
 from appswitch.control.errors import SwitchError
@@ -99,7 +99,7 @@ class Router:
         # If only the router has restarted, the others are probably alive: they get time to answer first.
         self._members.lists_absent = message.starting
         self._key_names = self._settings.ring.names
-        wear = Wear(self._settings.wear)
+        wear = KeyUsage(self._settings.wear)
         self._key_changes = KeyChanges(self._settings.ring, self._use, self._mirror.rings, self._members.all, wear)
         self._key_renewal = KeyRenewal(
             wear,

@@ -16,7 +16,7 @@ from typing import Any
 from appswitch.channel import messages
 from appswitch.channel.codec import Message
 from appswitch.cluster import keys
-from appswitch.cluster.key_usage import worn
+from appswitch.cluster.key_usage import used_fraction
 from appswitch.cluster.ring import KeyRefused, Ring, parse
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
@@ -461,7 +461,7 @@ class Cluster:
             "name": self.membership.name,
             "address": self._node.address,
             "secure": self.membership.secure,
-            "key": {"name": key, "worn": worn(self.membership.wear.get(key, 0))},
+            "key": {"name": key, "worn": used_fraction(self.membership.wear.get(key, 0))},
             "serf": serf and {"port": serf.port, "encrypted": bool(serf.keys)},
         }
 
