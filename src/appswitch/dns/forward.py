@@ -11,7 +11,6 @@ import dataclasses
 import secrets
 import select
 import socket
-import time
 from collections import deque
 from collections.abc import Callable, Hashable
 from functools import partial
@@ -21,6 +20,7 @@ from appswitch.dns import message as m
 from appswitch.dns.cache import Cache
 from appswitch.dns.inquiries import LIMIT, SHARE, Abandon, Deliver, Effect, Inquiries, Send
 from appswitch.dns.resolv_conf import Followed, ResolvConf, parse_server
+from appswitch.linux.event_loop import EventLoop
 
 _DRAIN = 16  # datagrams of one socket in a turn of the loop: a shower of wrong answers must not hold it up
 
@@ -33,16 +33,6 @@ class Attempt(Protocol):
     """A question on its way to one server."""
 
     def close(self) -> None: ...
-
-
-class Poller(Protocol):
-    """What is wanted of the loop: it calls `ready` with the epoll events when `fd` has some of `events`."""
-
-    def watch(self, fd: int, events: int, ready: Callable[[int], None]) -> None: ...
-
-    def change(self, fd: int, events: int) -> None: ...
-
-    def forget(self, fd: int) -> None: ...
 
 
 class Stats(Protocol):
@@ -60,24 +50,23 @@ class Forwarder:
 
     def __init__(
         self,
-        poller: Poller,
+        loop: EventLoop,
         stats: Stats,
         upstreams: list[str] | None = None,
         *,
         host: Callable[[], ResolvConf] | None = None,
         limit: int = LIMIT,
         share: int = SHARE,
-        clock: Callable[[], float] = time.monotonic,
         attempt: Callable[[Send, Heard], Attempt] | None = None,
         cache: Cache | None = None,
     ) -> None:
-        self._attempt = attempt or partial(by_socket, poller)
-        self._stats, self._clock = stats, clock
+        self._attempt = attempt or partial(by_socket, loop)
+        self._stats, self._clock = stats, loop.now
         self._fixed = None if upstreams is None else tuple(parse_server(text) for text in upstreams)
         self._host = host or Followed().now
         self._seen: ResolvConf | None = None
         self._asked = self._host()
-        self._inquiries = Inquiries(lambda: secrets.randbits(16), cache, limit, share)
+        self._inquiries = Inquiries(loop, self._do, lambda: secrets.randbits(16), cache, limit, share)
         self._sockets: dict[int, Attempt] = {}
 
     def __len__(self) -> int:
@@ -101,20 +90,9 @@ class Forwarder:
         """The owner is gone: nothing is delivered to it any more."""
         self._do(self._inquiries.forget(owner))
 
-    def timeout(self) -> float | None:
-        """Seconds until `expire` must be called; None when nothing is in flight."""
-        due = self._inquiries.next_due()
-        return None if due is None else max(0.0, due - self._clock())
-
-    def expire(self) -> None:
-        """Go on where servers have been silent for too long."""
-        self._do(self._inquiries.due(self._clock()))
-
     def close(self) -> None:
         """Drop everything in flight without an answer."""
-        for sock in list(self._sockets.values()):
-            sock.close()
-        self._sockets.clear()
+        self._do(self._inquiries.close())
 
     def _resolvers(self) -> ResolvConf:
         """Whom to ask, and how. What other servers said is not theirs: it goes when they change."""
@@ -159,9 +137,9 @@ class Forwarder:
         return []
 
 
-def by_socket(poller: Poller, send: Send, heard: Heard) -> Attempt:
+def by_socket(loop: EventLoop, send: Send, heard: Heard) -> Attempt:
     """OSError when the question cannot be sent."""
-    return (_Stream if send.over_tcp else _Datagram)(poller, send, heard)
+    return (_Stream if send.over_tcp else _Datagram)(loop, send, heard)
 
 
 class _Socket:
@@ -169,9 +147,9 @@ class _Socket:
 
     kind: int
 
-    def __init__(self, poller: Poller, send: Send, heard: Heard) -> None:
+    def __init__(self, loop: EventLoop, send: Send, heard: Heard) -> None:
         """Raises OSError when the question cannot be sent."""
-        self._poller, self._heard = poller, heard
+        self._loop, self._heard = loop, heard
         family, address = send.server
         self.sock = socket.socket(family, self.kind | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
         try:
@@ -185,7 +163,7 @@ class _Socket:
         raise NotImplementedError
 
     def close(self) -> None:
-        self._poller.forget(self.sock.fileno())
+        self._loop.forget(self.sock.fileno())
         self.sock.close()
 
 
@@ -195,7 +173,7 @@ class _Datagram(_Socket):
     def start(self, address: tuple[object, ...], wire: bytes) -> None:
         self.sock.connect(address)
         self.sock.send(wire)
-        self._poller.watch(self.sock.fileno(), select.EPOLLIN, self._ready)
+        self._loop.watch(self.sock.fileno(), select.EPOLLIN, self._ready)
 
     def _ready(self, _events: int) -> None:
         for _ in range(_DRAIN):
@@ -219,14 +197,14 @@ class _Stream(_Socket):
             self.sock.connect(address)
         except BlockingIOError:
             pass
-        self._poller.watch(self.sock.fileno(), select.EPOLLOUT, self._ready)
+        self._loop.watch(self.sock.fileno(), select.EPOLLOUT, self._ready)
 
     def _ready(self, _events: int) -> None:
         try:
             if self._unsent:
                 self._unsent = self._unsent[self.sock.send(self._unsent) :]
                 if not self._unsent:
-                    self._poller.change(self.sock.fileno(), select.EPOLLIN)
+                    self._loop.change(self.sock.fileno(), select.EPOLLIN)
                 return
             chunk = self.sock.recv(m.LIMIT + 2)
         except BlockingIOError:

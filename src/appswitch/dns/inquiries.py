@@ -1,4 +1,4 @@
-"""Which upstream is asked what and when, and who gets its answer. Pure: events and the clock come in, effects go out.
+"""Which upstream is asked what and when, and who gets its answer. No I/O: events come in, effects go out.
 
 A question is put to the servers in turn, each as often as the host's resolv.conf says (`attempts`), all within the
 time that it gives one server (`timeout`): so a client, which sees one server, hears of a failure before it gives up.
@@ -8,17 +8,18 @@ the same at the same time share one question: there is only one id to guess for 
 
 from __future__ import annotations
 
-import heapq
 import itertools
 from collections import Counter
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from appswitch.dns import message as m
 from appswitch.dns import upstream
 from appswitch.dns.cache import Cache
 from appswitch.dns.resolv_conf import ResolvConf, Server
+from appswitch.linux.timers import Timers
 
 LIMIT = 1024  # clients that wait
 SHARE = 256  # of them, of one owner: one program's flood must not take the resolvers from the others
@@ -82,7 +83,7 @@ class _Inquiry:
     clients: list[_Client] = field(default_factory=list)
     pending: dict[int, _Attempt] = field(default_factory=dict)
     fallback: upstream.Answer | None = None
-    due: float = 0.0
+    timer: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,11 +98,17 @@ class _Attempt:
 class Inquiries:
     """Every client gets exactly one answer, under its own id: SERVFAIL when no server answers or too many wait.
 
-    `random_id` gives an unpredictable number of 16 bits.
+    `on_timeout` gets the effects of a timer. `random_id` gives an unpredictable number of 16 bits.
     """
 
     def __init__(
-        self, random_id: Callable[[], int], cache: Cache | None = None, limit: int = LIMIT, share: int = SHARE
+        self,
+        timers: Timers,
+        on_timeout: Callable[[list[Effect]], None],
+        random_id: Callable[[], int],
+        cache: Cache | None = None,
+        limit: int = LIMIT,
+        share: int = SHARE,
     ) -> None:
         self.cache = Cache() if cache is None else cache
         self._random_id, self._limit, self._share = random_id, limit, share
@@ -110,7 +117,7 @@ class Inquiries:
         self._owners: Counter[Hashable] = Counter()
         self._waiting = 0
         self._silent: dict[Server, float] = {}
-        self._timers: list[tuple[float, int, _Inquiry]] = []
+        self._timers, self._on_timeout = timers, on_timeout
         self._numbers = itertools.count()
         self._begun = 0
 
@@ -177,27 +184,9 @@ class Inquiries:
             return effects + self._ask_next(inquiry, now)
         return effects if inquiry.pending else effects + self._finish(inquiry, None, now)
 
-    def next_due(self) -> float | None:
-        """When `due` must be called; None when nothing is in flight."""
-        while self._timers:
-            when, _, inquiry = self._timers[0]
-            if inquiry.due == when:
-                return when
-            heapq.heappop(self._timers)
-        return None
-
-    def due(self, now: float) -> list[Effect]:
-        """Go on where a server has been silent for too long."""
-        effects: list[Effect] = []
-        while (when := self.next_due()) is not None and when <= now:
-            inquiry = heapq.heappop(self._timers)[2]
-            if inquiry.turns and now < inquiry.deadline:
-                effects += self._ask_next(inquiry, now)
-            elif now < inquiry.deadline:
-                self._wake(inquiry, inquiry.deadline)
-            else:
-                effects += self._finish(inquiry, None, now)
-        return effects
+    def close(self) -> list[Effect]:
+        """Drop all queries without an answer."""
+        return [effect for owner in list(self._owners) for effect in self.forget(owner)]
 
     def forget(self, owner: Hashable) -> list[Effect]:
         """The owner is gone, and nothing is delivered to it any more."""
@@ -251,12 +240,22 @@ class Inquiries:
         wire = upstream.question(inquiry.query, inquiry.raw, self._random_id())
         attempt = _Attempt(inquiry, server, wire, over_tcp, now)
         self._attempts[number] = inquiry.pending[number] = attempt
-        self._wake(inquiry, min(inquiry.deadline, now + inquiry.step) if inquiry.turns else inquiry.deadline)
+        self._schedule(inquiry, min(inquiry.deadline, now + inquiry.step) if inquiry.turns else inquiry.deadline)
         return [Send(number, server, wire, over_tcp)]
 
-    def _wake(self, inquiry: _Inquiry, when: float) -> None:
-        inquiry.due = when
-        heapq.heappush(self._timers, (when, next(self._numbers), inquiry))
+    def _schedule(self, inquiry: _Inquiry, when: float) -> None:
+        self._timers.cancel(inquiry.timer)
+        inquiry.timer = self._timers.call_at(when, partial(self._on_timer, inquiry))
+
+    def _on_timer(self, inquiry: _Inquiry) -> None:
+        """No server has answered in time: ask the next one, or give up at the deadline."""
+        now = self._timers.now()
+        if now >= inquiry.deadline:
+            self._on_timeout(self._finish(inquiry, None, now))
+        elif inquiry.turns:
+            self._on_timeout(self._ask_next(inquiry, now))
+        else:
+            self._schedule(inquiry, inquiry.deadline)
 
     def _abandon(self, attempt: int) -> list[Effect]:
         known = self._attempts.pop(attempt)
@@ -291,5 +290,5 @@ class Inquiries:
     def _end(self, inquiry: _Inquiry) -> list[Effect]:
         """Nothing more is sent or heard for it."""
         del self._open[inquiry.key]
-        inquiry.due = -1.0  # no timer is its any more
+        self._timers.cancel(inquiry.timer)
         return [effect for attempt in list(inquiry.pending) for effect in self._abandon(attempt)]

@@ -43,7 +43,7 @@ class EgressDatagrams:
         self._forwarder = Forwarder(context.loop, context.counters, upstreams, limit=context.egress.limits.queries)
         #: The longest silent first.
         self._open: OrderedDict[_Key, _Conversation] = OrderedDict()
-        self._dns_timer = self._silence_timer = 0
+        self._silence_timer = 0
 
     def arrived(self, found: Datagram, address: tuple[str, int]) -> None:
         ends = found.destination, found.port, found.source, found.source_port
@@ -120,10 +120,3 @@ class EgressDatagrams:
         except message.Malformed:
             return
         self._forwarder.submit(found.payload, found.sender, True, lambda answer: self._relays.send(back, answer))
-        self._ask_on()
-
-    def _ask_on(self) -> None:
-        self._context.loop.cancel(self._dns_timer)
-        self._forwarder.expire()
-        if (seconds := self._forwarder.timeout()) is not None:
-            self._dns_timer = self._context.loop.call_later(seconds, self._ask_on)

@@ -1,4 +1,4 @@
-"""A datagram that is too long to go between hosts at once goes in two parts: to cut it, and to put it together. Pure.
+"""A datagram that is too long to go between hosts at once goes in two parts: to cut it, and to put it together.
 
 Each part is a datagram of its own (`datagram`): all its fields are the whole one's, but FIRST or REST stands in its
 kind, it has a part of the payload, and a counter of its own; the rest's is the first's and one.
@@ -7,10 +7,12 @@ kind, it has a part of the payload, and a counter of its own; the rest's is the 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from appswitch.header.connection import tags_text
 from appswitch.header.datagram import FIRST, LARGEST, REST, SIZE, Datagram, party_field
 from appswitch.header.party import PARTY_MOST
+from appswitch.linux.timers import Timers
 from appswitch.model.identity import TAGS_MOST
 
 #: Parts that wait for the other one at a time, of all senders together, and for how many seconds.
@@ -36,24 +38,24 @@ def cut(whole: Datagram, counter: int) -> tuple[Datagram, Datagram]:
 class Parts:
     """Those that have come alone. `lost` is called for each whose other one is not waited for any more."""
 
-    def __init__(self, lost: Callable[[], object]) -> None:
-        self._lost = lost
-        #: By sender and the counter of the first, in the order in which they came; until when.
-        self._waiting: dict[tuple[bytes, int], tuple[float, Datagram]] = {}
+    def __init__(self, timers: Timers, lost: Callable[[], object]) -> None:
+        self._timers, self._lost = timers, lost
+        #: By sender and the counter of the first, oldest first; each with the id of its timeout.
+        self._waiting: dict[tuple[bytes, int], tuple[int, Datagram]] = {}
 
-    def join(self, part: Datagram, now: float) -> Datagram | None:
-        """The whole, if this is the second of its parts to come. `now`: seconds on a clock that never goes back.
+    def join(self, part: Datagram) -> Datagram | None:
+        """The whole, if this is the second of its parts to come.
 
         Two that do not fit each other are no parts of one datagram: both are lost.
         """
-        self.expire(now)
         key = part.sender, part.counter - bool(part.kind & REST)
-        _, other = self._waiting.pop(key, (0.0, None))
+        timer, other = self._waiting.pop(key, (0, None))
         if other is None:
             if len(self._waiting) >= MOST:
-                self._drop()
-            self._waiting[key] = now + WAIT, part
+                self._drop(next(iter(self._waiting)))
+            self._waiting[key] = self._timers.call_later(WAIT, partial(self._drop, key)), part
             return None
+        self._timers.cancel(timer)
         first, rest = (part, other) if part.kind & FIRST else (other, part)
         whole = first._replace(kind=first.kind & ~FIRST, payload=first.payload + rest.payload)
         if rest._replace(kind=rest.kind & ~REST, counter=first.counter, payload=whole.payload) != whole:
@@ -61,15 +63,6 @@ class Parts:
             return None
         return whole
 
-    def expire(self, now: float) -> None:
-        """Wait no longer for what has not come in time."""
-        while self._waiting and next(iter(self._waiting.values()))[0] <= now:
-            self._drop()
-
-    def timeout(self, now: float) -> float | None:
-        """Seconds until `expire` must be called; None when nothing waits."""
-        return max(0.0, next(iter(self._waiting.values()))[0] - now) if self._waiting else None
-
-    def _drop(self) -> None:
-        del self._waiting[next(iter(self._waiting))]
+    def _drop(self, key: tuple[bytes, int]) -> None:
+        self._timers.cancel(self._waiting.pop(key)[0])
         self._lost()

@@ -12,14 +12,14 @@ Ready = Callable[[int], object]
 
 
 class EventLoop(Timers):
-    """Calls back who watches a descriptor when it is ready. Meets `appswitch.dns.forward.Poller`.
+    """Calls back who watches a descriptor when it is ready.
 
     A call may come although there is nothing to do (the descriptor's number passed to another in the same
     turn): who watches must not block.
     """
 
-    def __init__(self) -> None:
-        super().__init__()
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        super().__init__(clock)
         self._epoll = select.epoll()
         self._ready: dict[int, Ready] = {}
 
@@ -52,7 +52,7 @@ class EventLoop(Timers):
             if ready is not None:
                 self.call(ready, events)
         if self._timers:
-            self.run_timers(time.monotonic())
+            self.run_timers(self.now())
         return len(found)
 
     def _fire(self, callback: Callback) -> None:

@@ -19,7 +19,8 @@ _MAX_TIMEOUT = 1e6
 class Timers:
     """The base of an event loop, which sleeps for `next_timeout` and then calls `run_timers`."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self.now = clock
         #: A heap of (deadline, id), which the compiled core reads. Its first timer is never a cancelled one.
         self._timers: Final[list[tuple[float, int]]] = []
         self._scheduled: dict[int, Callback] = {}
@@ -33,7 +34,7 @@ class Timers:
         return timer
 
     def call_later(self, seconds: float, callback: Callback) -> int:
-        return self.call_at(time.monotonic() + seconds, callback)
+        return self.call_at(self.now() + seconds, callback)
 
     def cancel(self, timer: int) -> None:
         """The loop will not wake up for it. An unknown or expired id is ignored."""
@@ -47,7 +48,7 @@ class Timers:
 
     def next_timeout(self) -> float | None:
         """Seconds until the next timer; None if there is none."""
-        return min(max(0.0, self._timers[0][0] - time.monotonic()), _MAX_TIMEOUT) if self._timers else None
+        return min(max(0.0, self._timers[0][0] - self.now()), _MAX_TIMEOUT) if self._timers else None
 
     def run_timers(self, now: float) -> None:
         while self._timers and self._timers[0][0] <= now:
@@ -72,8 +73,11 @@ class Timer:
 
     def start(self, seconds: float) -> None:
         """Replaces an earlier deadline."""
+        self.start_at(self._timers.now() + seconds)
+
+    def start_at(self, deadline: float) -> None:
         self.cancel()
-        self._id = self._timers.call_later(seconds, self._callback)
+        self._id = self._timers.call_at(deadline, self._callback)
 
     def cancel(self) -> None:
         self._timers.cancel(self._id)

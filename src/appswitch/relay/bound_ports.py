@@ -18,7 +18,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from appswitch.dns.forward import Poller
+from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.udp_diag import UdpSocket
 from appswitch.model import relay_messages
 from appswitch.model.address import MAPPED, is_loopback
@@ -50,7 +50,7 @@ class BoundPorts:
 
     def __init__(
         self,
-        poller: Poller,
+        loop: EventLoop,
         table: Table,
         run_dir: str,
         hosts: PeerRelays,
@@ -61,20 +61,21 @@ class BoundPorts:
     ) -> None:
         self._served = served
         self._asked, self._loopback = asked, sharing
-        self._poller, self._table, self._hosts, self._closed = poller, table, hosts, closed
+        sharing.on_stale = self._look
+        self._loop, self._table, self._hosts, self._closed = loop, table, hosts, closed
         #: Programs with the cookies of sockets that they bound to a port of their choice.
         self._named: dict[Program, set[int]] = {}
         self._by_id: dict[int, Program] = {}
         self._watched: set[Program] = set()
-        #: When a program's ports are to be read, and before when not, on the monotonic clock.
-        self._due: dict[Program, float] = {}
+        #: The timer of each program's pending read, and the earliest time for its next one.
+        self._due: dict[Program, int] = {}
         self._not_before: dict[Program, float] = {}
         self._path = os.path.join(run_dir, relay_messages.SOCKET)
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
         with suppress(FileNotFoundError):
             os.unlink(self._path)
         self._socket.bind(self._path)
-        poller.watch(self._socket.fileno(), select.EPOLLIN, self._on_message)
+        loop.watch(self._socket.fileno(), select.EPOLLIN, self._on_message)
 
     def attach(self, program: Program) -> None:
         """A program has come; it may have been there before this process."""
@@ -94,12 +95,12 @@ class BoundPorts:
         """It has ended; the supervisor strikes its rows out. Before its sockets are closed."""
         if self._named.pop(program, None) is not None:
             del self._by_id[program.id]
-            self._due.pop(program, None)
+            self._loop.cancel(self._due.pop(program, 0))
             self._not_before.pop(program, None)
             if program in self._watched:
                 self._watched.discard(program)
                 assert program.diag is not None
-                self._poller.forget(program.diag.socket.fileno())
+                self._loop.forget(program.diag.socket.fileno())
 
     def place(self) -> None:
         """Where other hosts reach this one has changed: every row tells of it."""
@@ -119,22 +120,8 @@ class BoundPorts:
 
     def close(self) -> None:
         """Take no more messages; the rows stay, for the relay after this one."""
-        self._poller.forget(self._socket.fileno())
+        self._loop.forget(self._socket.fileno())
         self._socket.close()
-
-    def timeout(self) -> float | None:
-        """Seconds until `expire` must be called; None when nothing waits."""
-        moments = [*self._due.values(), *self._loopback.moments()]
-        return max(0.0, min(moments) - time.monotonic()) if moments else None
-
-    def expire(self) -> None:
-        """Read what is due."""
-        now = time.monotonic()
-        for program, ports in self._loopback.overdue(now).items():
-            self._look(program, ports)
-        if self._due:
-            for program in [program for program, due in self._due.items() if due <= now]:
-                self._read(program)
 
     def _on_message(self, _events: int) -> None:
         for _ in range(_BATCH):
@@ -163,9 +150,9 @@ class BoundPorts:
         """Read at the end of this turn, or later: whoever binds and closes without end must not keep others waiting."""
         if program in self._due:
             return
-        self._due[program] = self._not_before.get(program, 0.0)
+        self._due[program] = self._loop.call_at(self._not_before.get(program, 0.0), partial(self._read, program))
         if program in self._watched and program.diag is not None:
-            self._poller.change(program.diag.socket.fileno(), 0)
+            self._loop.change(program.diag.socket.fileno(), 0)
 
     def _read(self, program: Program, by_number: Collection[int] = ()) -> None:
         """`by_number`: ports that bind(2) may have named, which was not told."""
@@ -174,12 +161,12 @@ class BoundPorts:
         began = time.monotonic()
         try:
             diag.hear()
-            self._due.pop(program, None)  # unless something ends from here on
+            self._loop.cancel(self._due.pop(program, 0))  # unless something ends from here on
             found = diag.bound()
             self._named[program].update(item.cookie for item in found if item.port in by_number)
             self._enter(program, found)
             if program in self._watched and program not in self._due:
-                self._poller.change(diag.socket.fileno(), select.EPOLLIN)
+                self._loop.change(diag.socket.fileno(), select.EPOLLIN)
         except OSError as error:
             log.error("the UDP ports of %s are out of date in the table: %s", program.name, error)
         now = time.monotonic()
@@ -210,7 +197,7 @@ class BoundPorts:
             self._watched.add(program)
             program.diag.ended = partial(self._changed, program)
             program.diag.watch_ends()
-            self._poller.watch(program.diag.socket.fileno(), select.EPOLLIN, partial(self._changed, program))
+            self._loop.watch(program.diag.socket.fileno(), select.EPOLLIN, partial(self._changed, program))
         rows = self._table.services(program.id, UDP)
         gone = [row for row in rows if (row.bound, row.port) not in wanted]
         if gone:

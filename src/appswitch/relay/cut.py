@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import select
 
-from appswitch.dns.forward import Poller
+from appswitch.linux.event_loop import EventLoop
 from appswitch.model.containers.engine_tags import separation
 from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import Tags
@@ -19,13 +19,13 @@ from appswitch.table.store import Table
 
 
 class Cuts:
-    def __init__(self, poller: Poller, table: Table, flows: Flows) -> None:
-        self._poller, self._table, self._flows = poller, table, flows
+    def __init__(self, loop: EventLoop, table: Table, flows: Flows) -> None:
+        self._loop, self._table, self._flows = loop, table, flows
         self._watcher = table.records.watch(CUT)
-        poller.watch(self._watcher.fd, select.EPOLLIN, self._cut)
+        loop.watch(self._watcher.fd, select.EPOLLIN, self._cut)
 
     def close(self) -> None:
-        self._poller.forget(self._watcher.fd)
+        self._loop.forget(self._watcher.fd)
         self._watcher.close()
 
     def _cut(self, _events: int) -> None:

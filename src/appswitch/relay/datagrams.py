@@ -12,8 +12,9 @@ import time
 from dataclasses import replace
 from typing import NamedTuple
 
-from appswitch.dns.forward import Poller, Stats
+from appswitch.dns.forward import Stats
 from appswitch.header.datagram import ANSWER, DATA, Datagram
+from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.routes import is_routed
 from appswitch.model.address import is_any, is_link_local, is_loopback, is_multicast
 from appswitch.model.containers import engine_tags
@@ -71,12 +72,12 @@ class Datagrams:
     """All programs' conversations. `write` delivers a packet to a program's namespace."""
 
     def __init__(
-        self, poller: Poller, table: Table, stats: Stats, virtual_range: str, run_dir: str, write: Write
+        self, loop: EventLoop, table: Table, stats: Stats, virtual_range: str, run_dir: str, write: Write
     ) -> None:
         self._table, self._stats, self._write = table, stats, write
         self._outcomes = Outcomes(table, stats.add)
         self._recording = Recording(table, self._outcomes)
-        self._offload = Offload(poller, stats)
+        self._offload = Offload(loop, stats)
         self.affinity = Affinity(run_dir)
         self._flows = Flows(
             lambda to: self._egress.ended(to),
@@ -84,18 +85,18 @@ class Datagrams:
             forgotten=self._forgotten,
             is_open=self._is_open,
         )
-        self._egress = EgressConversations(poller, self._flows, stats, write, self._refuse, self._is_open)
-        self._hosts = PeerRelays(poller, table, stats, self._arrived)
-        self.gateways = DatagramGateways(poller, table, self._hosts, self._gateways_changed)
+        self._egress = EgressConversations(loop, self._flows, stats, write, self._refuse, self._is_open)
+        self._hosts = PeerRelays(loop, table, stats, self._arrived)
+        self.gateways = DatagramGateways(loop, table, self._hosts, self._gateways_changed)
         self._listening = ListenerQuestions(self._hosts, table, stats)
-        self._cuts = Cuts(poller, table, self._flows)
-        self._loopback = Loopback(run_dir)
+        self._cuts = Cuts(loop, table, self._flows)
+        self._loopback = Loopback(loop, run_dir)
         self._virtual = Virtual(virtual_range, is_routed)
         self._engine_ports = EnginePorts(
-            poller, table, self._outcomes, self._flows, write, self._virtual, self._egress.release
+            loop, table, self._outcomes, self._flows, write, self._virtual, self._egress.release
         )
         self._bound = BoundPorts(
-            poller,
+            loop,
             table,
             run_dir,
             self._hosts,
@@ -105,7 +106,7 @@ class Datagrams:
             self._engine_ports.follow,
         )
         self._programs: dict[Owner, Program] = {}
-        self._health = HealthWatch(poller, table, self._flows, self._offload, self._programs)
+        self._health = HealthWatch(loop, table, self._flows, self._offload, self._programs)
         self._under: dict[bytes, list[Program]] = {}
         self._bursts: dict[int, FastPath] = {}
         self.neighbours = Neighbours(table, self._virtual, self._outcomes)
@@ -114,7 +115,7 @@ class Datagrams:
         self._random = random.Random()
         self._local = Local(self._flows, self._loopback, self._offload, stats, self._random)
         self._sandboxes = SandboxConversations(
-            poller, table, self._flows, self._local, self._loopback, self._outcomes, self._recording, self._directly
+            loop, table, self._flows, self._local, self._loopback, self._outcomes, self._recording, self._directly
         )
         self._remote = RemoteConversations(
             self._flows,
@@ -129,7 +130,7 @@ class Datagrams:
             self._random,
             self.affinity,
         )
-        self._asking = TakerQuestions(self._hosts, table, stats, self._found, self._nobody)
+        self._asking = TakerQuestions(loop, self._hosts, table, stats, self._found, self._nobody)
         self._remote.told = self._told
 
     def _forgotten(self, flow: Flow) -> None:
@@ -216,19 +217,6 @@ class Datagrams:
         self._hosts.close()
         self.gateways.close()
         self._offload.close()
-
-    def timeout(self) -> float | None:
-        """Seconds until `expire` must be called; None when nothing waits."""
-        asking = self._asking.timeout(time.monotonic())
-        timers = (self._egress.timeout(), self._bound.timeout(), asking, self._hosts.timeout())
-        return min((timer for timer in timers if timer is not None), default=None)
-
-    def expire(self) -> None:
-        """Do what is due."""
-        self._egress.expire()
-        self._bound.expire()
-        self._asking.expire(time.monotonic())
-        self._hosts.expire()
 
     # ---- what programs send ----
 

@@ -12,7 +12,8 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
-from appswitch.dns.forward import Poller, Stats
+from appswitch.dns.forward import Stats
+from appswitch.linux.event_loop import EventLoop
 from appswitch.relay import packets
 from appswitch.relay.conntrack import Change, Flow, Flows, Hop, Key, Owner
 from appswitch.relay.egress_sockets import Address, EgressSocket, EgressSockets
@@ -37,7 +38,7 @@ class EgressConversations:
 
     def __init__(
         self,
-        poller: Poller,
+        loop: EventLoop,
         flows: Flows,
         stats: Stats,
         deliver: Write,
@@ -46,7 +47,7 @@ class EgressConversations:
     ) -> None:
         self._flows, self._stats, self._deliver, self._refuse = flows, stats, deliver, refuse
         self._is_open = is_open
-        self._egress_sockets = EgressSockets(poller, self._heard, self._has_socket, self._silent)
+        self._egress_sockets = EgressSockets(loop, self._heard, self._has_socket, self._silent)
 
     def begin(self, program: Program, packet: Packet, key: bytes, now: float) -> Hop | None:
         """A conversation begins; None when it cannot, which the program has been told."""
@@ -135,14 +136,6 @@ class EgressConversations:
         """Close all of the host's sockets."""
         for outlet in self._egress_sockets.all():
             self._silent(outlet)
-
-    def timeout(self) -> float | None:
-        """Seconds until `expire` must be called; None when nothing waits."""
-        return self._egress_sockets.timeout()
-
-    def expire(self) -> None:
-        """Close what has been silent for too long."""
-        self._egress_sockets.expire()
 
 
 def _flows(outlet: EgressSocket) -> list[Flow]:

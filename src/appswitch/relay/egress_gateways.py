@@ -10,9 +10,10 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from appswitch.dns import resolv_conf
-from appswitch.dns.forward import Attempt, Heard, Poller
+from appswitch.dns.forward import Attempt, Heard
 from appswitch.dns.inquiries import Send
 from appswitch.header.datagram import DATA, Datagram
+from appswitch.linux.event_loop import EventLoop
 from appswitch.model.gateway import RESOLVER
 from appswitch.model.routing import balance
 from appswitch.model.service import UDP, Place, Service
@@ -30,7 +31,7 @@ class _Question(NamedTuple):
 class DatagramGateways:
     """`changed` is called when conversations may have lost their gateway; see `is_stale`."""
 
-    def __init__(self, poller: Poller, table: Table, hosts: PeerRelays, changed: Callable[[], None]) -> None:
+    def __init__(self, loop: EventLoop, table: Table, hosts: PeerRelays, changed: Callable[[], None]) -> None:
         self._hosts, self._changed, self._gateways = hosts, changed, EgressGateways(table, UDP)
         #: The gateways as DNS servers.
         self.resolvers = resolv_conf.parse("")
@@ -39,7 +40,7 @@ class DatagramGateways:
             table.records.watch(kind) for kind in (gateways.GATEWAY, gateways.FAILOVER, drained_hosts.KIND)
         ]
         for watcher in self._watchers:
-            poller.watch(watcher.fd, select.EPOLLIN, self._on_change)
+            loop.watch(watcher.fd, select.EPOLLIN, self._on_change)
         self._read()
 
     def close(self) -> None:

@@ -15,11 +15,13 @@ import time
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from typing import Any
 
-from appswitch.dns.forward import Poller
+from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.sockopt import IP_RECVERR, IPV6_RECVERR
+from appswitch.linux.timers import Timer
 from appswitch.relay.program import Program
 
 #: Seconds of silence after which it is asked whether the program's socket is still there; sockets of one program.
@@ -57,7 +59,7 @@ class EgressSockets:
 
     def __init__(
         self,
-        poller: Poller,
+        loop: EventLoop,
         heard: Callable[[EgressSocket, Address, bytes | None, int], None],
         is_open: Callable[[EgressSocket], bool],
         silent: Callable[[EgressSocket], None],
@@ -66,9 +68,9 @@ class EgressSockets:
 
         `is_open`: whether the program still has the socket. `silent` is to close one: it has not, or it has too many.
         """
-        self._poller, self._heard, self._is_open, self._silent = poller, heard, is_open, silent
-        #: By the moment from which they were last known to be in use, the earliest first.
-        self._open: dict[EgressSocket, float] = {}
+        self._loop, self._heard, self._is_open, self._silent = loop, heard, is_open, silent
+        #: Each with its idle timer. Packets only update `used`, which the timer reads when it fires.
+        self._open: dict[EgressSocket, Timer] = {}
         self._of: defaultdict[int, dict[tuple[bytes, int], EgressSocket]] = defaultdict(dict)
 
     def __len__(self) -> int:
@@ -88,8 +90,9 @@ class EgressSockets:
             with suppress(OSError):  # peers see the container's own port, unless the engine's namespace uses it
                 sock.bind(("", port))
         outlet = self._of[program.id][source, port] = EgressSocket(sock, program, source, port)
-        self._open[outlet] = outlet.used
-        self._poller.watch(sock.fileno(), select.EPOLLIN, lambda events: self._ready(outlet, events))
+        self._open[outlet] = Timer(self._loop, partial(self._check_idle, outlet))
+        self._open[outlet].start(SILENCE)
+        self._loop.watch(sock.fileno(), select.EPOLLIN, lambda events: self._ready(outlet, events))
         return outlet
 
     def _make_room(self, owner: int) -> None:
@@ -151,36 +154,26 @@ class EgressSockets:
 
     def close(self, outlet: EgressSocket) -> None:
         """It is over; may be called again."""
-        if self._open.pop(outlet, None) is not None:
+        if (timer := self._open.pop(outlet, None)) is not None:
+            timer.cancel()
             own = self._of[outlet.program.id]
             del own[outlet.source, outlet.port]
             if not own:
                 del self._of[outlet.program.id]
             with suppress(OSError, ValueError):
-                self._poller.forget(outlet.sock.fileno())
+                self._loop.forget(outlet.sock.fileno())
             outlet.sock.close()
 
     def all(self) -> list[EgressSocket]:
         """Those that are open."""
         return list(self._open)
 
-    def timeout(self) -> float | None:
-        """Seconds until `expire` must be called; None while there are none."""
-        first = next(iter(self._open.values()), None)
-        return None if first is None else max(0.0, first + SILENCE - time.monotonic())
-
-    def expire(self) -> None:
-        """Close the silent ones whose sockets the programs have closed."""
-        now = time.monotonic()
-        while self._open:
-            outlet, known = next(iter(self._open.items()))
-            if known + SILENCE > now:
-                return
-            del self._open[outlet]
-            # To the end, by what it has done since.
-            self._open[outlet] = outlet.used if outlet.used + SILENCE > now else now
-            if outlet.used + SILENCE <= now and not self._is_open(outlet):
-                self._silent(outlet)
+    def _check_idle(self, outlet: EgressSocket) -> None:
+        """Close the socket if it has been idle for `SILENCE` and the program has closed its own."""
+        remaining = outlet.used + SILENCE - self._loop.now()
+        self._open[outlet].start(remaining if remaining > 0 else SILENCE)
+        if remaining <= 0 and not self._is_open(outlet):
+            self._silent(outlet)
 
 
 def _socket(v4: bool, uid: int) -> socket.socket:

@@ -12,8 +12,8 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
-from appswitch.dns.forward import Poller
 from appswitch.linux import other_namespace
+from appswitch.linux.event_loop import EventLoop
 from appswitch.model.address import MAPPED, is_loopback
 from appswitch.model.policy.party import outsider
 from appswitch.model.routing.egress import Virtual
@@ -56,7 +56,7 @@ class EnginePorts:
 
     def __init__(
         self,
-        poller: Poller,
+        loop: EventLoop,
         table: Table,
         outcomes: Outcomes,
         flows: Flows,
@@ -64,7 +64,7 @@ class EnginePorts:
         virtual: Virtual,
         release: Callable[[int, int], None],
     ) -> None:
-        self._poller, self._table, self._flows, self._write = poller, table, flows, write
+        self._loop, self._table, self._flows, self._write = loop, table, flows, write
         self._outcomes, self._virtual, self._release = outcomes, virtual, release
         self._sockets: dict[Program, dict[int, socket.socket]] = {}
 
@@ -76,7 +76,7 @@ class EnginePorts:
         wanted = sorted({port for port in bound if program.container.opens(port, "udp", tags)})[:_MOST]
         sockets = self._sockets.pop(program, {})
         for port in sockets.keys() - wanted:
-            self._poller.forget(sockets[port].fileno())
+            self._loop.forget(sockets[port].fileno())
             sockets.pop(port).close()
             self._flows.port_closed(program.id, port)
         for port in wanted - sockets.keys():
@@ -86,7 +86,7 @@ class EnginePorts:
             except OSError as error:
                 log.error("UDP port %d of %s is not open at its engine's address: %s", port, program.name, error)
             else:
-                self._poller.watch(sock.fileno(), select.EPOLLIN, partial(self._arrived, program, sock, port))
+                self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._arrived, program, sock, port))
         if sockets:
             self._sockets[program] = sockets
 

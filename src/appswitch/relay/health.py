@@ -5,7 +5,7 @@ from __future__ import annotations
 import select
 from collections.abc import Mapping
 
-from appswitch.dns.forward import Poller
+from appswitch.linux.event_loop import EventLoop
 from appswitch.model.routing.affinity import FAILING
 from appswitch.model.states import CHECK
 from appswitch.relay.conntrack import Flows, Owner
@@ -16,14 +16,14 @@ from appswitch.table.store import Table
 
 class HealthWatch:
     def __init__(
-        self, poller: Poller, table: Table, flows: Flows, offload: Offload, programs: Mapping[Owner, Program]
+        self, loop: EventLoop, table: Table, flows: Flows, offload: Offload, programs: Mapping[Owner, Program]
     ) -> None:
-        self._poller, self._table, self._flows, self._offload, self._programs = poller, table, flows, offload, programs
+        self._loop, self._table, self._flows, self._offload, self._programs = loop, table, flows, offload, programs
         self._watcher = table.records.watch(CHECK)
-        poller.watch(self._watcher.fd, select.EPOLLIN, self._on_change)
+        loop.watch(self._watcher.fd, select.EPOLLIN, self._on_change)
 
     def close(self) -> None:
-        self._poller.forget(self._watcher.fd)
+        self._loop.forget(self._watcher.fd)
         self._watcher.close()
 
     def update(self, program: Program) -> None:

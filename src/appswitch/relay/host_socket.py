@@ -6,18 +6,18 @@ import logging
 import os
 import select
 import socket
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
-from appswitch.dns.forward import Poller, Stats
+from appswitch.dns.forward import Stats
 from appswitch.header import datagram
 from appswitch.header.datagram import Datagram, Sender
 from appswitch.header.keys import KeyRing
 from appswitch.header.parts import Parts, cut, goes_whole
 from appswitch.header.refused import Refused, Unauthenticated
 from appswitch.header.window import Windows
+from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.ports import bind_in
 from appswitch.linux.sockopt import IP_MTU_DISCOVER, IPV6_MTU_DISCOVER, PMTUDISC_DONT, SO_RCVBUFFORCE
 from appswitch.model import tunnel
@@ -70,15 +70,15 @@ class PeerRelays:
     """`arrived` is given what hosts of the cluster send, with the address that it came from."""
 
     def __init__(
-        self, poller: Poller, table: Table, stats: Stats, arrived: Callable[[Datagram, tuple[str, int]], None]
+        self, loop: EventLoop, table: Table, stats: Stats, arrived: Callable[[Datagram, tuple[str, int]], None]
     ) -> None:
-        self._poller, self._table, self._stats, self._arrived = poller, table, stats, arrived
+        self._loop, self._table, self._stats, self._arrived = loop, table, stats, arrived
         self._node = Node()
         self._ring: KeyRing | None = None
         self._socket: socket.socket | None = None
         self._sender = Sender(os.urandom)
         self._windows = Windows()
-        self._parts = Parts(lambda: stats.add("udp_incomplete"))
+        self._parts = Parts(loop, lambda: stats.add("udp_incomplete"))
         #: Called when a new life has begun.
         self.renewed: Callable[[], None] = lambda: None
 
@@ -135,12 +135,12 @@ class PeerRelays:
         else:
             made.setsockopt(socket.IPPROTO_IPV6, IPV6_MTU_DISCOVER, PMTUDISC_DONT)
         self._socket = made
-        self._poller.watch(made.fileno(), select.EPOLLIN, self._ready)
+        self._loop.watch(made.fileno(), select.EPOLLIN, self._ready)
 
     def close(self) -> None:
         """Give the socket back; what is on its way is lost."""
         if self._socket is not None:
-            self._poller.forget(self._socket.fileno())
+            self._loop.forget(self._socket.fileno())
             self._socket.close()
             self._socket = None
 
@@ -168,14 +168,6 @@ class PeerRelays:
             for part in parts:
                 self._socket.sendto(datagram.encode(part, self._ring), socket.MSG_DONTWAIT, away.address)
         self._stats.add("udp_sent")
-
-    def timeout(self) -> float | None:
-        """Seconds until `expire` must be called; None when nothing waits."""
-        return self._parts.timeout(time.monotonic())
-
-    def expire(self) -> None:
-        """Do what is due."""
-        self._parts.expire(time.monotonic())
 
     def _check_source(self, found: Datagram, source: str) -> None:
         """Conversations are found by their sender's life, so no host may use another's. Raises Unauthenticated."""
@@ -206,7 +198,7 @@ class PeerRelays:
                 self.renewed()
             whole: Datagram | None = found
             if found.kind & (datagram.FIRST | datagram.REST):
-                whole = self._parts.join(found, time.monotonic())
+                whole = self._parts.join(found)
             if whole is None:
                 continue
             self._stats.add("udp_arrived")

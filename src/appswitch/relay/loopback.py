@@ -14,11 +14,13 @@ import logging
 import os
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 
 from appswitch.linux.rules import Rule, Rules
+from appswitch.linux.timers import Timer, Timers
 from appswitch.model.address import ANY
 from appswitch.model.service import Service
 from appswitch.relay import loopback_rules, packets
@@ -44,7 +46,10 @@ log = logging.getLogger("appswitch.relay")
 class Loopback:
     """The programs that can have rules, by their virtual IPs."""
 
-    def __init__(self, run_dir: str) -> None:
+    def __init__(self, timers: Timers, run_dir: str) -> None:
+        self._timers = timers
+        #: Called when a program's bound ports must be read again, with the ports whose bind(2) was never confirmed.
+        self.on_stale: Callable[[Program, Collection[int]], None] = lambda program, ports: None
         self._directory = os.path.join(run_dir, DIRECTORY)
         #: What several programs had under the relay before this one, which may have left rules.
         self._before: set[bytes] = set()
@@ -59,15 +64,14 @@ class Loopback:
         self._sockets: dict[Program, frozenset[Socket]] = {}
         #: Ports that are about to be bound, each with the moments when that was said; and those whose bind(2) is over.
         self._announced: dict[Program, dict[int, list[float]]] = {}
-        #: When to look for those whose end was not told; None when there are none.
-        self._lost_at: float | None = None
+        self._announcement_timer = Timer(timers, self._expire_announcements)
         self._over: defaultdict[Program, list[int]] = defaultdict(list)
         self._shown: defaultdict[bytes, Shown[Program]] = defaultdict(Shown)
         self._capped: set[Program] = set()
-        #: Programs whose rules could not be set, until they are; and when those that are left out are tried again.
+        #: Programs whose rules could not be set, until they are; and the retry timers of those left out.
         self._troubled: set[Program] = set()
         self._retries: dict[Program, Retries] = {}
-        self._again: dict[Program, tuple[float, Rules]] = {}
+        self._retry_timers: dict[Program, int] = {}
         self._allowances: dict[Program, Allowance] = {}
 
     def attach(self, program: Program) -> None:
@@ -91,7 +95,7 @@ class Loopback:
         """It has ended. Its rules end with its namespace."""
         self._troubled.discard(program)
         self._retries.pop(program, None)
-        self._again.pop(program, None)
+        self._timers.cancel(self._retry_timers.pop(program, 0))
         if program.identity is not None and program in self._rules:
             self._leave(program)
             self._renew(program.identity.vip)
@@ -133,14 +137,14 @@ class Loopback:
         """
         if program not in self._rules:
             return
-        now, began = time.monotonic(), time.thread_time()
+        now, began = self._timers.now(), time.thread_time()
         allowance = self._allowances.setdefault(program, Allowance(_AT_ONCE, _SHARE, now))
         if allowance.is_left(now):
             said = self._announced.setdefault(program, {}).setdefault(port, [])
             said.append(now)
             del said[:-_AT_A_TIME]
-            if self._lost_at is None:
-                self._lost_at = now + _LOST
+            if not self._announcement_timer.pending:
+                self._announcement_timer.start(_LOST)
             self._look(program)
             allowance.take(time.thread_time() - began)  # not what others took of the processor meanwhile
 
@@ -162,7 +166,7 @@ class Loopback:
         if not announced:
             self._announced.pop(program, None)
         if not self._announced:
-            self._lost_at = None
+            self._announcement_timer.cancel()
         self._sockets[program] = frozenset(sockets)
         self._look(program)  # which may be the end of its rules
         return bool(self._sockets.get(program)) and len(self._taken.get(program.identity.vip, ())) > 1
@@ -212,9 +216,9 @@ class Loopback:
         moment = None
         if error.errno != errno.ETIMEDOUT:
             rules.clear()  # those that have been set lead to where it is not known any more
-            moment = self._retries.setdefault(program, Retries()).failed(time.monotonic())
+            moment = self._retries.setdefault(program, Retries()).failed(self._timers.now())
         if moment is not None:
-            self._again[program] = moment, rules
+            self._retry_timers[program] = self._timers.call_at(moment, partial(self._retry, program, rules))
         if moment is None or program not in self._troubled:
             end = "any more" if moment is None else "until its rules can be set"
             log.warning("UDP over loopback of %s does not reach others %s: %s", program.name, end, error)
@@ -247,41 +251,25 @@ class Loopback:
                 log.info("UDP over loopback of %s reaches others again", program.name)
         return failed
 
-    # ---- what is due ----
+    def _retry(self, program: Program, rules: Rules) -> None:
+        del self._retry_timers[program]
+        rules.clear()
+        self._enter(program, rules)
+        self.on_stale(program, ())
 
-    def moments(self) -> list[float]:
-        """When `overdue` must be called, on the monotonic clock; empty while nothing waits."""
-        found = [moment for moment, _ in self._again.values()]
-        return found if self._lost_at is None else [*found, self._lost_at]
-
-    def overdue(self, now: float) -> dict[Program, set[int]]:
-        """Programs of which is to be told what is bound; each with ports whose bind(2) may have been made unheard."""
-        found = self._lost(now)
-        for program, (moment, rules) in list(self._again.items()):
-            if moment <= now:
-                del self._again[program]
-                rules.clear()
-                self._enter(program, rules)
-                found.setdefault(program, set())
-        return found
-
-    def _lost(self, now: float) -> dict[Program, set[int]]:
-        """Have those over of which it was not told: the port would be led to a program that has it not."""
-        found: dict[Program, set[int]] = {}
-        if self._lost_at is None or self._lost_at > now:
-            return found
-        self._lost_at = None
-        for program, announced in list(self._announced.items()):
-            for port, said in list(announced.items()):
-                until = said[-1] + _LOST
-                if until <= now:
+    def _expire_announcements(self) -> None:
+        """Drop announced binds that were never confirmed, or their ports would lead to a program that lacks them."""
+        now, expired = self._timers.now(), {}
+        for program, announced in self._announced.items():
+            if ports := {port for port, times in announced.items() if times[-1] + _LOST <= now}:
+                expired[program] = ports
+                for port in ports:
                     del announced[port]
-                    found.setdefault(program, set()).add(port)
-                elif self._lost_at is None or until < self._lost_at:
-                    self._lost_at = until
-            if not announced:
-                del self._announced[program]
-        return found
+        self._announced = {program: announced for program, announced in self._announced.items() if announced}
+        if latest := [times[-1] for announced in self._announced.values() for times in announced.values()]:
+            self._announcement_timer.start_at(min(latest) + _LOST)
+        for program, ports in expired.items():
+            self.on_stale(program, ports)
 
     # ---- conversations ----
 

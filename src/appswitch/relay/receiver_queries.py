@@ -11,11 +11,13 @@ import struct
 from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 
 from appswitch.header import datagram
 from appswitch.header.datagram import Datagram
+from appswitch.linux.timers import Timers
 from appswitch.model.service import Place
 from appswitch.relay.host_socket import OtherHost, PeerRelays
 from appswitch.relay.packets import Packet, Reason
@@ -46,11 +48,11 @@ class Question:
     source: bytes
     destination: bytes
     number: int
-    until: float
     asked: dict[bytes, tuple[str, Place]]
     packets: list[Packet] = field(default_factory=list)
     size: int = 0
     denied: bool = False
+    timer: int = 0
 
 
 def places(table: Table, vip: bytes) -> tuple[dict[bytes, tuple[str, Place]], bool]:
@@ -66,6 +68,7 @@ class TakerQuestions:
 
     def __init__(
         self,
+        timers: Timers,
         hosts: PeerRelays,
         table: Table,
         stats: Stats,
@@ -73,7 +76,7 @@ class TakerQuestions:
         nobody: Callable[[Question, Reason, float], None],
     ) -> None:
         self._hosts, self._table, self._stats, self._found, self._nobody = hosts, table, stats, found, nobody
-        self._numbers = 0
+        self._timers, self._numbers = timers, 0
         self._questions: dict[int, Question] = {}
         self._of: defaultdict[int, dict[bytes, Question]] = defaultdict(dict)
 
@@ -113,7 +116,8 @@ class TakerQuestions:
         if not asked:
             return False
         self._numbers += 1
-        question = Question(program, key, source, destination, self._numbers, now + PATIENCE, asked)
+        question = Question(program, key, source, destination, self._numbers, asked)
+        question.timer = self._timers.call_at(now + PATIENCE, partial(self._on_timeout, question))
         self._questions[question.number] = self._of[program.id][key] = question
         self.holds(program, key, packet)
         for host, place in asked.values():
@@ -146,18 +150,13 @@ class TakerQuestions:
         for question in list(self._of.get(program.id, {}).values()):
             self._end(question)
 
-    def timeout(self, now: float) -> float | None:
-        """Seconds until `expire` must be called; None when nothing waits."""
-        first = next(iter(self._questions.values()), None)
-        return None if first is None else max(0.0, first.until - now)
-
-    def expire(self, now: float) -> None:
-        """What was not answered in time is lost, as on a network that is down."""
-        for question in [each for each in self._questions.values() if each.until <= now]:
-            self._end(question)
-            self._stats.add("udp_unanswered")
+    def _on_timeout(self, question: Question) -> None:
+        """Drop the datagrams of an unanswered question, as a network that is down would."""
+        self._end(question)
+        self._stats.add("udp_unanswered")
 
     def _end(self, question: Question) -> None:
+        self._timers.cancel(question.timer)
         del self._questions[question.number]
         of = self._of[question.program.id]
         del of[question.key]

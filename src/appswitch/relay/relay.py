@@ -24,7 +24,6 @@ from appswitch.dns.answers import Directory, decide
 from appswitch.dns.forward import Forwarder, Stats
 from appswitch.linux import device, vnet
 from appswitch.linux.event_loop import EventLoop
-from appswitch.linux.timers import Timer
 from appswitch.linux.vnet import FINISHED, Unfinished
 from appswitch.model.address import pack
 from appswitch.relay import batches, packets, streams
@@ -118,36 +117,16 @@ class Relay:
         answer = partial(decide, domain=domain, virtual_range=virtual_range)
         self._queries = DnsQueries(self._loop, directory, table, self._resolvers, stats, answer)
         self._replies = None if table is None else DnsReplies(table.version)
-        self._expiry = Timer(self._loop, self._expire)
         self._ended = False
         self._turns = 0
-        #: Calls of the loop's in which datagrams of known conversations were carried, and nothing else happened.
-        self._carried = 0
         control.setblocking(False)
         self._loop.watch(control.fileno(), select.EPOLLIN, self._on_control)
 
     def serve(self) -> None:
         """Work until the control socket ends."""
-        self._schedule_expiry()
         while not self._ended:
-            carried = self._carried
-            if self._loop.turn() != self._carried - carried:  # carrying alone changes no deadline
-                self._schedule_expiry()
+            self._loop.turn()
             self._turns += 1
-
-    def _schedule_expiry(self) -> None:
-        parts = (self._resolvers, self._streams, self._datagrams)
-        if timeouts := [left for part in parts if part is not None and (left := part.timeout()) is not None]:
-            self._expiry.start(min(timeouts))
-        else:
-            self._expiry.cancel()
-
-    def _expire(self) -> None:
-        self._resolvers.expire()
-        self._streams.expire()
-        if self._datagrams is not None:
-            self._datagrams.expire()
-        self._schedule_expiry()
 
     def close(self) -> None:
         """Give everything back but the control socket."""
@@ -235,7 +214,7 @@ class Relay:
         left = DRAIN if program.turn == self._turns - 1 or program.settling else 1
         program.turn = self._turns
         burst = self._datagrams.burst(program) if self._datagrams is not None else None
-        now, alone, drained = time.monotonic(), True, False
+        now, drained = time.monotonic(), False
         while left > 0 and program.fd >= 0:
             try:
                 frame = device.read_frame(program.fd)
@@ -256,13 +235,11 @@ class Relay:
                 burst.flush()
             if self._answer_again(program, frame):
                 continue
-            alone = False
             packet = _packet(program.kind, frame)
             if packet is not None and not packets.is_group(packet.destination):
                 left -= FRESH * self._on_packet(program, packet) + max(0, len(packet.payloads) - 1)
         if burst is not None:
             burst.flush()
-        self._carried += alone
         if program.settling and (drained or program.settling < now) and self._datagrams is not None:
             self._datagrams.settle(program)
 

@@ -9,8 +9,9 @@ from functools import partial
 from appswitch.dns import message as dns
 from appswitch.dns import resolv_conf
 from appswitch.dns.cache import Cache
-from appswitch.dns.forward import Answer, Attempt, Forwarder, Heard, Poller, Stats, by_socket
+from appswitch.dns.forward import Answer, Attempt, Forwarder, Heard, Stats, by_socket
 from appswitch.dns.inquiries import Send
+from appswitch.linux.event_loop import EventLoop
 from appswitch.model.address import unpack
 from appswitch.model.containers.container import DOCKER_BRIDGE, DOCKER_DNS
 from appswitch.model.routing.egress import OUTSIDE
@@ -27,7 +28,7 @@ class Resolvers:
 
     def __init__(
         self,
-        poller: Poller,
+        loop: EventLoop,
         stats: Stats,
         of_host: Forwarder,
         gateways: DatagramGateways | None,
@@ -36,8 +37,8 @@ class Resolvers:
         """`gateways`: asked for programs that go out by them. `route`: see `Neighbours.route`."""
         self._gateways, self._route = gateways, route
         if gateways is not None:
-            self._of_gateways = Forwarder(poller, stats, host=lambda: gateways.resolvers, attempt=gateways.ask)
-        self._poller, self._stats, self._of_host = poller, stats, of_host
+            self._of_gateways = Forwarder(loop, stats, host=lambda: gateways.resolvers, attempt=gateways.ask)
+        self._loop, self._stats, self._of_host = loop, stats, of_host
         self._of_container: dict[int, tuple[list[str], Forwarder]] = {}
         #: Those that may have questions in flight.
         self._busy: set[Forwarder] = set()
@@ -72,7 +73,7 @@ class Resolvers:
         deliver: Answer,
         servers: resolv_conf.ResolvConf | None = None,
     ) -> None:
-        self._busy.add(forwarder)
+        self._busy = {*filter(len, self._busy), forwarder}
         forwarder.submit(query, number, over_tcp, deliver, servers)
 
     def _or_gateways(self, query: bytes, number: int, over_tcp: bool, deliver: Answer, answer: bytes) -> None:
@@ -115,29 +116,20 @@ class Resolvers:
             # Docker's answers claim to be valid for ten minutes, but change whenever a container starts.
             cache = Cache(entries=0) if program.engine_first or DOCKER_DNS in resolvers else None
             attempt = partial(self._from_engine, program)
-            forwarder = Forwarder(self._poller, self._stats, host=lambda: servers, attempt=attempt, cache=cache)
+            forwarder = Forwarder(self._loop, self._stats, host=lambda: servers, attempt=attempt, cache=cache)
             known = self._of_container[program.id] = resolvers, forwarder
         return known[1]
 
     def _from_engine(self, program: Program, send: Send, heard: Heard) -> Attempt:
         with program.outer_network():
-            return by_socket(self._poller, send, heard)
+            return by_socket(self._loop, send, heard)
 
     def forget(self, number: int) -> None:
         """The program has ended."""
         self._of_container.pop(number, None)
         for forwarder in self._busy:
             forwarder.forget(number)
-
-    def timeout(self) -> float | None:
-        """Seconds until `expire` must be called; None when nothing is in flight."""
-        left = {forwarder: seconds for forwarder in self._busy if (seconds := forwarder.timeout()) is not None}
-        self._busy = set(left)
-        return min(left.values(), default=None)
-
-    def expire(self) -> None:
-        for forwarder in list(self._busy):
-            forwarder.expire()
+        self._busy = set(filter(len, self._busy))
 
     def close(self) -> None:
         for forwarder in self._busy:

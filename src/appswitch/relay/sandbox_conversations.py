@@ -10,7 +10,7 @@ import struct
 from collections.abc import Callable
 from dataclasses import replace
 
-from appswitch.dns.forward import Poller
+from appswitch.linux.event_loop import EventLoop
 from appswitch.model.containers import sandbox
 from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.routing.resolve import Audited, Deny, Reach
@@ -36,7 +36,7 @@ class SandboxConversations:
 
     def __init__(
         self,
-        poller: Poller,
+        loop: EventLoop,
         table: Table,
         flows: Flows,
         local: Local,
@@ -45,14 +45,14 @@ class SandboxConversations:
         recording: Recording,
         by_engine: Callable[[Program, Packet, bytes, float], Hop | None],
     ) -> None:
-        self._poller, self._table, self._flows, self._local, self._loopback = poller, table, flows, local, loopback
+        self._loop, self._table, self._flows, self._local, self._loopback = loop, table, flows, local, loopback
         self._outcomes, self._recording, self._by_engine = outcomes, recording, by_engine
         self._members: dict[int, list[Program]] = {}
         self._watcher = table.records.watch(sandboxes.KIND)
-        poller.watch(self._watcher.fd, select.EPOLLIN, self._on_change)
+        loop.watch(self._watcher.fd, select.EPOLLIN, self._on_change)
 
     def close(self) -> None:
-        self._poller.forget(self._watcher.fd)
+        self._loop.forget(self._watcher.fd)
         self._watcher.close()
 
     def attach(self, program: Program) -> None:

@@ -14,12 +14,12 @@ import os
 import select
 import socket
 import struct
-import time
 from collections import Counter
 from collections.abc import Callable
 
 from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.event_loop import EventLoop
+from appswitch.linux.timers import Timer
 from appswitch.model.address import pack
 
 NAME = "dns.sock"
@@ -41,45 +41,30 @@ class Streams:
 
     def __init__(
         self,
-        poller: EventLoop,
+        loop: EventLoop,
         path: str,
         resolve: Resolve,
         *,
         idle: float = IDLE,
         limit: int = LIMIT,
         share: int = SHARE,
-        clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """Listen at `path`, for this user alone, taking the place of a listener that was there.
 
         Raises OSError when that cannot be done.
         """
-        self.poller, self.resolve = poller, resolve
-        self._path, self._idle, self._limit, self._share, self._clock = path, idle, limit, share, clock
-        # By their last progress: all have the same time to wait, so this is the order of the deadlines.
-        self._open: dict[_Connection, float] = {}
+        self.loop, self.resolve = loop, resolve
+        self._path, self.idle, self._limit, self._share = path, idle, limit, share
+        self._open: set[_Connection] = set()
         self._programs: Counter[int] = Counter()
         self._listener = _listen(path)
         self._inode = os.stat(path).st_ino
-        self._acceptor = Acceptor(poller, self._listener.fileno(), self._on_accept)
+        self._acceptor = Acceptor(loop, self._listener.fileno(), self._on_accept)
         self._acceptor.start()
 
     def __len__(self) -> int:
         """Connections."""
         return len(self._open)
-
-    def timeout(self) -> float | None:
-        """Seconds until `expire` must be called; None without connections."""
-        first = next(iter(self._open.values()), None)
-        return None if first is None else max(0.0, first - self._clock())
-
-    def expire(self) -> None:
-        """Close the connections that made no progress for too long."""
-        now = self._clock()
-        for connection, deadline in list(self._open.items()):
-            if deadline > now:
-                break
-            connection.close()
 
     def close(self) -> None:
         """Close everything."""
@@ -93,14 +78,9 @@ class Streams:
         except OSError:
             pass
 
-    def progress(self, connection: _Connection) -> None:
-        """The connection is in use: its time begins anew."""
-        self._open.pop(connection, None)
-        self._open[connection] = self._clock() + self._idle
-
     def gone(self, connection: _Connection) -> None:
         """The connection is closed."""
-        self._open.pop(connection, None)
+        self._open.discard(connection)
         if isinstance(connection, _Stream):
             self._programs[connection.program] -= 1
             if not self._programs[connection.program]:
@@ -113,7 +93,7 @@ class Streams:
             sock.close()
             return
         self._programs[program] += 1
-        _Stream(self, sock, program, server)
+        self._open.add(_Stream(self, sock, program, server))
 
     def _on_accept(self, fd: int, _address: object) -> None:
         sock = socket.socket(fileno=fd)
@@ -125,7 +105,7 @@ class Streams:
             sock.close()
         else:
             sock.setblocking(False)
-            _Delivery(self, sock)
+            self._open.add(_Delivery(self, sock))
 
 
 def _listen(path: str) -> socket.socket:
@@ -155,8 +135,9 @@ class _Connection:
         self.streams, self.sock = streams, sock
         self.events = select.EPOLLIN
         self.closed = False
-        streams.poller.watch(sock.fileno(), self.events, self.ready)
-        streams.progress(self)
+        streams.loop.watch(sock.fileno(), self.events, self.ready)
+        self._idle = Timer(streams.loop, self.close)
+        self._idle.start(streams.idle)
 
     def ready(self, events: int) -> None:
         """The descriptor has some of the watched events."""
@@ -166,7 +147,8 @@ class _Connection:
         """End it. May be called again."""
         if not self.closed:
             self.closed = True
-            self.streams.poller.forget(self.sock.fileno())
+            self._idle.cancel()
+            self.streams.loop.forget(self.sock.fileno())
             self.sock.close()
             self.streams.gone(self)
 
@@ -245,7 +227,7 @@ class _Stream(_Connection):
                 data = self.sock.recv(_CHUNK, socket.MSG_DONTWAIT)
                 self._in += data
                 self._ended = not data
-                self.streams.progress(self)
+                self._idle.start(self.streams.idle)
         except BlockingIOError:
             pass
         except OSError:
@@ -294,7 +276,7 @@ class _Stream(_Connection):
             if self._out:
                 sent = self.sock.send(self._out, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
                 del self._out[:sent]
-                self.streams.progress(self)
+                self._idle.start(self.streams.idle)
         except BlockingIOError:
             pass
         except OSError:
@@ -311,4 +293,4 @@ class _Stream(_Connection):
             events |= select.EPOLLIN
         if events != self.events:
             self.events = events
-            self.streams.poller.change(self.sock.fileno(), events)
+            self.streams.loop.change(self.sock.fileno(), events)

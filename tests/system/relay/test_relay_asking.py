@@ -13,6 +13,7 @@ from appswitch.channel.messages import AttachDevice
 from appswitch.header import datagram
 from appswitch.header.datagram import Datagram
 from appswitch.linux import device
+from appswitch.linux.timers import Timers
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.model.policy.verdict import Access
@@ -21,6 +22,7 @@ from appswitch.relay import packets, receiver_queries
 from appswitch.relay.packets import Packet, Reason
 from appswitch.relay.program import Program
 from appswitch.relay.receiver_queries import PATIENCE, TakerQuestions
+from support.manual_clock import ManualClock
 
 SERVER, CLIENT = "10.0.0.2", "10.0.0.1"
 PLACES = {name: Place((f"192.0.2.{number}", 5), name.encode() * 8) for number, name in enumerate("bcd")}
@@ -36,7 +38,8 @@ class Cluster:
         self.outcome: list[object] = []
         self.stats: Counter[str] = Counter()
         self.policy = SimpleNamespace(access=Access)
-        self.asking = TakerQuestions(self, self, self, self.found, self.nobody)  # type: ignore[arg-type]
+        self.clock = ManualClock(Timers)
+        self.asking = TakerQuestions(self.clock.timers, self, self, self, self.found, self.nobody)  # type: ignore[arg-type]
 
     def send(self, away: Any, payload: bytes) -> bool:
         assert (away.kind, away.source, away.destination) == (datagram.ASK, pack(CLIENT), pack(SERVER))
@@ -106,7 +109,7 @@ def test_every_host_of_the_address_is_asked_once_and_the_first_that_has_a_taker_
     cluster.tell("d", 1, datagram.DATA, 8)
     assert cluster.outcome == [("c", PLACES["c"], 7, 4)]
     assert not cluster.asking.holds(program, key, packet)
-    assert cluster.asking.timeout(0.0) is None
+    assert cluster.clock.timers.next_timeout() is None
 
 
 @pytest.mark.parametrize(("verdict", "reason"), [(datagram.NOBODY, Reason.PORT), (datagram.DENIED, Reason.POLICY)])
@@ -136,15 +139,15 @@ def test_an_answer_that_does_not_come_leaves_nothing_behind(cluster: Cluster, pr
     cluster.ask(program)
     cluster.ask(program, 1001, now=0.5)
     cluster.tell("b", 1, datagram.NOBODY)
-    assert cluster.asking.timeout(0.25) == PATIENCE - 0.25
-    cluster.asking.expire(PATIENCE)
+    assert cluster.clock.timers.next_timeout() == PATIENCE
+    cluster.clock.advance(PATIENCE)
     assert cluster.stats["udp_unanswered"] == 1
-    assert cluster.asking.timeout(PATIENCE) == 0.5
+    assert cluster.clock.timers.next_timeout() == 0.5
     cluster.tell("c", 1, datagram.DATA, 7)
     cluster.asking.leave(program)
     cluster.tell("c", 2, datagram.DATA, 7)
     assert cluster.outcome == []
-    assert cluster.asking.timeout(PATIENCE) is None
+    assert cluster.clock.timers.next_timeout() is None
     assert cluster.ask(program)
 
 

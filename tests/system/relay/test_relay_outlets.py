@@ -1,9 +1,9 @@
 """The host's sockets for what leaves AppSwitch, on the machine's loopback."""
 
 import os
-import select
 import socket
-from collections.abc import Callable, Iterator
+import time
+from collections.abc import Iterator
 from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
@@ -11,40 +11,22 @@ from typing import Any
 
 import pytest
 
-from appswitch.relay import egress_sockets
+from appswitch.linux.event_loop import EventLoop
 from appswitch.relay.egress_sockets import SHARE, SILENCE, EgressSocket, EgressSockets
+from support.manual_clock import ManualClock
 from support.modes import MYSELF
 from support.program import DEADLINE
 
 SOURCE = b"\x0a\0\0\1"
 
 
-class Poller:
-    def __init__(self) -> None:
-        self.ready: dict[int, Callable[[int], None]] = {}
-        self._poll = select.epoll()
-
-    def watch(self, fd: int, events: int, ready: Callable[[int], None]) -> None:
-        self.ready[fd] = ready
-        self._poll.register(fd, events)
-
-    def change(self, fd: int, events: int) -> None: ...
-
-    def forget(self, fd: int) -> None:
-        del self.ready[fd]
-        self._poll.unregister(fd)
-
-    def turn(self) -> None:
-        for fd, events in self._poll.poll(DEADLINE):
-            self.ready[fd](events)
-
-
 class Bench:
     """Outlets of one program, some of whose sockets are closed."""
 
     def __init__(self) -> None:
-        self.poller, self.closed = Poller(), set[int]()
-        self.outlets = EgressSockets(self.poller, self._heard, lambda one: one.port not in self.closed, self._silent)
+        self.clock = ManualClock(EventLoop, time.monotonic())
+        self.loop, self.closed = self.clock.timers, set[int]()
+        self.outlets = EgressSockets(self.loop, self._heard, lambda one: one.port not in self.closed, self._silent)
         self.heard: list[tuple[Any, ...]] = []
 
     def _heard(self, outlet: EgressSocket, address: tuple[str, int], payload: bytes | None, code: int) -> None:
@@ -67,6 +49,8 @@ def bench() -> Iterator[Bench]:
     yield made
     for outlet in made.outlets.all():
         made.outlets.close(outlet)
+    assert made.loop.next_timeout() is None
+    made.loop.close()
 
 
 @pytest.fixture
@@ -100,23 +84,17 @@ def test_an_error_is_told_of_the_address_that_it_is_about(bench: Bench, server: 
     assert set(bench.heard) == {(1, nobody, None, 111)}
     assert bench.outlets.send(outlet, nobody, b"lost", 0, 0.0) == 0
     before = len(bench.heard)
-    bench.poller.turn()
+    bench.loop.turn(DEADLINE)
     assert bench.heard[before:] == [(1, nobody, None, 111)]
 
 
-def test_silent_ones_are_kept_as_long_as_the_program_keeps_the_socket(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    now = egress_sockets.time.monotonic()
-    for port in (1, 2):
-        bench.open(port)
-    bench.closed.add(2)
-    for turn in range(1, 4):
-        monkeypatch.setattr(egress_sockets.time, "monotonic", lambda turn=turn: now + turn * (SILENCE + 1))
-        assert bench.outlets.timeout() == 0
-        bench.outlets.expire()
-        assert bench.outlets.timeout() == pytest.approx(SILENCE)
-        assert bench.ports() == {1}
+def test_silent_ones_are_kept_as_long_as_the_program_keeps_the_socket(bench: Bench) -> None:
+    for port in (1, 2, 3):
+        bench.open(port).used = bench.clock.now + (port == 3) * SILENCE / 2
+    bench.closed.update((2, 3))
+    for left in ({1, 3}, {1}, {1}):
+        bench.clock.advance(SILENCE + 1)
+        assert bench.ports() == left
 
 
 def test_of_too_many_the_closed_ones_go_first(bench: Bench) -> None:

@@ -3,7 +3,6 @@
 import errno
 import os
 import socket
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import Any, cast
 import pytest
 
 from appswitch.linux import rules
+from appswitch.linux.timers import Timers
 from appswitch.linux.udp_diag import UdpSocket
 from appswitch.model.address import ANY4, pack
 from appswitch.relay import loopback
@@ -20,6 +20,7 @@ from appswitch.relay.bound_ports import BoundPorts
 from appswitch.relay.loopback import Loopback
 from appswitch.relay.loopback_rules import SHOWN, Retries, Socket
 from appswitch.relay.program import Program
+from support.manual_clock import ManualClock
 
 VIP = pack("10.1.2.3")
 
@@ -50,12 +51,31 @@ def program(sockets: ExitStack, name: str) -> Program:
     return cast(Program, Standing(name, ours))
 
 
+class TimedLoopback(Loopback):
+    """Runs on a manual clock, and returns the programs that its timers report as stale."""
+
+    def __init__(self, run_dir):
+        self.clock, self.stale = ManualClock(Timers), {}
+        super().__init__(self.clock.timers, run_dir)
+        self.on_stale = self.stale.__setitem__
+        self._timers.watch = self._timers.change = self._timers.forget = lambda *_: None  # as a loop for BoundPorts
+
+    def moments(self):
+        return [deadline for deadline, timer in self._timers._timers if timer in self._timers._scheduled]
+
+    def overdue(self, now):
+        self.stale.clear()
+        self.clock.now = now
+        self._timers.run_timers(now)
+        return self.stale
+
+
 def markers(where: Path) -> list[str]:
     return os.listdir(where / loopback.DIRECTORY)
 
 
 def test_who_cannot_have_rules_is_left_out(tmp_path: Path, sockets: ExitStack) -> None:
-    shared = Loopback(str(tmp_path))
+    shared = TimedLoopback(str(tmp_path))
     programs = [program(sockets, str(number)) for number in range(20)]
     for each in programs:
         shared.attach(each)
@@ -101,7 +121,7 @@ def test_rules_that_could_not_be_set_are_tried_again(
     tmp_path: Path, sockets: ExitStack, kernel: Kernel, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO")
-    shared = Loopback(str(tmp_path))
+    shared = TimedLoopback(str(tmp_path))
     one, two = (program(sockets, name) for name in ("one", "two"))
     for each in (one, two):
         shared.attach(each)
@@ -134,7 +154,7 @@ def test_rules_that_could_not_be_set_are_tried_again(
 def test_rules_are_not_tried_without_end(
     tmp_path: Path, sockets: ExitStack, kernel: Kernel, caplog: pytest.LogCaptureFixture
 ) -> None:
-    shared = Loopback(str(tmp_path))
+    shared = TimedLoopback(str(tmp_path))
     one, two = (program(sockets, name) for name in ("one", "two"))
     for each in (one, two):
         shared.attach(each)
@@ -163,7 +183,7 @@ def test_rules_are_not_tried_without_end(
 
 
 def test_a_bind_whose_end_is_not_told_is_over_some_time(tmp_path: Path, sockets: ExitStack, kernel: Kernel) -> None:
-    shared = Loopback(str(tmp_path))
+    shared = TimedLoopback(str(tmp_path))
     one, two = (program(sockets, name) for name in ("one", "two"))
     for each in (one, two):
         shared.attach(each)
@@ -186,15 +206,12 @@ def test_a_bind_whose_end_is_not_told_is_over_some_time(tmp_path: Path, sockets:
     assert ports(shared, two) == set()
 
 
-def test_each_bind_has_its_time(
-    tmp_path: Path, sockets: ExitStack, kernel: Kernel, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    shared = Loopback(str(tmp_path))
+def test_each_bind_has_its_time(tmp_path: Path, sockets: ExitStack, kernel: Kernel) -> None:
+    shared = TimedLoopback(str(tmp_path))
     one = program(sockets, "one")
     shared.attach(one)
-    now = time.monotonic()
     for later in (0.0, 1.0, 2.0):
-        monkeypatch.setattr(loopback.time, "monotonic", lambda: now + later)  # noqa: B023
+        shared.clock.now = later
         shared.announce(one, 5000 + int(later))
     [first] = shared.moments()
     assert shared.overdue(first + 0.5) == {one: {5000}}
@@ -209,7 +226,7 @@ def test_what_is_no_virtual_ip_s_is_left_alone(tmp_path: Path) -> None:
     (directory / "aa").mkdir(parents=True)
     for name in (".strange", VIP.hex()):
         (directory / name).touch()
-    Loopback(str(tmp_path))
+    TimedLoopback(str(tmp_path))
     assert sorted(markers(tmp_path)) == [".strange", "aa"]
 
 
@@ -217,7 +234,7 @@ def test_announcements_that_are_never_over_are_few(
     tmp_path: Path, sockets: ExitStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(loopback, "_AT_ONCE", 1000.0)
-    shared = Loopback(str(tmp_path))
+    shared = TimedLoopback(str(tmp_path))
     one = program(sockets, "one")
     shared.attach(one)
     for _ in range(1000):
@@ -242,10 +259,9 @@ def test_what_one_has_bound_alone_is_looked_at_when_another_comes(
 ) -> None:
     read: list[Any] = []
     monkeypatch.setattr(BoundPorts, "_read", lambda self, program, *_: read.append(program))
-    poller = cast(Any, SimpleNamespace(watch=lambda *_: None, forget=lambda *_: None))
-    shared, nothing = Loopback(str(tmp_path)), cast(Any, None)
+    shared, nothing = TimedLoopback(str(tmp_path)), cast(Any, None)
     table = cast(Any, SimpleNamespace(services=lambda *_: []))
-    bound = BoundPorts(poller, table, str(tmp_path), nothing, shared, nothing)
+    bound = BoundPorts(shared.clock.timers, table, str(tmp_path), nothing, shared, nothing)
     programs = [program(sockets, str(number)) for number in range(3)]
     for each in programs:
         shared.attach(each)
@@ -272,26 +288,23 @@ class Diag:
 
 
 def test_a_bind_of_which_nothing_more_was_told_is_looked_for(
-    tmp_path: Path, sockets: ExitStack, kernel: Kernel, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, sockets: ExitStack, kernel: Kernel
 ) -> None:
-    poller = cast(Any, SimpleNamespace(watch=lambda *_: None, change=lambda *_: None, forget=lambda *_: None))
     table = cast(Any, SimpleNamespace(services=lambda *_: []))
-    shared, nothing = Loopback(str(tmp_path)), cast(Any, None)
-    bound = BoundPorts(poller, table, str(tmp_path), nothing, shared, nothing)
+    shared, nothing = TimedLoopback(str(tmp_path)), cast(Any, None)
+    bound = BoundPorts(shared.clock.timers, table, str(tmp_path), nothing, shared, nothing)
     one, two = (program(sockets, str(number)) for number in range(2))
     connected = [UdpSocket(port, bytes(4), port, False, True) for port in (40000, 40001)]
     cast(Any, one).diag, cast(Any, two).diag = Diag(*connected), Diag()
     for each in (one, two):
         shared.attach(each)
         bound.attach(each)
-    assert bound.timeout() is None
+    assert shared.moments() == []
     for port in (40000, 5000):
         shared.announce(one, port)
     assert ports(shared, two) == {40000, 5000}
     [moment] = shared.moments()
-    assert bound.timeout() is not None
-    monkeypatch.setattr("appswitch.relay.bound_ports.time.monotonic", lambda: moment + 1)
-    bound.expire()
+    shared.overdue(moment + 1)
     assert ports(shared, two) == {40000}  # which has been bound; 5000 has not, and 40001 is the kernel's choice
-    assert bound.timeout() is None
+    assert shared.moments() == []
     bound.close()

@@ -17,6 +17,7 @@ import pytest
 from appswitch.linux.event_loop import EventLoop
 from appswitch.relay import streams
 from appswitch.relay.streams import Streams
+from support.manual_clock import ManualClock
 from support.program import DEADLINE
 
 Deliver = Callable[[bytes | None], None]
@@ -26,12 +27,12 @@ class Bench:
     """A Streams whose resolver answers `query` by b"re:" + query; b"later" is answered when told, b"no" never."""
 
     def __init__(self, path: str) -> None:
-        self.loop, self.path = EventLoop(), path
+        self.clock = ManualClock(EventLoop)
+        self.loop, self.path = self.clock.timers, path
         self.later: list[Deliver] = []
         self.asked: list[tuple[bytes, int]] = []
-        self.now = 0.0
         self.size = 0
-        self.streams = Streams(self.loop, path, self._resolve, idle=30, limit=6, share=4, clock=lambda: self.now)
+        self.streams = Streams(self.loop, path, self._resolve, idle=30, limit=6, share=4)
 
     def _resolve(self, query: bytes, program: int, server: bytes | None, deliver: Deliver) -> None:
         self.asked.append((query, program))
@@ -178,27 +179,27 @@ def test_a_stalled_client_holds_up_nobody_and_stops_being_read(bench: Bench) -> 
 
 
 def test_idle_connections_are_closed_and_nothing_else_needs_a_timer(bench: Bench) -> None:
-    assert bench.streams.timeout() is None
+    assert bench.loop.next_timeout() is None
     early = bench.client()
-    assert bench.streams.timeout() == 30
-    bench.now = 20
+    assert bench.loop.next_timeout() == 30
+    bench.clock.now = 20
     late = bench.client()
-    bench.now = 25
+    bench.clock.now = 25
     early.send(framed(b"one"))
     bench.turn()
     assert early.recv(100)
-    bench.now = 49
-    bench.streams.expire()
+    bench.clock.now = 49
+    bench.turn()
     assert len(bench.streams) == 2
-    assert bench.streams.timeout() == 1
-    bench.now = 50
-    bench.streams.expire()
+    assert bench.loop.next_timeout() == 1
+    bench.clock.now = 50
+    bench.turn()
     assert late.recv(1) == b""
-    assert bench.streams.timeout() == 5
-    bench.now = 55
-    bench.streams.expire()
+    assert bench.loop.next_timeout() == 5
+    bench.clock.now = 55
+    bench.turn()
     assert early.recv(1) == b""
-    assert bench.streams.timeout() is None
+    assert bench.loop.next_timeout() is None
 
 
 def test_a_worker_that_never_sends_is_closed_too(bench: Bench) -> None:
@@ -206,8 +207,8 @@ def test_a_worker_that_never_sends_is_closed_too(bench: Bench) -> None:
         worker.connect(bench.path)
         bench.turn()
         assert len(bench.streams) == 1
-        bench.now = 30
-        bench.streams.expire()
+        bench.clock.now = 30
+        bench.turn()
         assert worker.recv(1) == b""
 
 

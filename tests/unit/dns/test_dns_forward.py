@@ -14,6 +14,7 @@ import pytest
 from appswitch.dns.forward import Forwarder
 from appswitch.dns.resolv_conf import Followed, parse
 from appswitch.linux.event_loop import EventLoop
+from support.manual_clock import ManualClock
 from support.ports import udp_and_tcp
 
 PATIENCE = 4.5  # seconds by the bench's clock within which there is an answer: nearly the 5 of resolv.conf(5)
@@ -76,8 +77,8 @@ class Bench:
     """A loop, a forwarder, its upstreams and the answers that it gave; its clock goes on when nothing else does."""
 
     def __init__(self) -> None:
-        self.now = 0.0
-        self.loop, self.stats = EventLoop(), Counts()
+        self.clock = ManualClock(EventLoop)
+        self.loop, self.stats = self.clock.timers, Counts()
         self.upstreams: list[Upstream] = []
         self.answers: list[bytes] = []
         self.forwarder: Forwarder
@@ -98,7 +99,6 @@ class Bench:
             host=(lambda: fixed) if resolv_conf is None else Followed(resolv_conf).now,
             limit=limit,
             share=share,
-            clock=lambda: self.now,
         )
 
     def ask(self, query: bytes, *, over_tcp: bool = False, owner: str = "web") -> None:
@@ -109,10 +109,7 @@ class Bench:
             if select.select([self.loop._epoll], [], [], QUIET)[0]:
                 self.loop.turn(0)
             else:
-                rest = self.forwarder.timeout()
-                assert rest is not None, "nothing is in flight, and nothing comes"
-                self.now += rest
-                self.forwarder.expire()
+                self.clock.fire_next()
         return [dnslib.DNSRecord.parse(answer) for answer in self.answers]
 
 
@@ -164,14 +161,14 @@ def closed_port() -> Iterator[str]:
 def test_the_answer_comes_back_under_the_clients_id(bench: Bench) -> None:
     upstream = bench.upstream(good)
     bench.start()
-    assert bench.forwarder.timeout() is None
+    assert bench.loop.next_timeout() is None
     for number in range(20):
         bench.ask(query(f"n{number}.example.com", ident=number))
-    assert 0 < (bench.forwarder.timeout() or 0) <= PATIENCE
+    assert 0 < (bench.loop.next_timeout() or 0) <= PATIENCE
     answers = bench.until_answers(20)
     assert {answer.header.id for answer in answers} == set(range(20))
     assert all(str(answer.rr[0].rdata) == "192.0.2.80" for answer in answers)
-    assert bench.forwarder.timeout() is None
+    assert bench.loop.next_timeout() is None
     assert len(bench.forwarder) == 0
     # Neither the ids nor the ports that a forger would have to guess are the clients' or in sequence.
     ids = [record.header.id for record in upstream.asked]
@@ -223,9 +220,9 @@ def test_a_silent_server_is_followed_by_the_next_and_then_asked_last(bench: Benc
     bench.ask(query())
     bench.until_answers(1)
     bench.ask(query("other.example.com"))
-    begin = bench.now
+    begin = bench.clock.now
     bench.until_answers(2)
-    assert bench.now == begin
+    assert bench.clock.now == begin
     assert (len(first.asked), len(second.asked)) == (1, 2)
 
 
@@ -233,7 +230,7 @@ def test_a_closed_port_costs_no_time(bench: Bench, closed_port: str) -> None:
     bench.start(closed_port)
     bench.ask(query())
     (answer,) = bench.until_answers()
-    assert bench.now == 0
+    assert bench.clock.now == 0
     assert answer.header.rcode == dnslib.RCODE.SERVFAIL
     assert str(answer.q.qname) == "Example.com."
     assert answer.header.id == 4711
@@ -245,10 +242,10 @@ def test_servfail_when_all_are_silent(bench: Bench) -> None:
     bench.start()
     bench.ask(query())
     assert bench.until_answers()[0].header.rcode == dnslib.RCODE.SERVFAIL
-    assert bench.now == pytest.approx(PATIENCE)
+    assert bench.clock.now == pytest.approx(PATIENCE)
     assert bench.stats == {"dns_forwarded": 1, "dns_failed": 1}
     assert [len(upstream.asked) for upstream in bench.upstreams] == [2, 2]
-    assert bench.forwarder.timeout() is None
+    assert bench.loop.next_timeout() is None
 
 
 def test_forged_answers_are_ignored(bench: Bench) -> None:
@@ -350,7 +347,7 @@ def test_resolv_conf_is_followed_as_it_changes(bench: Bench, tmp_path: Path) -> 
     upstream = bench.upstream(good)
     bench.ask(query())
     assert bench.until_answers()[0].header.rcode == dnslib.RCODE.SERVFAIL
-    assert bench.now == 0
+    assert bench.clock.now == 0
     assert not upstream.asked
     assert [address for _, address in bench.forwarder._asked.servers] == [("127.9.9.9", 53)]
     conf.write_text("nameserver 127.9.9.10\nnameserver 127.9.9.11\n")
@@ -391,9 +388,8 @@ def test_a_slow_server_delays_nobody_and_is_heard_in_the_end(bench: Bench) -> No
     slow._answer = good
     bench.ask(query("fast.test", ident=2))
     assert bench.until_answers()[0].header.id == 2
-    assert bench.now == 0
-    bench.now = 4.4
-    bench.forwarder.expire()  # it is asked again; the first question still stands
+    assert bench.clock.now == 0
+    bench.clock.advance(4.4)  # it is asked again; the first question still stands
     slow.udp.sendto(good(slow.asked[0])[0], slow.clients[0])
     assert bench.until_answers(2)[1].header.id == 1
 
@@ -415,5 +411,5 @@ def test_what_is_asked_for_a_program_that_ends_is_dropped(bench: Bench) -> None:
     bench.forwarder.forget("web")
     assert len(bench.forwarder) == 1
     bench.forwarder.forget("db")
-    assert (len(bench.forwarder), bench.forwarder.timeout(), bench.answers) == (0, None, [])
+    assert (len(bench.forwarder), bench.loop.next_timeout(), bench.answers) == (0, None, [])
     assert not bench.forwarder._sockets

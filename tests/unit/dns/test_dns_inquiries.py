@@ -10,6 +10,8 @@ from appswitch.dns import message as m
 from appswitch.dns.cache import Cache
 from appswitch.dns.inquiries import HURRY, SHUNNED, Abandon, Deliver, Effect, Inquiries, Send
 from appswitch.dns.resolv_conf import parse
+from appswitch.linux.timers import Timers
+from support.manual_clock import ManualClock
 
 HOST = parse("nameserver 192.0.2.1\nnameserver 192.0.2.2\n")
 ONE = parse("nameserver 192.0.2.1\n")
@@ -31,9 +33,21 @@ def answer(wire: bytes, ttl: int = 0, rcode: int = 0, tc: int = 0) -> bytes:
     return bytes(reply.pack())
 
 
-def inquiries(**bounds: int) -> Inquiries:
-    numbers = iter(range(1, 1 << 16))
-    return Inquiries(lambda: next(numbers), **bounds)
+class TimedInquiries(Inquiries):
+    """Runs on a manual clock, and returns the effects of its timers."""
+
+    def __init__(self, *args, **bounds):
+        numbers, self.clock, self.fired = iter(range(1, 1 << 16)), ManualClock(Timers), []
+        super().__init__(self.clock.timers, self.fired.extend, lambda: next(numbers), *args, **bounds)
+
+    def next_due(self):
+        return self._timers._timers[0][0] if self._timers._timers else None
+
+    def due(self, now):
+        self.fired.clear()
+        self.clock.now = now
+        self._timers.run_timers(now)
+        return self.fired.copy()
 
 
 def sends(effects: list[Effect]) -> list[tuple[str, bool]]:
@@ -46,7 +60,7 @@ def delivered(effects: list[Effect]) -> list[tuple[object, int]]:
 
 
 def test_every_server_is_asked_as_often_as_the_host_has_it_within_the_time_for_one() -> None:
-    core = inquiries()
+    core = TimedInquiries()
     sent = sends(core.ask(query(), "web", "c", False, HOST, 0.0))
     times = [0.0]
     while (now := core.next_due()) is not None:
@@ -62,14 +76,14 @@ def test_every_server_is_asked_as_often_as_the_host_has_it_within_the_time_for_o
 
 
 def test_rotate_begins_with_another_server_each_time() -> None:
-    core = inquiries()
+    core = TimedInquiries()
     host = parse("nameserver 192.0.2.1\nnameserver 192.0.2.2\noptions rotate\n")
     firsts = [sends(core.ask(query(f"{n}.test"), "web", n, False, host, 0.0))[0][0] for n in range(4)]
     assert firsts == ["192.0.2.1", "192.0.2.2"] * 2
 
 
 def test_who_was_silent_is_asked_last_for_a_while() -> None:
-    core = inquiries()
+    core = TimedInquiries()
     core.ask(query(), "web", 1, False, HOST, 0.0)
     now = core.next_due() or 0.0
     (second,) = [effect for effect in core.due(now) if isinstance(effect, Send)]
@@ -79,7 +93,7 @@ def test_who_was_silent_is_asked_last_for_a_while() -> None:
 
 
 def test_the_first_answer_of_a_slow_server_counts_though_it_was_asked_again() -> None:
-    core = inquiries()
+    core = TimedInquiries()
     (first,) = core.ask(query(), "web", 1, False, ONE, 0.0)
     assert isinstance(first, Send)
     core.due(core.next_due() or 0.0)
@@ -90,7 +104,7 @@ def test_the_first_answer_of_a_slow_server_counts_though_it_was_asked_again() ->
 
 
 def test_clients_that_ask_the_same_share_one_question() -> None:
-    core = inquiries()
+    core = TimedInquiries()
     (first,) = core.ask(query("Host.Test", ident=1), "web", "a", False, HOST, 0.0)
     assert isinstance(first, Send)
     assert core.ask(query("hOST.tEST", ident=2), "db", "b", False, HOST, 0.1) == []
@@ -103,7 +117,7 @@ def test_clients_that_ask_the_same_share_one_question() -> None:
 
 
 def test_an_answer_is_kept_for_the_next_who_asks() -> None:
-    core = inquiries()
+    core = TimedInquiries()
     (first,) = core.ask(query(), "web", "a", False, HOST, 0.0)
     assert isinstance(first, Send)
     core.heard(first.attempt, answer(first.wire, ttl=20), 0.2)
@@ -116,7 +130,7 @@ def test_an_answer_is_kept_for_the_next_who_asks() -> None:
 
 @pytest.mark.parametrize("rcode", [m.SERVFAIL, m.REFUSED])
 def test_errors_and_cut_answers_are_not_kept(rcode: int) -> None:
-    core = inquiries()
+    core = TimedInquiries()
     for now, reply in ((0.0, {"rcode": rcode}), (1.0, {"tc": 1, "ttl": 20}), (2.0, {})):
         (first,) = core.ask(query(), "web", "a", False, ONE, now)
         assert isinstance(first, Send)
@@ -125,7 +139,7 @@ def test_errors_and_cut_answers_are_not_kept(rcode: int) -> None:
 
 
 def test_a_forged_answer_changes_nothing() -> None:
-    core = inquiries()
+    core = TimedInquiries()
     (first,) = core.ask(query(), "web", "a", False, HOST, 0.0)
     assert isinstance(first, Send)
     right = answer(first.wire)
@@ -147,8 +161,7 @@ class AnyCourse(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.now = 0.0
-        numbers = iter(range(1, 1 << 16))
-        self.core = Inquiries(lambda: next(numbers), Cache(entries=3), limit=12, share=7)
+        self.core = TimedInquiries(Cache(entries=3), limit=12, share=7)
         self.attempts: dict[int, Send] = {}
         self.waiting: dict[int, tuple[bytes, str, float]] = {}
         self.clients = 0

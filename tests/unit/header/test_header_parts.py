@@ -11,7 +11,9 @@ from appswitch.header.keys import KeyRing
 from appswitch.header.parts import MOST, WAIT, Parts, cut, goes_whole
 from appswitch.header.refused import Malformed
 from appswitch.header.window import Windows
+from appswitch.linux.timers import Timers
 from appswitch.model.identity import TAGS_MOST
+from support.manual_clock import ManualClock
 
 RING, LIFE = KeyRing([b"k" * 32]), b"the life"
 LONGEST_TAGS = tuple((letter, letter * (TAGS_MOST // 4 - 3)) for letter in "abcd")
@@ -29,7 +31,8 @@ class Joining(Parts):
     """Counts what is lost."""
 
     def __init__(self) -> None:
-        super().__init__(self._count)
+        self.clock = ManualClock(Timers)
+        super().__init__(self.clock.timers, self._count)
         self.lost = 0
 
     def _count(self) -> None:
@@ -45,12 +48,12 @@ def test_whole_again_in_any_order_but_not_without_one_of_them(data: st.DataObjec
     gone = data.draw(st.sets(st.integers(0, max(0, len(pieces) - 1)))) if pieces else set()
     left = data.draw(st.permutations([part for n, part in enumerate(pieces) if n not in gone]))
     joining = Joining()
-    came = [found for part in left if (found := joining.join(part, 1.0)) is not None]
+    came = [found for part in left if (found := joining.join(part)) is not None]
     both = [each for n, each in enumerate(whole) if not {2 * n, 2 * n + 1} & gone]
     assert sorted(came) == sorted(both)
-    joining.expire(1.0 + WAIT)
+    joining.clock.advance(WAIT)
     assert joining.lost == len(left) - 2 * len(both)
-    assert joining.timeout(1.0) is None
+    assert joining.clock.timers.next_timeout() is None
 
 
 @given(
@@ -60,28 +63,28 @@ def test_whole_again_in_any_order_but_not_without_one_of_them(data: st.DataObjec
 def test_whatever_comes_little_is_kept_and_all_is_accounted_for(
     pieces: list[tuple[int, int, bytes]], steps: list[float]
 ) -> None:
-    joining, now, joined = Joining(), 0.0, 0
+    joining, joined = Joining(), 0
     for n, (kind, counter, sender) in enumerate(pieces):
-        now += steps[n % len(steps)]
-        found = joining.join(made(counter, b"x", sender, kind=kind, port=counter // 3), now)
+        joining.clock.advance(steps[n % len(steps)])
+        found = joining.join(made(counter, b"x", sender, kind=kind, port=counter // 3))
         if found is not None:
             joined += 1
             assert (found.kind, found.payload) == (datagram.DATA, b"xx")
-    joining.expire(now + WAIT)
-    assert joining.timeout(now) is None
+    joining.clock.advance(WAIT)
+    assert joining.clock.timers.next_timeout() is None
     assert 2 * joined + joining.lost <= len(pieces)
 
 
 def test_no_more_than_so_many_wait_and_none_for_long() -> None:
     joining = Joining()
     for n in range(MOST + 5):
-        assert joining.join(cut(made(2 * n + 1, b"abcd"), 2 * n + 2)[0], 1.0) is None
+        assert joining.join(cut(made(2 * n + 1, b"abcd"), 2 * n + 2)[0]) is None
     assert joining.lost == 5
-    assert joining.join(cut(made(1, b"abcd"), 2)[1], 1.0) is None
+    assert joining.join(cut(made(1, b"abcd"), 2)[1]) is None
     latest = 2 * (MOST + 4) + 1
-    assert joining.join(cut(made(latest, b"abcd"), latest + 1)[1], 1.0) == made(latest, b"abcd")
-    assert joining.timeout(1.25) == WAIT - 0.25
-    assert joining.join(cut(made(latest - 2, b"abcd"), latest - 1)[1], 1.0 + WAIT) is None
+    assert joining.join(cut(made(latest, b"abcd"), latest + 1)[1]) == made(latest, b"abcd")
+    joining.clock.advance(WAIT)
+    assert joining.join(cut(made(latest - 2, b"abcd"), latest - 1)[1]) is None
 
 
 @pytest.mark.parametrize("tags", [(), LONGEST_TAGS])
@@ -96,8 +99,8 @@ def test_what_has_room_goes_whole_and_of_others_each_part_has(tags: tuple[tuple[
     windows, joining = Windows(), Joining()
     first, rest = (encode(part, RING) for part in cut(longest, 2))
     assert max(len(first), len(rest)) < LARGEST
-    assert joining.join(verify(rest, RING, LIFE, windows), 1.0) is None
-    assert joining.join(verify(first, RING, LIFE, windows), 1.0) == longest
+    assert joining.join(verify(rest, RING, LIFE, windows)) is None
+    assert joining.join(verify(first, RING, LIFE, windows)) == longest
 
 
 @pytest.mark.parametrize("kind", [datagram.ASK | FIRST, datagram.TELL | REST, datagram.DATA | FIRST | REST, 6])

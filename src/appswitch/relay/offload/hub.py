@@ -20,11 +20,11 @@ from contextlib import contextmanager, suppress
 from queue import SimpleQueue
 from typing import NamedTuple
 
-from appswitch.dns.forward import Poller
 from appswitch.linux import libc, netlink
 from appswitch.linux.bpf import objects
 from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.device import LINK, MTU
+from appswitch.linux.event_loop import EventLoop
 from appswitch.relay.offload import code
 from appswitch.relay.program import Program
 
@@ -44,16 +44,16 @@ class Door(NamedTuple):
 class Hub:
     """`opened` is given each program with its door, or None when it can have none."""
 
-    def __init__(self, poller: Poller, ways: objects.Map, opened: Callable[[Program, Door | None], None]) -> None:
+    def __init__(self, loop: EventLoop, ways: objects.Map, opened: Callable[[Program, Door | None], None]) -> None:
         """OSError when this process can have no programs of eBPF, or no eventfd."""
-        self._poller, self._ways, self._opened = poller, ways, opened
+        self._loop, self._ways, self._opened = loop, ways, opened
         self._crosses = objects.load("crosses", code.crosses(ways.fd))
         self._jobs: SimpleQueue[Callable[[], None]] = SimpleQueue()
         self._done: SimpleQueue[tuple[Program, Door | None]] = SimpleQueue()
         self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._here = -1
         self._thread: threading.Thread | None = None
-        poller.watch(self._wake, select.EPOLLIN, self._on_done)
+        loop.watch(self._wake, select.EPOLLIN, self._on_done)
 
     def open(self, program: Program) -> None:
         """Make a door for it."""
@@ -76,7 +76,7 @@ class Hub:
 
     def close(self) -> None:
         """Hear no more of doors. The thread ends with the process."""
-        self._poller.forget(self._wake)
+        self._loop.forget(self._wake)
 
     def _on_done(self, _events: int) -> None:
         with suppress(BlockingIOError):

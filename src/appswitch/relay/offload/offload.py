@@ -11,9 +11,10 @@ import logging
 import os
 import time
 
-from appswitch.dns.forward import Poller, Stats
+from appswitch.dns.forward import Stats
 from appswitch.linux import features
 from appswitch.linux.bpf.objects import Map
+from appswitch.linux.event_loop import EventLoop
 from appswitch.relay.conntrack import Flow, Owner
 from appswitch.relay.offload.code import KEY, VALUE
 from appswitch.relay.offload.hub import Door, Hub
@@ -35,7 +36,7 @@ log = logging.getLogger("appswitch.relay")
 class Offload:
     """Told of conversations that may take the way past the relay (`Flow.due`), and of all that ends."""
 
-    def __init__(self, poller: Poller, stats: Stats) -> None:
+    def __init__(self, loop: EventLoop, stats: Stats) -> None:
         self._stats = stats
         self._plan = Shortcuts()
         self._programs: dict[Owner, Program] = {}
@@ -45,7 +46,7 @@ class Offload:
             return
         try:
             self._ways = Map("appswitch_udp", KEY.size, VALUE.size, _MOST)
-            self._hub = Hub(poller, self._ways, self._opened)
+            self._hub = Hub(loop, self._ways, self._opened)
         except OSError as error:
             log.info("all datagrams go through the relay: %s", error)
 
