@@ -11,16 +11,16 @@ import subprocess
 import threading
 from pathlib import Path
 
-from appswitch.cli import config
 from appswitch.cli.main import warn
 from appswitch.cli.options import RUN_DIR, Command, Values
-from appswitch.cli.settings.sources import Settings
+from appswitch.cli.settings.sources import collect
 from appswitch.cli.starting import own_command
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux import journal, storage
 from appswitch.switch import logfile, membership
+from appswitch.switch.settings.spec import SWITCH_SETTINGS
 
 _RESTART = signal.SIGUSR2
 #: Among the numbers of signals: the switch has ended.
@@ -55,12 +55,12 @@ def main(values: Values) -> int:
 
 def _start(values: Values, run_dir: RunDir) -> str:
     """Start the switch, or renew the one that is up. Returns a line for `systemctl status`."""
-    settings = config.collect(values, os.environ, os.geteuid())
-    given = {name: found.values for name, found in settings.found.items() if found.source != "default"}
+    config = collect(values, os.environ, os.geteuid())
+    given = {setting.key: texts for setting, texts in config.given.items()}
     digest, note = hashlib.sha256(repr(given).encode()).hexdigest(), Path(run_dir.state, "settings-digest")
     same = note.exists() and note.read_text() == digest  # a switch that somebody else has started has no note
     outdated = not same and not _end_if_unused(run_dir)
-    if _call(run_dir, "up", "--upgrade", *_up_options(settings, run_dir)) != 0:
+    if _call(run_dir, "up", "--upgrade", *_up_options(run_dir)) != 0:
         raise SwitchError("the switch did not start: the previous line says why")
     if outdated:
         warn(_OLD_SETTINGS)
@@ -72,7 +72,7 @@ def _start(values: Values, run_dir: RunDir) -> str:
     return f"up in {run_dir}"
 
 
-def _up_options(settings: Settings, run_dir: RunDir) -> list[str]:
+def _up_options(run_dir: RunDir) -> list[str]:
     if (connection := client.connect(run_dir, uid=os.geteuid())) is not None:
         connection.close()
         return ["--keep-settings"]
@@ -81,7 +81,7 @@ def _up_options(settings: Settings, run_dir: RunDir) -> list[str]:
     saved = last.options if last else {}
     return [
         f"--reset={name}"
-        for name in settings.switch_options()
+        for name in sorted(setting.key for setting in SWITCH_SETTINGS)
         if name in saved and saved[name].origin == membership.ENVIRONMENT
     ]
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 
-from appswitch.cli import config
 from appswitch.cli.ask import ask
 from appswitch.cli.checks import (
     NOTE,
@@ -24,7 +23,7 @@ from appswitch.cli.checks import (
 from appswitch.cli.main import leave_out_features
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Values
 from appswitch.cli.output import report
-from appswitch.cli.settings import plan
+from appswitch.cli.settings import sources, startup
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.launch import confine
@@ -53,8 +52,8 @@ def _findings(values: Values) -> Iterator[tuple[str, Finding]]:
     uid, option = os.geteuid(), values.one("--run-dir")
     facts = Facts(uid, client.home(option, os.environ, uid), None, {}, [], [])
     try:
-        settings = config.collect(values, os.environ, uid)
-        plan.check_here(settings)
+        settings = sources.collect(values, os.environ, uid)
+        startup.check_interfaces(settings)
         facts = facts._replace(settings=settings)
         yield "settings", Finding(OK, "they are valid")
     except SwitchError as error:
@@ -78,7 +77,7 @@ COMMAND = Command(
     "doctor",
     "[OPTIONS]",
     "Diagnose this host and its connectivity to other members, and say how to fix each problem.",
-    (config.CONFIG, OUTPUT, RUN_DIR),
+    (sources.CONFIG, OUTPUT, RUN_DIR),
     main,
     f"""
 It runs a test program that makes a connection. If no switch is up, it starts a temporary one and removes it again.

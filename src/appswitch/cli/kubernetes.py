@@ -11,13 +11,13 @@ from pathlib import Path
 
 from appswitch.cli.main import tell
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
-from appswitch.cli.settings.sources import BY_NAME, variable_of
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.kubernetes import install
 from appswitch.kubernetes.joining import Joiner
 from appswitch.kubernetes.state import State
-from appswitch.switch import membership
+from appswitch.switch.settings.parsers import host_name
+from appswitch.switch.settings.spec import SETTINGS
 
 _CONTAINERD = "/run/containerd/containerd.sock"
 
@@ -47,15 +47,15 @@ def _agent(values: Values) -> int:
     run_dir = client.home(values.one("--run-dir"), os.environ, 0)
     server, name = api.Api(node, values.one("--kubeconfig")), None
     with suppress(SwitchError):  # too long: the switch chooses one
-        name = membership.host_name(node)
-    joiner = Joiner(server, secret, run_dir, membership.Wish(interface=address, name=name)) if secret else None
+        name = host_name(node)
+    joiner = Joiner(server, secret, run_dir, {"interface": address, "name": name}) if secret else None
     state = State(node, ignore_other_policies=values.flag("--ignore-other-policies"))
     ready_file = values.one("--ready-file")
     agent.Agent(server, state, run_dir, Path(ready_file) if ready_file else None).run(joiner)
 
 
 def _install(values: Values) -> int:
-    names = (paths.ENVIRONMENT, *map(variable_of, BY_NAME))
+    names = (paths.ENVIRONMENT, *(setting.variable for setting in SETTINGS.values()))
     settings = {name: os.environ[name] for name in names if name in os.environ}
     if run_dir := values.one("--run-dir"):
         settings[paths.ENVIRONMENT] = run_dir

@@ -137,10 +137,15 @@ def _tell_mistyped_variables(command: Command) -> None:
     """Not by `run`, whose standard error is its program's; the `up` that it starts does."""
     there = {name for name in os.environ if name.startswith(VARIABLES)} - OTHER_VARIABLES
     if there and command.name != "run":
-        from appswitch.cli.settings.sources import mistyped  # here, for few have any
+        from appswitch.switch.settings.spec import SETTINGS  # imported late, because few users set any
 
-        for sentence in mistyped(there, OTHER_VARIABLES):
-            warn(sentence)
+        known = OTHER_VARIABLES | {setting.variable for setting in SETTINGS.values()}
+        for name in sorted(there - known):
+            rest = name.removeprefix(VARIABLES)
+            # Kubernetes sets these for a service that is named appswitch.
+            if rest != "SERVICE_HOST" and not f"{rest}_".startswith(("PORT_", "SERVICE_PORT_")):
+                hint = options.suggestion(name, known, VARIABLES)
+                warn(f"unknown variable {name}{hint}: see `appswitch config --help`")
 
 
 def _fill_standard_descriptors() -> None:

@@ -7,29 +7,29 @@ import os
 import time
 from dataclasses import replace
 
-from appswitch.cli import already_up, config, starting
+from appswitch.cli import starting
 from appswitch.cli.main import leave_out_features, tell
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
-from appswitch.cli.settings import plan
-from appswitch.cli.settings import saved as saved_settings
-from appswitch.cli.settings.sources import JOIN, NODE_OPTIONS, SETTINGS, SWITCH_OPTIONS
+from appswitch.cli.settings import already_up, saved, startup
+from appswitch.cli.settings.sources import CONFIG, collect
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.launch import confine
 from appswitch.linux import features, own_arguments, probe
 from appswitch.linux.features import FEATURES
-from appswitch.switch import address_range, daemon, membership, unserved_programs
+from appswitch.switch import address_range, daemon, unserved_programs
 from appswitch.switch.cleanup import remove_run_dir
+from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, SWITCH_SETTINGS, SwitchSpec
 
-#: Seconds that another switch, on its way up or down, is waited for.
-_PATIENCE = 15.0
-_POLL = 0.02
+#: Seconds to wait for another switch that is starting or stopping.
+_LOCK_TIMEOUT = 15.0
+_POLL_INTERVAL = 0.02
 _RESET = Option(
     "--reset",
     "NAME",
     "do not restore this option of the last start, such as gateway; or all",
-    (*(option.name.removeprefix("--") for option in SWITCH_OPTIONS), saved_settings.ALL),
+    (*(setting.key for setting in SWITCH_SETTINGS), saved.ALL),
     many=True,
 )
 
@@ -38,20 +38,20 @@ def main(values: Values) -> int:
     uid = os.geteuid()
     leave_out_features()
     run_dir = client.home(values.one("--run-dir"), os.environ, uid)
-    settings = config.collect(values, os.environ, uid)
-    own_arguments.hide(config.secrets(settings))  # the switch's processes inherit the command line
+    config = collect(values, os.environ, uid)
+    own_arguments.hide(config.secrets())  # the switch's processes inherit the command line
     _check_usage(values)
     lock = _lock_or_none(run_dir, uid)
     if lock is None:
-        return already_up.main(values, run_dir, settings)
+        return already_up.main(values, run_dir, config)
     line = f"The switch is up in {run_dir}."
     try:
         daemon.check_address_space()
-        last = plan.last_membership(settings, membership.memory_path(run_dir, os.environ, uid))
-        saved = last.options if last else {}
-        merged = saved_settings.merge(settings, saved, values.all("--reset"))
-        settings = merged.settings
-        switch = plan.member(plan.switch(settings, run_dir, uid), settings)
+        last = startup.last_membership(config, run_dir, uid)
+        last_options = last.options if last else {}
+        merged = saved.merge(config, last_options, values.all("--reset"))
+        config = merged.config
+        switch = startup.with_cluster(startup.standalone(config, run_dir, uid), config)
         switch = replace(switch, missing=_missing(uid), options=merged.options)
     except BaseException:
         remove_run_dir(run_dir, lock)
@@ -62,7 +62,7 @@ def main(values: Values) -> int:
             line += " Its traffic to other hosts is encrypted."
     else:
         already_up.warn_of_cluster_flags(values)
-    line = " ".join([line, *saved_settings.summary(merged, saved)])
+    line = " ".join([line, *saved.summary(merged, last_options)])
     if last is not None and last.drained:
         line += " This host is still drained: to undo that, run `appswitch undrain --host .`."
     if switch.cluster is not None and switch.cluster.serf is not None and not switch.cluster.serf.keys:
@@ -73,12 +73,15 @@ def main(values: Values) -> int:
         )
     left = len(unserved_programs.living(run_dir))
     if remark := address_range.remark(
-        switch.network, address_range.taken(), asked=plan.has_range(settings), cluster=switch.cluster is not None
+        switch.network,
+        address_range.taken(),
+        asked=SwitchSpec.network in config.given,
+        cluster=switch.cluster is not None,
     ):
         line += f" {remark}"
     if logout := starting.at_logout(run_dir.path):
         line += f" {logout}."
-    level = getattr(logging, (settings.one("log-level") or "info").upper())
+    level = getattr(logging, config.log_level.upper())
     if not values.flag("--foreground"):
         daemon.serve_in_background(switch, lock, level)
         if switch.rejoining:
@@ -99,13 +102,13 @@ def main(values: Values) -> int:
 
 
 def _check_usage(values: Values) -> None:
-    for option in (*SETTINGS, _RESET):
+    for option in (*SETTINGS.values(), _RESET):
         if values.flag("--keep-settings") and values.flag(option.name):
             raise UsageError(f"--keep-settings and {option.name} are mutually exclusive")
 
 
 def _missing(uid: int) -> tuple[tuple[str, str], ...]:
-    """The features that this kernel lacks. SwitchError when there is no use in a switch without one of them."""
+    """Return the features that this kernel lacks. Raises SwitchError if the switch cannot work without one of them."""
     if confine.is_nested():
         raise SwitchError("a switch cannot run inside a program that is under AppSwitch: start it outside")
     try:
@@ -127,8 +130,8 @@ def _missing(uid: int) -> tuple[tuple[str, str], ...]:
 
 
 def _lock_or_none(run_dir: RunDir, uid: int) -> int | None:
-    """The lock of the run directory; None when a switch is up there."""
-    deadline = time.monotonic() + _PATIENCE
+    """Lock the run directory and return the descriptor, or None if a switch is already up there."""
+    deadline = time.monotonic() + _LOCK_TIMEOUT
     while True:
         connection = client.connect(run_dir, uid=uid)
         if connection is not None:
@@ -141,7 +144,7 @@ def _lock_or_none(run_dir: RunDir, uid: int) -> int | None:
             raise SwitchError(
                 f"a switch holds {run_dir.lock} but does not answer: kill the process whose PID is in that file"
             )
-        time.sleep(_POLL)
+        time.sleep(_POLL_INTERVAL)
 
 
 COMMAND = Command(
@@ -153,10 +156,9 @@ COMMAND = Command(
         Option("--upgrade", "", "replace the running version with this one, without interrupting programs"),
         Option("--keep-settings", "", "if a switch is up, do not compare it with the file and the environment"),
         _RESET,
-        *NODE_OPTIONS,
-        JOIN,
-        *SWITCH_OPTIONS,
-        config.CONFIG,
+        *CLUSTER_SETTINGS,
+        *SWITCH_SETTINGS,
+        CONFIG,
         RUN_DIR,
     ),
     main,

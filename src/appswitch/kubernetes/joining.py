@@ -6,7 +6,6 @@ import logging
 import random
 import time
 from collections.abc import Collection
-from dataclasses import asdict, replace
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 
@@ -15,7 +14,6 @@ from appswitch.cluster.token import Token
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.switch.membership import Wish
 
 if TYPE_CHECKING:
     from appswitch.kubernetes.api import Api
@@ -40,10 +38,10 @@ def next_step(shared: Token | None, own: Token | None, alive: Collection[str]) -
 
 
 class Joiner:
-    """`secret`: NAMESPACE/NAME. `wish`: this node's name and address in the cluster."""
+    """`secret`: NAMESPACE/NAME. `node` has this node's name and address, as in a `join` request."""
 
-    def __init__(self, api: Api, secret: str, run_dir: RunDir, wish: Wish) -> None:
-        self._api, self._secret, self._run_dir, self._wish = api, secret, run_dir, wish
+    def __init__(self, api: Api, secret: str, run_dir: RunDir, node: dict[str, str | None]) -> None:
+        self._api, self._secret, self._run_dir, self._node = api, secret, run_dir, node
 
     def run(self) -> None:
         from appswitch.kubernetes.api import ApiError  # here, so that `next_step` needs no client library
@@ -70,7 +68,7 @@ class Joiner:
                 raise SwitchError("the switch has not listed its cluster's members yet")
         step = next_step(tokens.decode(shared) if shared else None, tokens.decode(own) if own else None, alive)
         if step in (CREATE, JOIN):
-            joined = self._ask("join", cluster=asdict(replace(self._wish, token=shared or None)))
+            joined = self._ask("join", cluster=self._node | {"token": shared or None})
             log.info("this node is %s in the cluster %s", joined["name"], joined["label"])
         elif step == LEAVE:
             self._ask("leave")

@@ -23,7 +23,7 @@ from appswitch.switch.fd_store import Item, Kept, Line
 from appswitch.switch.keeper import Keeper, inherited, tell
 from appswitch.switch.processes import close_others
 from appswitch.switch.registry import Registry
-from appswitch.switch.settings import Settings
+from appswitch.switch.settings.effective import Settings
 from appswitch.switch.supervisor.supervisor import Supervisor
 from appswitch.table.store import MAP_SIZE
 

@@ -1,4 +1,4 @@
-"""What makes a switch a member of a cluster: settings, from a wish and from what is remembered of the last time."""
+"""A host's cluster membership: how it follows from the settings of `up`, and the file (cluster.json) that saves it."""
 
 from __future__ import annotations
 
@@ -8,57 +8,29 @@ import os
 import re
 import socket
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field, fields, replace
+from dataclasses import dataclass, field, fields, replace
 from ipaddress import IPv4Network
 from typing import Any, NamedTuple
 
 from appswitch.cluster import keys, serf, underlay
 from appswitch.cluster.ring import Ring, name_of
 from appswitch.cluster.serf import SerfSettings
-from appswitch.cluster.token import ADDRESSES, Token, TokenError, decode, encode, new_label
+from appswitch.cluster.token import ADDRESSES, Token, encode, new_label
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux import addresses, storage
-from appswitch.text.number import span, whole
+from appswitch.switch.settings.spec import CLUSTER_SETTINGS, DEFAULT_TIMINGS, GOSSIP_PORT, ClusterSpec
 
-GOSSIP_PORT = 7942
-LAN, WAN, LOCAL = "lan", "wan", "local"
-TIMINGS = (LAN, WAN, LOCAL)
-_NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?")
 _STATE = "/var/lib/appswitch"
 MAX_SEEDS, MAX_PEERS = 16, 256
 FLAG, ENVIRONMENT = "flag", "environment"
-#: An enrollment: this host creates the authority.
+#: The enrollment of a host that creates the certificate authority.
 FOUND = "found"
 
 Address = tuple[str, int]
 #: Another member's name, address and gossip port.
 Peer = tuple[str, str, int]
-
-
-@dataclass(frozen=True, slots=True)
-class Wish:
-    """What was asked for: None where nothing was said. `interface` is an interface's name or an address."""
-
-    token: str | None = field(default=None, repr=False)
-    interface: str | None = None
-    advertise: str | None = None
-    port_range: str | None = None
-    name: str | None = None
-    gossip_port: str | None = None
-    timings: str | None = None
-    serf: str | None = field(default=None, repr=False)
-    serf_port: str | None = None
-    serf_join: str | None = None
-    secure: str | None = None
-
-    def __bool__(self) -> bool:
-        return any(value is not None for value in asdict(self).values())
-
-    def document(self) -> dict[str, str]:
-        """For a request. Older switches refuse keys that they do not know."""
-        return {key: value for key, value in asdict(self).items() if value is not None}
 
 
 class SavedOption(NamedTuple):
@@ -83,32 +55,34 @@ def saved_options(document: Any) -> dict[str, SavedOption]:
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """A member's settings. `interface` "": the address is that from which `seeds` are reached.
-
-    `advertise` "": the address is told to others as it is. `seeds`: where other members listen for gossip.
-    `serf`: None unless this host is a member of a Serf cluster, too. `wear`: see `cluster.key_usage`.
-    `token_key`: the name of the key in the last token used. `drained` and `options` (see `cli.settings.saved`) are
-    restored when the host rejoins. `peers`: the other members, failed ones included.
-    `secure`: programs' traffic uses the tunnel, and `trust_file` has this host's identity. `enrollment`: how it gets
-    one, while it joins: FOUND, or a token.
-    """
+    """A member's settings and saved state. The field names are the keys of cluster.json."""
 
     name: str
     label: str
     ring: Ring = field(repr=False)
+    #: If empty, this host uses the address from which it reaches `seeds`.
     interface: str = ""
+    #: If empty, this host advertises its own address.
     advertise: str = ""
     port_range: tuple[int, int] | None = None
     gossip_port: int = GOSSIP_PORT
-    timings: str = LAN
+    timings: str = DEFAULT_TIMINGS
+    #: The gossip addresses of other members.
     seeds: tuple[Address, ...] = ()
+    #: Set if this host is also a member of a Serf cluster.
     serf: SerfSettings | None = None
+    #: How much each key has been used, by the key's name.
     wear: Mapping[str, int] = field(default_factory=dict)
+    #: The name of the key in the last token used.
     token_key: str = field(default="", compare=False)
+    #: These two are restored when the host rejoins: see `cli.settings.saved`.
     drained: bool = False
     options: Mapping[str, SavedOption] = field(default_factory=dict)
+    #: The other members, including failed ones.
     peers: tuple[Peer, ...] = field(default=(), compare=False)
+    #: Programs' traffic uses the tunnel, and `trust_file` has this host's identity.
     secure: bool = False
+    #: How a joining host gets that identity: FOUND, or a token.
     enrollment: str = field(default="", compare=False, repr=False)
 
     def with_seeds(self, live: Sequence[Address]) -> Membership:
@@ -119,19 +93,25 @@ class Membership:
         """Whether the cluster has already admitted this host, under this name and with these keys."""
         return earlier is not None and (self.label, self.name, self.ring) == (earlier.label, earlier.name, earlier.ring)
 
+    def differing_flags(self, other: Membership) -> list[str]:
+        """Return the flags of the settings in which the two differ."""
+        flags = {setting.attribute: setting.name for setting in CLUSTER_SETTINGS}
+        names = (item.name for item in fields(self) if item.name in flags)
+        return [flags[name] for name in names if getattr(self, name) != getattr(other, name)]
+
     def token(self, own: Address, others: Sequence[Address]) -> str:
-        """The token that lets others join: this host's address first."""
+        """Return a token with which others can join. It lists this host's address first."""
         found = tuple(dict.fromkeys([own, *others]))[:ADDRESSES]
         return encode(Token(self.label, self.ring.secret, found))
 
     def document(self) -> dict[str, Any]:
-        """As it is kept in a file and told to the router."""
-        told = {"ring": self.ring.document(), "serf": self.serf and self.serf.document()}
-        return {item.name: getattr(self, item.name) for item in fields(self)} | told
+        """Return the JSON form, which is saved in the file and sent to the router."""
+        nested = {"ring": self.ring.document(), "serf": self.serf and self.serf.document()}
+        return {item.name: getattr(self, item.name) for item in fields(self)} | nested
 
     @classmethod
     def of(cls, document: Mapping[str, Any]) -> Membership:
-        """From such a document, perhaps of the time of a single key; KeyError, TypeError or ValueError."""
+        """Parse the JSON form, including the old one with a single key. Raises KeyError, TypeError or ValueError."""
         ports = document["port_range"]
         return cls(
             str(document["name"]),
@@ -155,85 +135,78 @@ class Membership:
 
 
 def resolve(
-    wish: Wish,
-    remembered: Membership | None,
+    spec: ClusterSpec,
+    saved: Membership | None,
     default_name: Callable[[], str],
     network: IPv4Network | None = None,
 ) -> Membership:
-    """The settings for a wish. SwitchError with one sentence when it cannot be granted.
+    """Return the membership that `spec` asks for. Raises SwitchError if it is not possible.
 
-    What the wish leaves open is as it was the last time in the same cluster. Without a token and a memory a new
-    cluster is made, with a new secret, whose names have addresses in `network`.
+    Settings that were not given keep their saved values, unless the token is for another cluster. With neither a token
+    nor a saved membership, this creates a cluster with a new secret, whose virtual IPs are in `network`.
     """
-    token = _token(wish.token) if wish.token is not None else None
-    if remembered is not None and token is not None and token.label != remembered.label:
-        remembered = None
-    enrollment = _enrollment(wish, token, remembered)
-    has_key = token is not None and not token.pin  # else the admin sends it
-    if remembered is None:
+    token = spec.token
+    if saved is not None and token is not None and token.label != saved.label:
+        saved = None
+    enrollment = _enrollment(spec.secure, token, saved)
+    has_key = token is not None and not token.pin  # otherwise an admin sends the key
+    if saved is None:
         secret = token.secret if token is not None and has_key else keys.new_secret()
-        remembered = Membership("", token.label if token else new_label(network), Ring.founded(secret))
-    elif (
-        token
-        and has_key
-        and not remembered.secure
-        and name_of(token.secret) not in (*remembered.ring.known, remembered.token_key)
-    ):
+        saved = Membership("", token.label if token else new_label(network), Ring.founded(secret))
+    elif token and has_key and not saved.secure and name_of(token.secret) not in (*saved.ring.known, saved.token_key):
         # Only a key that is new to this host: a token in a settings file outlives the removal of its key.
-        remembered = replace(remembered, ring=Ring.founded(token.secret))  # the key was changed meanwhile
+        saved = replace(saved, ring=Ring.founded(token.secret))  # the key was changed meanwhile
     found = replace(
-        remembered,
-        name=host_name(wish.name) if wish.name is not None else remembered.name or default_name(),
-        interface=wish.interface if wish.interface is not None else remembered.interface,
-        advertise=_address("--advertise", wish.advertise) if wish.advertise is not None else remembered.advertise,
-        port_range=_ports(wish.port_range) if wish.port_range is not None else remembered.port_range,
-        gossip_port=_port(wish.gossip_port) if wish.gossip_port is not None else remembered.gossip_port,
-        timings=wish.timings if wish.timings is not None else remembered.timings,
-        seeds=tuple(dict.fromkeys([*(token.addresses if token is not None else ()), *remembered.seeds])),
-        serf=_serf(wish, remembered.serf),
-        token_key=name_of(token.secret) if token is not None else remembered.token_key,
+        saved,
+        name=spec.name or saved.name or default_name(),
+        interface=spec.interface or saved.interface,
+        advertise=spec.advertise or saved.advertise,
+        port_range=spec.port_range or saved.port_range,
+        gossip_port=spec.get(ClusterSpec.gossip_port, saved.gossip_port),
+        timings=spec.get(ClusterSpec.timings, saved.timings),
+        seeds=tuple(dict.fromkeys([*(token.addresses if token is not None else ()), *saved.seeds])),
+        serf=_serf(spec.request(), saved.serf),
+        token_key=name_of(token.secret) if token is not None else saved.token_key,
         enrollment=enrollment,
     )
     if (enrollment or found.secure) and found.gossip_port == 65535:
         raise SwitchError("a secure cluster also uses the port after --gossip-port: choose one below 65535")
-    if wish.timings is not None and wish.timings not in TIMINGS:
-        raise SwitchError(f"--timings takes {', '.join(TIMINGS[:-1])} or {TIMINGS[-1]}, not {wish.timings!r}")
-    if wish.advertise is not None and wish.interface is None:
-        # An address of this host's is the one to listen at; another is what a translator in between shows.
+    if spec.advertise and not spec.interface:
+        # Listen at the advertised address if this host has it. Otherwise it belongs to a NAT in between.
         own = any(item.address == found.advertise for item in addresses.assigned())
         found = replace(found, interface=found.advertise if own else found.interface)
     here(found)
     return found
 
 
-def _enrollment(wish: Wish, token: Token | None, remembered: Membership | None) -> str:
-    """Raises SwitchError rather than let a host that should be secure start in the clear."""
-    asked, is_secure = wish.secure == "true", remembered is not None and remembered.secure
-    if (asked or is_secure or (token is not None and token.pin)) and os.geteuid() != 0:
+def _enrollment(wants_secure: bool, token: Token | None, saved: Membership | None) -> str:
+    """Return how this host gets its certificate. Raises SwitchError rather than let a secure host start in clear."""
+    is_secure = saved is not None and saved.secure
+    if (wants_secure or is_secure or (token is not None and token.pin)) and os.geteuid() != 0:
         raise SwitchError("a secure cluster needs root, to set up its WireGuard tunnel: run this with sudo")
     if is_secure:
         return ""
     if token is not None and token.pin:
         return encode(token)
-    if asked and remembered is not None:
+    if wants_secure and saved is not None:
         raise SwitchError(
             "this host's cluster is not secure: leave --secure out, and convert the cluster with `appswitch trust "
             "init` and `appswitch trust enforce`; or run `appswitch leave` to create a new one"
         )
-    if asked and token is not None:
+    if wants_secure and token is not None:
         raise SwitchError("the token is from a cluster that is not secure: leave --secure out, or convert that cluster")
-    return FOUND if asked else ""
+    return FOUND if wants_secure else ""
 
 
 class Here(NamedTuple):
-    """Where a member is: the address that others are told, and the host's own that takes their connections."""
+    """A member's advertised address, and the local address at which it accepts connections."""
 
     address: str
     bind: str
 
 
 def here(membership: Membership, now: str = "") -> Here:
-    """Where this host is; `now` is the address of its own that was used last. SwitchError when it has none."""
+    """Choose this host's addresses, preferring the local address `now`. Raises SwitchError if it has none."""
     try:
         if membership.interface:
             bind = underlay.choose(membership.interface, addresses.assigned(), now)
@@ -249,51 +222,15 @@ def here(membership: Membership, now: str = "") -> Here:
     return Here(membership.advertise or bind, bind)
 
 
-def _serf(wish: Wish, remembered: SerfSettings | None) -> SerfSettings | None:
+def _serf(texts: Mapping[str, str], saved: SerfSettings | None) -> SerfSettings | None:
     try:
-        return serf.resolve(wish.serf, wish.serf_port, wish.serf_join, remembered)
+        return serf.resolve(texts.get("serf"), texts.get("serf_port"), texts.get("serf_join"), saved)
     except serf.SerfRefused as error:
         raise SwitchError(str(error)) from None
 
 
-def _token(text: str) -> Token:
-    try:
-        return decode(text)
-    except TokenError as error:
-        raise SwitchError(str(error)) from None
-
-
-def host_name(text: str) -> str:
-    """The text, if it can be a host's name in the cluster. SwitchError."""
-    if not _NAME.fullmatch(text):
-        raise SwitchError(
-            f"{text!r} cannot be a host's name: use letters, digits, '-', '_' and '.', at most 63 of them"
-        )
-    return text
-
-
-def _address(option: str, text: str) -> str:
-    if not underlay.is_address(text) or not underlay.can_be_reached(text):
-        raise SwitchError(f"{option} takes an IPv4 or IPv6 address at which other hosts reach this one, not {text!r}")
-    return text
-
-
-def _port(text: str) -> int:
-    number = whole(text, 1, 65535)
-    if number is None:
-        raise SwitchError(f"--gossip-port takes a number from 1 to 65535, not {text!r}")
-    return number
-
-
-def _ports(text: str) -> tuple[int, int]:
-    found = span(text, 1, 65535)
-    if found is None:
-        raise SwitchError(f"--port-range takes two ports such as 40000-41000, not {text!r}")
-    return found
-
-
 def default_name(run_dir: RunDir) -> str:
-    """Stable, and another for each switch of a machine: the host's name and 4 hex digits."""
+    """Return the hostname and 4 hex digits, which are stable and differ for each switch of a machine."""
     try:
         with open("/etc/machine-id", encoding="ascii") as file:
             machine = file.read().strip()
@@ -305,11 +242,8 @@ def default_name(run_dir: RunDir) -> str:
     return f"{short}-{digits}"
 
 
-# memory ----------------------------------------------------------------------------------------------------
-
-
 def memory_path(run_dir: RunDir, environ: Mapping[str, str], uid: int) -> str:
-    """Where the switch of a run directory remembers its cluster, over its ends: a secret file."""
+    """Return the path of the file that saves a switch's membership across restarts. It contains the cluster's keys."""
     if run_dir != paths.own(environ, uid):
         return f"{run_dir}.cluster"
     if uid == 0:
@@ -318,7 +252,7 @@ def memory_path(run_dir: RunDir, environ: Mapping[str, str], uid: int) -> str:
 
 
 def recall(path: str) -> Membership | None:
-    """What is remembered; None when nothing is. SwitchError when it cannot be read, or is another user's."""
+    """Load the saved membership, if any. Raises SwitchError if the file is unreadable, damaged or another user's."""
     remedy = "restore it from a backup, or remove it, and join again with `appswitch up --join TOKEN` and its options"
     try:
         with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), encoding="utf-8") as file:
@@ -334,12 +268,12 @@ def recall(path: str) -> Membership | None:
 
 
 def remember(path: str, membership: Membership) -> None:
-    """Save it, readable by this user alone. Raises OSError."""
+    """Save the membership, readable only by this user. Raises OSError."""
     storage.write_atomically(path, json.dumps(membership.document()).encode())
 
 
 def forget(path: str) -> bool:
-    """Whether there was anything to forget. Raises SwitchError if the file stays."""
+    """Remove the saved membership, and return whether there was one. Raises SwitchError if that fails."""
     try:
         return storage.remove_durably(path)
     except OSError as error:

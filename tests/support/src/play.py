@@ -55,7 +55,9 @@ def play(argv: list[str], env: dict[str, str]) -> dict[str, Any]:
     return {"code": os.waitstatus_to_exitcode(status), "out": texts[0], "err": texts[1]}
 
 
-settings = [option.name.removeprefix("--") for option in config.SETTINGS]
+settings = [
+    option.name[2:] for option in config.COMMAND.options if option.name not in ("--config", "--output", "--run-dir")
+]
 found = {
     "commands": {name: command(name) for name in main.COMMANDS},
     "settings": settings,

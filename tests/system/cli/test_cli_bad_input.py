@@ -10,17 +10,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.cli import config, options, up
 from appswitch.cli import main as cli_main
+from appswitch.cli import options, up
 from appswitch.cli.options import Command, UsageError
-from appswitch.cli.settings import plan
-from appswitch.cli.settings.sources import SETTINGS
+from appswitch.cli.settings import sources, startup
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.model.identity import Refusal, check_address, check_name, check_tags
 from appswitch.switch import membership
-from appswitch.switch.membership import Wish
 from appswitch.switch.program_request import check_request
+from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, ClusterSpec
 from appswitch.text import number
 from appswitch.text.diagnostics import one_line
 
@@ -94,19 +93,16 @@ def test_any_value_of_an_option_of_up_is_taken_or_refused(no_config: dict[str, s
 
 def read_settings(values: options.Values, environ: dict[str, str]) -> None:
     """What `up` does before it starts anything."""
-    found = config.collect(values, environ, 1000)
-    plan.member(plan.switch(found, RunDir("/nonexistent/run"), 1000), found)
+    found = sources.collect(values, environ, 1000)
+    startup.with_cluster(startup.standalone(found, RunDir("/nonexistent/run"), 1000), found)
 
 
-@given(st.dictionaries(st.sampled_from([*Wish.__dataclass_fields__]), NEARLY))
-def test_any_wish_for_a_cluster_is_granted_or_refused(given: dict[str, str]) -> None:
-    told(lambda: membership.resolve(Wish(**given), None, lambda: "this-host"))
+@given(st.dictionaries(st.sampled_from([setting.attribute for setting in CLUSTER_SETTINGS]), NEARLY))
+def test_any_join_request_is_accepted_or_refused(given: dict[str, str]) -> None:
+    told(lambda: membership.resolve(ClusterSpec.from_request(given), None, lambda: "this-host"))
 
 
-SETTINGS = [option.name.removeprefix("--") for option in SETTINGS]
-
-
-@given(st.dictionaries(st.sampled_from(SETTINGS), NEARLY))
+@given(st.dictionaries(st.sampled_from([*SETTINGS]), NEARLY))
 def test_any_environment_is_taken_or_refused(no_config: dict[str, str], given: dict[str, str]) -> None:
     environ = {f"APPSWITCH_{name.upper().replace('-', '_')}": text for name, text in given.items()}
     told(read_settings, options.Values({}, []), no_config | environ)
@@ -147,7 +143,7 @@ def test_what_is_wrong_with_a_file_is_said(tmp_path: Path, content: bytes, words
     file = tmp_path / "appswitch.toml"
     file.write_bytes(content)
     with pytest.raises(SwitchError) as error:
-        config.collect(options.Values({"--config": [str(file)]}, []), {}, 1000)
+        sources.collect(options.Values({"--config": [str(file)]}, []), {}, 1000)
     assert words in str(error.value)
     assert str(file) in str(error.value)
 
@@ -155,7 +151,7 @@ def test_what_is_wrong_with_a_file_is_said(tmp_path: Path, content: bytes, words
 def test_files_that_cannot_be_read(tmp_path: Path) -> None:
     for name, words in (("", "needs the name of a file"), ("none", "does not exist"), (".", "Is a directory")):
         with pytest.raises((SwitchError, UsageError), match=words):
-            config.collect(options.Values({"--config": [name and str(tmp_path / name)]}, []), {}, 1000)
+            sources.collect(options.Values({"--config": [name and str(tmp_path / name)]}, []), {}, 1000)
 
 
 ADDRESSES = {

@@ -4,21 +4,21 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.cli import config, options, up
-from appswitch.cli.settings import plan, running
+from appswitch.cli import options, up
+from appswitch.cli.settings import running, sources, startup
 from appswitch.cli.settings import saved as saved_settings
-from appswitch.cli.settings.sources import SWITCH_OPTIONS, Settings
 from appswitch.control.paths import RunDir
+from appswitch.switch.settings.spec import SWITCH_SETTINGS
 
 
-def given(folder: Path, text: str) -> Settings:
+def given(folder: Path, text: str) -> sources.Config:
     """`text` has flags, VARIABLE=value, and setting=value for the file, or other:setting=value for another file."""
     flags = [word for word in text.split() if word.startswith("--")]
     pairs = dict(word.removeprefix("other:").split("=") for word in text.split() if word not in flags)
     file = folder / ("other" if "other:" in text else "usual")
     file.write_text("".join(f'{name} = "{value}"\n' for name, value in pairs.items() if name.islower()))
     environ = {f"APPSWITCH_{name}": value for name, value in pairs.items() if name.isupper()}
-    return config.collect(options.read(up.COMMAND, [f"--config={file}", *flags]), environ, 1000)
+    return sources.collect(options.read(up.COMMAND, [f"--config={file}", *flags]), environ, 1000)
 
 
 @pytest.mark.parametrize(
@@ -41,7 +41,7 @@ def test_what_holds_at_later_starts(tmp_path: Path, before: str, now: str, expec
     saved = saved_settings.merge(given(tmp_path, before), {}).options
     for _ in range(2):
         settings, saved, *_ = saved_settings.merge(given(tmp_path, now), saved)
-        assert {name: settings.one(name) for name in settings.found if settings.is_set(name)} == expected
+        assert {setting.key: texts[0] for setting, texts in settings.given.items()} == expected
 
 
 def test_every_option_is_restored_and_compared(tmp_path: Path) -> None:
@@ -50,12 +50,12 @@ def test_every_option_is_restored_and_compared(tmp_path: Path) -> None:
         "--resolver=127.0.0.9 --egress-gateway --gateway=lo --gateway-allow=7 --gateway-connections=3 --metrics=9742 "
         "--proxy-protocol=192.0.2.0/24 --log-level=debug"
     )
-    run_dir, names = RunDir(str(tmp_path)), {option.name[2:] for option in SWITCH_OPTIONS}
+    run_dir, names = RunDir(str(tmp_path)), {setting.key for setting in SWITCH_SETTINGS}
 
-    def start(text: str, saved: dict) -> running.Running:
+    def start(text: str, saved: dict) -> running.RunningSwitch:
         settings, saved, *_ = saved_settings.merge(given(tmp_path, text), saved)
-        values = plan.switch(settings, run_dir, 1000).by_option(settings.one("log-level"))
-        return running.Running(run_dir, values, saved, None)
+        values = startup.standalone(settings, run_dir, 1000).comparable()
+        return running.RunningSwitch(run_dir, values, saved, None)
 
     def different(first: str, second: str, *reset: str) -> set[str]:
         return set(running.compare(start(first, {}), given(tmp_path, second), reset).different)

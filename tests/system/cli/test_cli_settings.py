@@ -9,9 +9,10 @@ import pytest
 
 from appswitch.cli import config, options
 from appswitch.cli.options import UsageError
-from appswitch.cli.settings.sources import SETTINGS, Settings, meaning_of
+from appswitch.cli.settings import sources
 from appswitch.cluster.token import Token, encode
 from appswitch.control.errors import SwitchError
+from appswitch.switch.settings.spec import SETTINGS
 from support import modes
 from support.switch import Switch
 
@@ -68,11 +69,13 @@ def file(tmp_path: Path) -> Path:
     return path
 
 
-def collect(file: Path, flags: dict[str, list[str]] | None = None, environ: dict[str, str] | None = None) -> Settings:
+def collect(
+    file: Path, flags: dict[str, list[str]] | None = None, environ: dict[str, str] | None = None
+) -> sources.Config:
     words = [f"--{name}={text}" for name, texts in (flags or {}).items() for text in texts]
     values = options.read(config.COMMAND, [f"--config={file}", *words, "show"])
     assert values is not None
-    return config.collect(values, environ or {}, 1000)
+    return sources.collect(values, environ or {}, 1000)
 
 
 def variable(name: str) -> str:
@@ -85,12 +88,12 @@ def quoted(text: str) -> str:
 
 @pytest.mark.parametrize(("name", "text", "usual"), EACH_WRITTEN)
 def test_it_means_the_same_wherever_it_stands(file: Path, name: str, text: str, usual: list[str]) -> None:
-    assert collect(file, {name: [text]}).all(name) == usual
-    assert collect(file, environ={variable(name): text}).all(name) == usual
+    assert collect(file, {name: [text]}).texts(SETTINGS[name]) == tuple(usual)
+    assert collect(file, environ={variable(name): text}).texts(SETTINGS[name]) == tuple(usual)
     file.write_text(f"{name} = {quoted(text)}")
     found = collect(file)
-    assert found.all(name) == usual
-    assert found.found[name].source == f"file {file}"
+    assert found.texts(SETTINGS[name]) == tuple(usual)
+    assert found.sources[SETTINGS[name]].description == f"file {file}"
 
 
 @pytest.mark.parametrize(("name", "text"), EACH_WRONG)
@@ -119,7 +122,7 @@ def test_a_mode_is_octal_in_a_file(file: Path, written: str, mode: str) -> None:
     """TOML's parser gives 432 for 0o660 and for 432."""
     file.write_text(f"workers = 1\n  'socket-mode'  = {written} # who may start programs")
     if mode:
-        assert collect(file).one("socket-mode") == mode
+        assert collect(file).socket_mode == int(mode, 8)
     else:
         with pytest.raises(SwitchError, match="takes an octal mode"):
             collect(file)
@@ -130,14 +133,14 @@ def test_a_mode_is_octal_in_a_file(file: Path, written: str, mode: str) -> None:
 def test_whatever_an_editor_makes_of_a_file(file: Path, encoding: str, end: str) -> None:
     file.write_bytes(end.join(["# B\u00fcro", 'log-level = "debug"', "gossip-port = 0x1_000", ""]).encode(encoding))
     found = collect(file)
-    assert (found.one("log-level"), found.one("gossip-port")) == ("debug", "4096")
+    assert (found.log_level, found.cluster.gossip_port) == ("debug", 4096)
 
 
 def test_an_empty_variable_is_none_and_beats_the_file(file: Path) -> None:
     file.write_text('log-level = "debug"\nshare = ["a"]')
     found = collect(file, environ={"APPSWITCH_LOG_LEVEL": "", "APPSWITCH_SHARE": " "})
-    assert (found.one("log-level"), found.all("share")) == ("info", [])
-    assert found.found["log-level"].source == "default"
+    assert (found.log_level, found.shared) == ("info", ())
+    assert found.sources[SETTINGS["log-level"]].description == "default"
 
 
 @pytest.mark.parametrize(
@@ -157,10 +160,6 @@ def test_a_secret_that_others_can_read_is_told(
     collect(file)
     expected = f"appswitch: warning: others can read {file}, which has a secret ({told}): `chmod 600 {file}`\n"
     assert capfd.readouterr().err == (expected if told else "")
-
-
-def test_every_setting_has_a_meaning() -> None:
-    assert all(meaning_of(option.name.removeprefix("--")).takes for option in SETTINGS)
 
 
 # by real processes ---------------------------------------------------------------------------------------------

@@ -16,6 +16,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.switch import address_range, membership
 from appswitch.switch.membership import Membership
 from appswitch.switch.router import joining
+from appswitch.switch.settings.spec import ClusterSpec
 
 SERF = SerfSettings(bytes(16), (bytes(32), bytes(16)), 7947, (("10.0.0.9", 7946),))
 NEW = Membership("a", "c1", Ring.founded(bytes(32)).add(bytes(16)), port_range=(1, 2), seeds=(("10.0.0.1", 7942),))
@@ -83,7 +84,7 @@ def test_a_damaged_file_says_how_to_recover(tmp_path: Path, damage: dict) -> Non
 
 
 def test_the_token_of_the_first_join_never_replaces_later_keys() -> None:
-    request = membership.Wish(NEW.token(("127.0.0.1", 7942), []), "127.0.0.1")
+    request = ClusterSpec.from_request({"token": NEW.token(("127.0.0.1", 7942), []), "interface": "127.0.0.1"})
     rotated = replace(membership.resolve(request, None, lambda: "a"), ring=Ring.founded(b"k" * 32))
     assert membership.resolve(request, rotated, str).continues(rotated)
     assert not membership.resolve(request, replace(rotated, token_key=""), str).continues(rotated)

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.cli import config, options, up
-from appswitch.cli.settings import plan
+from appswitch.cli import options, up
+from appswitch.cli.settings import sources, startup
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.gateway import limits
@@ -155,15 +155,15 @@ def test_wrong_wishes_of_run(expose, at, why):
 
 def settings(tmp_path, text, *words):
     (tmp_path / "file").write_text(text)
-    found = config.collect(options.read(up.COMMAND, ["--config", str(tmp_path / "file"), *words]), {}, 0)
-    return plan.switch(found, RunDir(str(tmp_path)), 0), found
+    found = sources.collect(options.read(up.COMMAND, ["--config", str(tmp_path / "file"), *words]), {}, 0)
+    return startup.standalone(found, RunDir(str(tmp_path)), 0), found
 
 
 def test_settings_of_up(tmp_path):
     text = (
         'egress-gateway = true\ngateway = "FD00:0::1"\ngateway-allow = ["root:Shop-*", 7]\nproxy-protocol = "10.0.0.1"'
     )
-    wanted = GatewaySettings(["fd00::1"], True, [(0, "shop-*"), (7, "*")], ["10.0.0.1/32"])
+    wanted = GatewaySettings(("fd00::1",), True, [(0, "shop-*"), (7, "*")], ("10.0.0.1/32",))
     assert settings(tmp_path, text)[0].gateway == wanted
     assert not settings(tmp_path, "egress-gateway = false")[0].gateway.wanted
 
@@ -179,4 +179,4 @@ def test_settings_of_up(tmp_path):
 )
 def test_wrong_settings_of_up(tmp_path, words, why):
     with pytest.raises(SwitchError, match=why):
-        plan.member(*settings(tmp_path, "", *words.split()))
+        startup.with_cluster(*settings(tmp_path, "", *words.split()))

@@ -99,7 +99,7 @@ def test_dots_in_strings_and_comments_are_no_keys():
 def test_the_settings_file_has_the_same_limit(tmp_path):
     (tmp_path / "c").write_text("a." * 100 + "a = 1")
     with pytest.raises(SwitchError, match="at most 16 parts"):
-        file.read(str(tmp_path / "c"), must=True)
+        file.read(str(tmp_path / "c"), required=True)
 
 
 @pytest.mark.parametrize("lenient", [read_stored, partial(read, allow_unknown_keys=True)])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from appswitch.cli.settings.sources import Settings
+from appswitch.cli.settings.sources import Config
 from appswitch.control.paths import RunDir
 
 OK, NOTE, PROBLEM = "ok", "note", "problem"
@@ -22,7 +22,7 @@ class Facts(NamedTuple):
 
     uid: int
     run_dir: RunDir
-    settings: Settings | None
+    settings: Config | None
     status: Row
     members: list[Row]
     services: list[Row]

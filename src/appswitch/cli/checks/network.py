@@ -14,12 +14,12 @@ from ipaddress import IPv4Network
 from pathlib import Path
 
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Facts, Finding, Row, of_sentence
-from appswitch.cli.settings import plan
 from appswitch.control.errors import SwitchError
 from appswitch.dns import resolv_conf
 from appswitch.model.tunnel import DEVICES
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.switch import address_range, membership
+from appswitch.switch.settings.spec import GOSSIP_PORT, ClusterSpec, SwitchSpec
 
 #: Seconds for an answer, and how many members are tried, all at once.
 PATIENCE, MEMBERS = 3, 64
@@ -40,7 +40,7 @@ def resolver(facts: Facts) -> Iterator[Finding]:
         text = Path(resolv_conf.HOST).read_text(errors="replace")
     except OSError as error:
         yield Finding(NOTE, f"{resolv_conf.HOST} cannot be read ({error.strerror})", "add a DNS server to that file")
-    given = facts.settings.all("resolver") if facts.settings else []
+    given = facts.settings.upstreams if facts.settings else ()
     for family, address in [*map(resolv_conf.parse_server, given)] or resolv_conf.parse(text).servers:
         try:
             with socket.socket(family, socket.SOCK_DGRAM) as sock:
@@ -62,8 +62,8 @@ def addresses(facts: Facts) -> Iterator[Finding]:
     network = other = address_range.free(taken)
     if facts.status:
         network = IPv4Network(facts.status.get("range", DEFAULT_RANGE))
-    elif facts.settings and plan.has_range(facts.settings):
-        network = IPv4Network(facts.settings.one("range"))
+    elif facts.settings and SwitchSpec.network in facts.settings.given:
+        network = facts.settings.network
     elif remembered := _remembered(facts):
         network = address_range.of(remembered.label)
     if found := address_range.clash(network, taken):
@@ -87,8 +87,8 @@ def ports(facts: Facts) -> Iterator[Finding]:
         yield Finding(OK, f"the switch has port {own['port']} for the cluster")
     if own or facts.settings is None:
         return
-    wish, remembered = facts.settings.wish(), _remembered(facts)
-    port = int(wish.gossip_port or (remembered.gossip_port if remembered else membership.GOSSIP_PORT))
+    cluster, remembered = facts.settings.cluster, _remembered(facts)
+    port = cluster.get(ClusterSpec.gossip_port, remembered.gossip_port if remembered else GOSSIP_PORT)
     for name, kind in (("TCP", socket.SOCK_STREAM), ("UDP", socket.SOCK_DGRAM)):
         try:
             with socket.socket(socket.AF_INET, kind) as sock:
@@ -96,7 +96,7 @@ def ports(facts: Facts) -> Iterator[Finding]:
                 sock.bind(("", port))
         except OSError as error:
             yield Finding(
-                PROBLEM if remembered or plan.is_for_a_cluster(wish) else NOTE,
+                PROBLEM if remembered or cluster.wants_cluster else NOTE,
                 f"a cluster needs {name} port {port} ({error.strerror})",
                 f"stop what `ss -tulp sport = :{port}` shows, or choose another with --gossip-port",
             )

@@ -13,7 +13,7 @@ from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, 
 from appswitch.cli.output import local_time, report
 from appswitch.cli.policy.report import PAIRS_MOST, Inventory, Row, pair
 from appswitch.cli.policy.rollout import wait_for_members, why_missing
-from appswitch.cli.settings.file import decoded
+from appswitch.cli.settings.file import decode
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.model import capabilities
@@ -151,7 +151,7 @@ def _text(path: str) -> str:
             data = file.read(SIZE_MOST + 1)
     except OSError as error:
         raise SwitchError(f"cannot read {path} ({error.strerror}): name a file with a policy") from None
-    text = decoded(path, data).replace("\r\n", "\n").replace("\r", "\n") if len(data) <= SIZE_MOST else None
+    text = decode(path, data) if len(data) <= SIZE_MOST else None
     if text is None or len(compress(text)) > PACKED_MOST:
         raise SwitchError(
             f"{path} is too large: the limit is {SIZE_MOST >> 20} MiB, {PACKED_MOST >> 10} KiB compressed"

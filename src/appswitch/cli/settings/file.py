@@ -1,4 +1,4 @@
-"""A file of settings, as whatever editor may have saved it."""
+"""Finds and reads the settings file, in whatever encoding an editor has saved it."""
 
 from __future__ import annotations
 
@@ -8,72 +8,93 @@ import stat
 import tomllib
 import unicodedata
 from collections.abc import Mapping
-from functools import partial
 from typing import Any, NamedTuple
 
+from appswitch.cli.main import warn
+from appswitch.cli.options import UsageError, suggestion
 from appswitch.control.errors import SwitchError
+from appswitch.switch.settings.spec import SETTINGS, SwitchSpec
 from appswitch.text import saved_text
 from appswitch.text.toml_limits import check_limits
 
-_SIZE = 1 << 20
-_OTHERS_READ = stat.S_IRGRP | stat.S_IROTH
+SYSTEM_PATH = "/etc/appswitch/appswitch.toml"
+_MAX_SIZE = 1 << 20
 
 
-class File(NamedTuple):
-    """What stands in it, as a text and as TOML; `open`: others than its owner may read it."""
+class SettingsFile(NamedTuple):
+    """The file's text and its parsed TOML. Both are empty if it does not exist."""
 
     path: str
     text: str = ""
-    values: Mapping[str, Any] = {}
-    open: bool = False
+    table: Mapping[str, Any] = {}
 
-    def words(self, name: str, many: bool) -> list[object]:
-        """What a setting is given there, if `many` perhaps in a list: texts, but for what can be no setting's value."""
-        value = self.values[name]
-        found = value if many and isinstance(value, list) else [value]
-        write = partial(self._mode, name) if name == "socket-mode" else str
-        return [write(word) if type(word) is int else word for word in found]
+    def values(self, key: str, many: bool) -> list[object]:
+        """Return a key's value, or with `many` the items of its list. Integers become texts; other types stay."""
+        value = self.table[key]
+        items = value if many and isinstance(value, list) else [value]
+        return [self._digits(key, item) if type(item) is int else item for item in items]
 
-    def _mode(self, name: str, value: int) -> str:
-        """The octal digits that are meant: TOML takes 0o660 and 432 for the same, but 660 is written as for chmod."""
-        as_for_chmod = re.search(rf"""^\s*["']?{name}["']?\s*=\s*{value}\b""", self.text, re.MULTILINE)
-        return str(value) if as_for_chmod else f"{value:o}"
+    def _digits(self, key: str, number: int) -> str:
+        """A mode is octal. TOML parses 0o660 to 432, so only the text shows whether it was written as for chmod."""
+        is_decimal = re.search(rf"""^\s*["']?{key}["']?\s*=\s*{number}\b""", self.text, re.MULTILINE)
+        return f"{number:o}" if key == SwitchSpec.socket_mode.key and not is_decimal else str(number)
 
 
-def read(path: str, must: bool) -> File:
-    """The file's settings; none when it `must` not be there and is not. SwitchError."""
+def locate(option: str | None, environ: Mapping[str, str], uid: int) -> tuple[str, bool]:
+    """Return the file's path, and whether it must exist. `option` is the value of --config."""
+    if option == "":
+        raise UsageError("--config needs the name of a file")
+    if chosen := option or environ.get("APPSWITCH_CONFIG"):
+        return os.path.abspath(chosen), True
+    base = environ.get("XDG_CONFIG_HOME", "")
+    if not os.path.isabs(base):
+        base = os.path.join(environ.get("HOME", "/nonexistent"), ".config")
+    return SYSTEM_PATH if uid == 0 else f"{base}/appswitch/appswitch.toml", False
+
+
+def read(path: str, required: bool) -> SettingsFile:
+    """Read the file, and warn if it exposes a secret. Raises SwitchError if it is invalid or has an unknown key."""
     try:
-        with open(path, "rb") as file:
-            data, mode = file.read(_SIZE + 1), os.fstat(file.fileno()).st_mode
+        with open(path, "rb") as stream:
+            data, mode = stream.read(_MAX_SIZE + 1), os.fstat(stream.fileno()).st_mode
     except (FileNotFoundError, NotADirectoryError):
-        if must:
+        if required:
             raise SwitchError(f"{path} does not exist: give --config an existing file") from None
-        return File(path)
+        return SettingsFile(path)
     except OSError as error:
         raise SwitchError(f"cannot read {path} ({error.strerror}): fix that, or give --config another file") from None
-    if len(data) > _SIZE:
-        raise SwitchError(f"{path} is larger than {_SIZE >> 20} MiB: give --config a file of settings")
-    text = decoded(path, data).replace("\r\n", "\n").replace("\r", "\n")
+    if len(data) > _MAX_SIZE:
+        raise SwitchError(f"{path} is larger than {_MAX_SIZE >> 20} MiB: give --config a file of settings")
+    text = decode(path, data)
     try:
         check_limits(text)
-        return File(path, text, tomllib.loads(text), bool(mode & _OTHERS_READ))
+        file = SettingsFile(path, text, tomllib.loads(text))
     except (ValueError, RecursionError) as error:
-        raise SwitchError(f"{path} is not TOML: {_explained(text, str(error))}") from None
+        raise SwitchError(f"{path} is not TOML: {_with_hint(text, str(error))}") from None
+    for key, value in file.table.items():
+        if key not in SETTINGS and isinstance(value, dict):
+            raise SwitchError(f"{path}: settings belong at the top level, not in a table: remove the line [{key}]")
+        if key not in SETTINGS:
+            hint = "give it as --run-dir or $APPSWITCH_RUN_DIR" if key == "run-dir" else "see `appswitch config show`"
+            raise SwitchError(f"{path}: unknown setting {key!r}{suggestion(key, SETTINGS)}: {hint}")
+        has_secret = any(SETTINGS[key].parser.is_secret(str(item)) for item in file.values(key, True))
+        if has_secret and mode & (stat.S_IRGRP | stat.S_IROTH):
+            warn(f"others can read {path}, which has a secret ({key}): `chmod 600 {path}`")
+    return file
 
 
-def decoded(path: str, data: bytes) -> str:
+def decode(path: str, data: bytes) -> str:
+    """Return the text of a TOML file, with Unix line endings. Raises SwitchError if it is not text."""
     try:
-        return saved_text.decode(data)
+        return saved_text.decode(data).replace("\r\n", "\n").replace("\r", "\n")
     except saved_text.NotText as error:
         raise SwitchError(f"{path} is not TOML: {error}; save it as UTF-8") from None
 
 
-def _explained(text: str, error: str) -> str:
-    """The parser's words, with the character that it stumbled over if an eye may miss it, else with what is right."""
-    found = re.search(r"at line (\d+), column (\d+)", error)
-    if found:
-        line = text.split("\n")[int(found[1]) - 1]
-        char = line[int(found[2]) - 1 : int(found[2])]
+def _with_hint(text: str, error: str) -> str:
+    """Extend a TOML error with the offending character if that is hard to see, or else with an example."""
+    if match := re.search(r"at line (\d+), column (\d+)", error):
+        char = text.split("\n")[int(match[1]) - 1][int(match[2]) - 1 : int(match[2])]
         if char and not (char.isascii() and char.isprintable()):
             return f"{error}, where there is {unicodedata.name(char, 'a control character')} (U+{ord(char):04X})"
     return f'{error}; write settings as in workers = 2 and log-level = "info"'

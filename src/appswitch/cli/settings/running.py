@@ -1,28 +1,24 @@
-"""The settings of a running switch, and how they differ from those given to `up`."""
+"""Reads the settings of a running switch, and compares them with those given to `up`."""
 
 from __future__ import annotations
 
 import os
 import time
 from collections.abc import Collection
-from dataclasses import replace
-from ipaddress import IPv4Network
 from typing import Any, NamedTuple
 
-from appswitch.cli.settings import plan, saved
-from appswitch.cli.settings.sources import Settings as Given
+from appswitch.cli.settings import saved, startup
+from appswitch.cli.settings.sources import Config
 from appswitch.control import capabilities, client
 from appswitch.control.paths import RunDir
-from appswitch.model.virtual_ip import DEFAULT_RANGE
-from appswitch.switch import address_range, membership
-from appswitch.switch.membership import SavedOption
-from appswitch.switch.settings import Settings
-
-_GATEWAY_INGRESS = ("gateway", "gateway-allow", "proxy-protocol")
+from appswitch.switch import address_range
+from appswitch.switch.membership import SavedOption, saved_options
+from appswitch.switch.settings.effective import actual_socket
+from appswitch.switch.settings.spec import SETTINGS, SwitchSpec
 
 
-class Running(NamedTuple):
-    """`values`: by option. `old_release` and `started` (Unix time) are set for a switch that reveals only some."""
+class RunningSwitch(NamedTuple):
+    """`values` are by key. `old_release` and `started` (Unix time) are set for a switch that reveals only some."""
 
     run_dir: RunDir
     values: dict[str, list[str]]
@@ -32,85 +28,68 @@ class Running(NamedTuple):
     started: float = 0.0
 
 
-class Comparison(NamedTuple):
-    """`different` has the requested values. `unknown`: requested options that an old switch does not reveal."""
+class SettingsDiff(NamedTuple):
+    """`different` has the requested values, `unknown` the keys that an old switch hides, `options` what to save."""
 
     different: dict[str, list[str]]
     unknown: list[str]
     options: dict[str, SavedOption]
 
 
-def read(run_dir: RunDir, given: Given) -> Running:
-    """Raises SwitchError if the switch does not answer."""
+def read(run_dir: RunDir, config: Config) -> RunningSwitch:
+    """Ask the switch for its settings. Raises SwitchError if it does not answer."""
     try:
-        found = client.request(run_dir, {"op": "settings"})["result"]
+        reply = client.request(run_dir, {"op": "settings"})["result"]
     except client.Unsupported:
         return _from_status(run_dir, client.request(run_dir, {"op": "status"})["result"])
-    options = membership.saved_options(found["options"] or {})
-    running = Running(run_dir, found["values"], options, found["cluster"])
-    return running if found["options"] is not None else running._replace(options=_inferred(running, given))
+    switch = RunningSwitch(run_dir, reply["values"], saved_options(reply["options"] or {}), reply["cluster"])
+    return switch if reply["options"] is not None else switch._replace(options=_infer_options(switch, config))
 
 
-def compare(running: Running, given: Given, reset: Collection[str]) -> Comparison:
-    """Options that are not mentioned never differ."""
-    merged = saved.merge(given, running.options, reset)
-    names = {*merged.options, *merged.dropped, *(given.switch_options() if saved.ALL in reset else reset)}
-    if "socket-group" in names:
-        names.add("socket-mode")  # implied
-    names -= set(merged.restored)
-    wanted = {name: values for name, values in _effective(merged.settings, running).items() if name in names}
-    return Comparison(
-        {name: values for name, values in wanted.items() if running.values.get(name, values) != values},
-        [name for name in wanted if name not in running.values],
-        merged.options,
-    )
+def compare(switch: RunningSwitch, config: Config, reset: Collection[str]) -> SettingsDiff:
+    """Compare the settings that were given, dropped or reset. The others never differ."""
+    merged = saved.merge(config, switch.options, reset)
+    keys = {*merged.options, *merged.dropped, *(SETTINGS if saved.ALL in reset else reset)}
+    if "socket-group" in keys:
+        keys.add("socket-mode")  # implied
+    keys -= set(merged.restored)
+    wanted = {key: values for key, values in _after_restart(merged.config, switch).items() if key in keys}
+    different = {key: values for key, values in wanted.items() if switch.values.get(key, values) != values}
+    return SettingsDiff(different, [key for key in wanted if key not in switch.values], merged.options)
 
 
-def _effective(given: Given, running: Running) -> dict[str, list[str]]:
-    """The values that a new switch would have."""
-    switch = plan.switch(given, running.run_dir, os.geteuid())
-    if not plan.has_range(given):
-        cluster = running.cluster
+def _after_restart(config: Config, switch: RunningSwitch) -> dict[str, list[str]]:
+    """Return the values that a new switch would have in place of this one."""
+    settings = startup.standalone(config, switch.run_dir, os.geteuid())
+    if SwitchSpec.network not in config.given:
+        cluster = switch.cluster
         network = address_range.of(cluster["label"]) if cluster else address_range.free(address_range.taken())
-        switch = replace(switch, network=network)
-    return switch.by_option(given.one("log-level") or "info")
+        settings = settings.with_value(SwitchSpec.network, network)
+    return settings.comparable()
 
 
-def _inferred(running: Running, given: Given) -> dict[str, SavedOption]:
-    """Older versions did not record their options: take every value that is not the default."""
-    unset = Given({name: one._replace(values=(), source="default") for name, one in given.found.items()})
-    names = {name for name, default in _effective(unset, running).items() if running.values[name] != default}
-    if running.values["workers"] == [str(_former_default_workers())]:
-        names.discard("workers")
-    if names & {"socket-mode", "socket-group"}:
-        names |= {"socket-mode", "socket-group"}  # each changes the other's default
-    return {name: SavedOption(tuple(running.values[name]), given.origin(name)) for name in sorted(names)}
-
-
-def _former_default_workers() -> int:
-    """Of 0.1.0 and 0.2.0."""
+def _infer_options(switch: RunningSwitch, config: Config) -> dict[str, SavedOption]:
+    """Take every value that is not the default, because 0.1.0 and 0.2.0 did not record their options."""
+    defaults = _after_restart(Config({}, config.sources, config.file), switch)
+    keys = {key for key, default in defaults.items() if switch.values[key] != default}
     cpus = len(os.sched_getaffinity(0))
-    return 1 if cpus <= 2 else min(4, cpus // 2)
+    if switch.values["workers"] == [str(1 if cpus <= 2 else min(4, cpus // 2))]:  # their default
+        keys.discard("workers")
+    if keys & {"socket-mode", "socket-group"}:
+        keys |= {"socket-mode", "socket-group"}  # each changes the other's default
+    return {key: SavedOption(tuple(switch.values[key]), config.sources[SETTINGS[key]].origin) for key in sorted(keys)}
 
 
-def _from_status(run_dir: RunDir, status: dict[str, Any]) -> Running:
-    """What 0.1.0 and 0.2.0 reveal. A feature that is absent has its default settings."""
-    network = IPv4Network(status.get("range", DEFAULT_RANGE))
-    values = Settings(run_dir, network, status["workers"]).with_actual_socket().by_option("")
-    known = ["socket-mode", "socket-group"]
+def _from_status(run_dir: RunDir, status: dict[str, Any]) -> RunningSwitch:
+    """Return what the status of 0.1.0 and 0.2.0 reveals. A feature that is absent has its default settings."""
+    values = actual_socket(run_dir)
     if not status["fenced"]:  # a fenced program adds a worker
-        known.append("workers")
+        values["workers"] = [str(status["workers"])]
     if "range" in status:
-        known.append("range")
+        values["range"] = [status["range"]]
     if all(process["role"] != "gateway" for process in status["processes"]):
-        known += ["egress-gateway", *_GATEWAY_INGRESS]
+        values |= {"egress-gateway": ["false"], "gateway": [], "gateway-allow": [], "proxy-protocol": []}
     if "gateways" not in capabilities.of(status):
-        known.append("egress")
-    return Running(
-        run_dir,
-        {name: values[name] for name in known},
-        {},
-        status["cluster"],
-        old_release=capabilities.release(status),
-        started=time.time() - status["uptime_s"],
-    )
+        values["egress"] = ["allow"]
+    started = time.time() - status["uptime_s"]
+    return RunningSwitch(run_dir, values, {}, status["cluster"], capabilities.release(status), started)

@@ -1,6 +1,6 @@
-"""Which options of the last `up` still hold. No I/O.
+"""Decides which settings of the last `up` are restored. No I/O.
 
-An option holds until it is given another value, is reset, or is removed from the settings file that had it.
+A setting stays in effect until it is given another value, is reset, or is removed from the settings file that had it.
 """
 
 from __future__ import annotations
@@ -8,72 +8,81 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
-from appswitch.cli.settings.sources import Settings
+from appswitch.cli.settings.sources import Config, SettingSource
+from appswitch.control.errors import SwitchError
 from appswitch.switch.membership import SavedOption
+from appswitch.switch.settings.spec import SETTINGS, SWITCH_SETTINGS
 
+#: The value of --reset that resets every setting.
 ALL = "all"
+_KEYS = sorted(setting.key for setting in SWITCH_SETTINGS)
 
 
 class Merged(NamedTuple):
-    """`options` are to be saved. `restored` and `dropped` name the earlier ones that still hold, and that are unset."""
+    """`options` are to be saved. `restored` and `dropped` name the saved ones that still apply and that do not."""
 
-    settings: Settings
+    config: Config
     options: dict[str, SavedOption]
     restored: list[str]
     dropped: list[str]
 
 
-def merge(given: Settings, saved: Mapping[str, SavedOption], reset: Collection[str] = ()) -> Merged:
-    """Raises SwitchError if a saved value is no longer valid."""
-    names = given.switch_options()
+def merge(config: Config, saved: Mapping[str, SavedOption], reset: Collection[str] = ()) -> Merged:
+    """Add the saved settings that still apply. Raises SwitchError if one of them is no longer valid."""
     options = {
-        name: SavedOption(one.values, given.origin(name), one.layers[1:])
-        for name in names
-        if given.is_set(name) and (one := given.found[name])
+        setting.key: SavedOption(config.given[setting], source.origin, source.layers[1:])
+        for setting, source in config.sources.items()
+        if setting in SWITCH_SETTINGS and setting in config.given
     }
-    holding = {
-        name: option
-        for name, option in saved.items()
-        if name in names and name not in reset and ALL not in reset and _holds(name, option, given)
+    restored = {
+        key: option
+        for key, option in saved.items()
+        if key in _KEYS and key not in reset and ALL not in reset and _still_applies(key, option, config)
     }
-    if not _values(options | holding, "gateway"):
-        holding.pop("gateway-allow", None)
-        holding.pop("proxy-protocol", None)
-    if _values(options | holding, "socket-group") not in ((), _values(saved, "socket-group")):
-        holding.pop("socket-mode", None)  # a new group implies 0660, whatever the mode was
-    for name, option in holding.items():
-        given = given.with_saved(name, option.values)
-    options |= holding
-    return Merged(given, options, list(holding), [name for name in names if name in saved and name not in options])
+    if not _values(options | restored, "gateway"):
+        restored = {key: option for key, option in restored.items() if not SETTINGS[key].needs_gateway}
+    if _values(options | restored, "socket-group") not in ((), _values(saved, "socket-group")):
+        restored.pop("socket-mode", None)  # a new group implies 0660, whatever the mode was
+    given, sources = dict(config.given), dict(config.sources)
+    for key, option in restored.items():
+        setting, location = SETTINGS[key], f"the saved --{key} (`appswitch up --reset {key}` drops it)"
+        sources[setting] = SettingSource("saved", location)
+        try:
+            given[setting] = tuple(setting.parse(value, location) for value in option.values)
+        except ValueError as error:
+            raise SwitchError(str(error)) from None
+    options |= restored
+    dropped = [key for key in _KEYS if key in saved and key not in options]
+    return Merged(Config(given, sources, config.file), options, list(restored), dropped)
 
 
-def _holds(name: str, option: SavedOption, given: Settings) -> bool:
-    if layers := given.found[name].layers:
-        return layers[0] in option.overrides  # a flag goes on overriding a line that has not changed since
-    return option.origin != given.file
+def _still_applies(key: str, option: SavedOption, config: Config) -> bool:
+    if layers := config.sources[SETTINGS[key]].layers:
+        return layers[0] in option.overrides  # a flag keeps overriding a line that has not changed since
+    return option.origin != config.file
 
 
-def _values(options: Mapping[str, SavedOption], name: str) -> tuple[str, ...]:
-    return options[name].values if name in options else ()
+def _values(options: Mapping[str, SavedOption], key: str) -> tuple[str, ...]:
+    return options[key].values if key in options else ()
 
 
-def shown(name: str, values: Sequence[str]) -> str:
-    """An option as it is written on the command line."""
-    if name == "egress-gateway":
-        return f"--{name}" if "true" in values else f"no --{name}"
-    return f"--{name} {','.join(values)}" if values else f"no --{name}"
+def as_flag(key: str, values: Sequence[str]) -> str:
+    """Format a setting as it is written on the command line."""
+    if not SETTINGS[key].metavar:
+        return f"--{key}" if "true" in values else f"no --{key}"
+    return f"--{key} {','.join(values)}" if values else f"no --{key}"
 
 
 def summary(merged: Merged, saved: Mapping[str, SavedOption]) -> list[str]:
-    """Sentences for the output of `up`."""
-    sentences = []
+    """Describe what was restored, changed and dropped, for the output of `up`."""
+    messages = []
     if merged.restored:
-        options = " ".join(shown(name, merged.options[name].values) for name in merged.restored)
-        sentences.append(f"Restored from the last start: {options} (`up --reset NAME` starts without one).")
+        flags = " ".join(as_flag(key, merged.options[key].values) for key in merged.restored)
+        messages.append(f"Restored from the last start: {flags} (`up --reset NAME` starts without one).")
     if changed := [
-        shown(name, new.values) for name, new in merged.options.items() if saved.get(name, new).values != new.values
+        as_flag(key, new.values) for key, new in merged.options.items() if saved.get(key, new).values != new.values
     ]:
-        sentences.append(f"Changed to: {' '.join(changed)}.")
+        messages.append(f"Changed to: {' '.join(changed)}.")
     if merged.dropped:
-        sentences.append(f"No longer set: {', '.join(f'--{name}' for name in merged.dropped)}.")
-    return sentences
+        messages.append(f"No longer set: {', '.join(f'--{key}' for key in merged.dropped)}.")
+    return messages

@@ -57,7 +57,7 @@ from appswitch.trust.row_signatures import RowSignatures
 
 log = logging.getLogger("appswitch.router")
 
-_TIMINGS = {membership.LAN: LAN, membership.WAN: WAN, membership.LOCAL: LOCAL}
+_TIMINGS = {"lan": LAN, "wan": WAN, "local": LOCAL}
 #: Seconds to tell the others that we go; the supervisor waits a little longer.
 _FAREWELL = 2.0
 #: Seconds until the rows of hosts that this router has never heard of go: another's before it wrote them.

@@ -19,7 +19,7 @@ from appswitch.model.identity import Refusal
 from appswitch.switch import published_ports, unserved_programs
 from appswitch.switch.fd_store import below, descriptors
 from appswitch.switch.registry import Entry
-from appswitch.switch.settings import Settings
+from appswitch.switch.settings.effective import Settings
 from appswitch.switch.standby import process
 from appswitch.switch.standby.directory import Directory
 from appswitch.switch.standby.snapshot import Snapshot, entries_of, item_of, running

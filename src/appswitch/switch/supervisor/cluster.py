@@ -8,7 +8,7 @@ import os
 from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
-from dataclasses import fields, replace
+from dataclasses import replace
 from functools import partial
 from ipaddress import IPv4Network
 from typing import Any
@@ -24,7 +24,8 @@ from appswitch.linux.timers import Timer
 from appswitch.model import draining, states
 from appswitch.model.node import Node
 from appswitch.switch import address_range, membership, trust_file
-from appswitch.switch.membership import Membership, Wish
+from appswitch.switch.membership import Membership
+from appswitch.switch.settings.spec import ClusterSpec
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
@@ -37,9 +38,6 @@ log = logging.getLogger("appswitch.supervisor")
 #: Seconds for a router to say whether it has joined, and to leave.
 _PATIENCE = 20.0
 OPERATIONS = frozenset({"join", "leave", "token", "key", "trust"})
-_FLAGS = {"name": "--node-name", "interface": "--node-interface"} | {
-    key: f"--{key.replace('_', '-')}" for key in ("advertise", "port_range", "gossip_port", "timings", "serf")
-}
 _OTHER_VERSION = "the request is malformed: use `appswitch` of the same version"
 _NOT_IN_A_CLUSTER = (
     "this switch is not in a cluster: create one with `appswitch up --node-interface eth0`, or with the address "
@@ -162,7 +160,7 @@ class Cluster:
             self._children.tell(self.router, 0, messages.TrustRequest(number, message))
         else:
             if operation == "join":
-                self._join(_wish(message), rejoin=message.get("rejoin") is True)
+                self._join(_cluster_spec(message), rejoin=message.get("rejoin") is True)
             else:
                 self._leave(force=message.get("force") is True)
             self._waiting.append(client)
@@ -171,14 +169,14 @@ class Cluster:
         if operation == "join" and not self.pending:
             self._settle(None)
 
-    def _join(self, wish: Wish, *, rejoin: bool) -> None:
+    def _join(self, spec: ClusterSpec, *, rejoin: bool) -> None:
         if self.membership is None:
             remembered = membership.recall(self._file.path)
             name = partial(membership.default_name, self._run_dir)
-            settings = membership.resolve(wish, remembered, name, self._network)
-            self.begin(settings, must_join=wish.token is not None)
+            settings = membership.resolve(spec, remembered, name, self._network)
+            self.begin(settings, must_join=spec.token is not None)
             return
-        settings = membership.resolve(wish, self.membership, lambda: "")
+        settings = membership.resolve(spec, self.membership, lambda: "")
         if settings.label != self.membership.label:
             raise SwitchError("this switch is in another cluster: run `appswitch leave` first")
         if settings.enrollment:
@@ -189,12 +187,12 @@ class Cluster:
                 "leave`, then join again"
             )
         if replace(settings, seeds=()) != replace(self.membership, seeds=()):
-            flags = [flag for key, flag in _FLAGS.items() if getattr(settings, key) != getattr(self.membership, key)]
+            flags = settings.differing_flags(self.membership)
             raise SwitchError(
                 f"this switch is a member with other settings ({', '.join(flags)}): to change them, run "
                 "`appswitch down`, then `appswitch up` with the new ones"
             )
-        if wish.token is not None:
+        if spec.token is not None:
             self.failure = None
             self._await_router(_PATIENCE)
             self._children.tell(self.router, 0, messages.Join(list(settings.seeds), rejoin))
@@ -471,12 +469,8 @@ class Cluster:
             client.sock.detach()
 
 
-def _wish(message: Mapping[str, Any]) -> Wish:
-    """A client's wish, which may be anything; SwitchError."""
+def _cluster_spec(message: Mapping[str, Any]) -> ClusterSpec:
     found = message.get("cluster")
-    names = {item.name for item in fields(Wish)}
-    if not isinstance(found, dict) or not all(
-        key in names and (value is None or isinstance(value, str)) for key, value in found.items()
-    ):
+    if not isinstance(found, dict) or not all(isinstance(value, str | None) for value in found.values()):
         raise SwitchError(_OTHER_VERSION)
-    return Wish(**found)
+    return ClusterSpec.from_request(found)

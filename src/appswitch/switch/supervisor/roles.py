@@ -12,7 +12,7 @@ from appswitch.model.identity import DOMAIN
 from appswitch.relay import relay
 from appswitch.switch.dns_names import TableDirectory
 from appswitch.switch.registry import LISTENERS_EACH
-from appswitch.switch.settings import Settings
+from appswitch.switch.settings.effective import Settings
 from appswitch.switch.supervisor.child import Child
 from appswitch.table.counters import Counters
 from appswitch.table.store import Table

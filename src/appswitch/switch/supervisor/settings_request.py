@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import logging
 import os
-from dataclasses import replace
 
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.switch import membership
-from appswitch.switch.settings import Settings
+from appswitch.switch.settings.effective import Settings, actual_socket
 from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
@@ -28,10 +27,11 @@ def handle(context: Context, cluster: Cluster, client: Client, message: wire.Mes
         context.keeper.put("settings", kept["settings"].document | {"options": options})
         cluster.save_host_state()
     document = kept["settings"].document
-    metrics = kept["metrics"].document["address"] if "metrics" in kept else ""
-    settings = replace(Settings.of(document).with_actual_socket(), metrics=metrics)
+    settings = Settings.of(document).with_value(Settings.log_level, logging.getLevelName(document["level"]).lower())
+    if "metrics" in kept:
+        settings = settings.with_value(Settings.metrics, kept["metrics"].document["address"])
     result = {
-        "values": settings.by_option(logging.getLevelName(document["level"]).lower()),
+        "values": settings.comparable() | actual_socket(context.run_dir),
         "options": document.get("options"),  # None if an older version has started the switch
         "cluster": cluster.summary(),
     }

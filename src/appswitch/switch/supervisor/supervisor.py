@@ -30,7 +30,7 @@ from appswitch.switch.loop import Loop
 from appswitch.switch.queries import queries
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Registry
-from appswitch.switch.settings import Settings
+from appswitch.switch.settings.effective import Settings
 from appswitch.switch.supervisor import (
     adoption,
     cluster,

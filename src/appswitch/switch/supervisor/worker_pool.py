@@ -12,7 +12,7 @@ from appswitch.model.address import unpack
 from appswitch.model.placement import Candidate, Resident
 from appswitch.model.service import program_of
 from appswitch.switch.registry import Entry
-from appswitch.switch.settings import Settings
+from appswitch.switch.settings.effective import Settings
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.worker_load import WorkerLoad

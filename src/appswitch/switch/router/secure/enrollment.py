@@ -11,9 +11,10 @@ from collections.abc import Container
 from appswitch.cluster import keys
 from appswitch.cluster.ring import Ring
 from appswitch.control.errors import SwitchError
-from appswitch.switch import membership, trust_file
+from appswitch.switch import trust_file
 from appswitch.switch.router.secure import tls
 from appswitch.switch.router.secure.identity import Identity
+from appswitch.switch.settings.parsers import host_name
 from appswitch.switch.trust_file import Stored
 from appswitch.trust import certificates, issued_tokens, signing
 from appswitch.trust.ledger import ENFORCED
@@ -58,7 +59,7 @@ def admit(identity: Identity, message: tls.Message, ring: Ring, gossiping: Conta
         raise Untrusted("this host is not an admin of the cluster")
     request = certificates.read_request(message["request"])
     try:
-        membership.host_name(request.name)
+        host_name(request.name)
     except SwitchError as error:
         raise Untrusted(str(error)) from None
     before, token = ledger.host(request.key), None

@@ -1,0 +1,73 @@
+"""Works out the settings that a new switch starts with, from the given ones, this host and its saved membership."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+
+from appswitch.cli.settings.sources import Config
+from appswitch.cluster import underlay
+from appswitch.control.paths import RunDir
+from appswitch.linux import addresses, cpus
+from appswitch.model.exposure import ANY4, ANY6
+from appswitch.model.placement import MAX_DEFAULT_WORKERS
+from appswitch.switch import address_range, membership
+from appswitch.switch.settings.effective import Settings
+from appswitch.switch.settings.parsers import group_id
+from appswitch.switch.settings.spec import SWITCH_SETTINGS, ClusterSpec, SwitchSpec
+
+_ROOT_SOCKET_GROUP = "appswitch"
+
+
+def with_host_defaults(spec: SwitchSpec, uid: int) -> SwitchSpec:
+    """Fill in the defaults that depend on this host: the workers, and who may use the control socket."""
+    defaults = SwitchSpec({}).with_value(SwitchSpec.workers, min(cpus.usable(), MAX_DEFAULT_WORKERS))
+    if uid == 0 and SwitchSpec.socket_mode not in spec.given and group_id(_ROOT_SOCKET_GROUP) is not None:
+        defaults = defaults.with_value(SwitchSpec.socket_gid, _ROOT_SOCKET_GROUP)
+    if SwitchSpec.socket_gid in (*spec.given, *defaults.given):
+        defaults = defaults.with_value(SwitchSpec.socket_mode, "0660")
+    return SwitchSpec({**defaults.given, **spec.given})
+
+
+def standalone(config: Config, run_dir: RunDir, uid: int) -> Settings:
+    """Return the settings of a switch that is in no cluster yet. Raises SwitchError if they contradict each other."""
+    for setting in SWITCH_SETTINGS:
+        if setting.needs_gateway and config.texts(setting) and not config.ingress:
+            raise config.error(setting, "it requires an ingress gateway: add --gateway, or remove it")
+    memory = membership.memory_path(run_dir, os.environ, uid)
+    return Settings(with_host_defaults(config, uid).given, run_dir, memory, SwitchSpec.workers not in config.given)
+
+
+def with_cluster(settings: Settings, config: Config) -> Settings:
+    """Add the requested cluster, or else the saved one, and choose the virtual range. Raises SwitchError."""
+    last, has_range = membership.recall(settings.memory), SwitchSpec.network in config.given
+    network = config.network if has_range else address_range.free(address_range.taken())
+    if last is None and not config.cluster.wants_cluster:
+        if settings.gateway.wanted:
+            role = SwitchSpec.ingress if config.ingress else SwitchSpec.egress_gateway
+            raise config.error(role, "a gateway is a member of a cluster: add --join TOKEN, or --node-interface")
+        return settings.with_value(SwitchSpec.network, network)
+    check_interfaces(config)
+    member = membership.resolve(config.cluster, last, lambda: membership.default_name(settings.run_dir), network)
+    settings = settings.with_value(SwitchSpec.network, network if has_range else address_range.of(member.label))
+    rejoining = member.continues(last)
+    # A token in the settings file has done its job after the first join, and must not delay or stop a boot.
+    must_join = config.cluster.token is not None and not (rejoining and config.is_from_file(ClusterSpec.token))
+    return replace(settings, cluster=member, must_join=must_join, rejoining=rejoining)
+
+
+def last_membership(config: Config, run_dir: RunDir, uid: int) -> membership.Membership | None:
+    """Return the saved membership, unless a token names another cluster. Raises SwitchError if the file is damaged."""
+    last, token = membership.recall(membership.memory_path(run_dir, os.environ, uid)), config.cluster.token
+    return None if last and token and token.label != last.label else last
+
+
+def check_interfaces(config: Config) -> None:
+    """Raises SwitchError if a setting names an interface or an address that this host does not have."""
+    for setting in (ClusterSpec.interface, SwitchSpec.ingress):
+        for wanted in config.texts(setting):
+            try:
+                if setting is ClusterSpec.interface or wanted not in (ANY4, ANY6):
+                    underlay.choose(wanted, addresses.assigned())
+            except underlay.NoAddress as error:
+                raise config.error(setting, str(error)) from None
