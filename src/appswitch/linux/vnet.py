@@ -10,7 +10,7 @@ import struct
 from typing import NamedTuple
 
 SIZE = 10
-MOST = 128
+MAX_SEGMENTS = 128
 """Datagrams of a batch: UDP_MAX_SEGMENTS."""
 
 _HEADER = struct.Struct("=BBHHHH")

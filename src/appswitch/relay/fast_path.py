@@ -153,7 +153,7 @@ class FastPath:
             return False
         if int.from_bytes(frame[offset + 4 : offset + 6], "big") != len(frame) - offset:
             return False
-        self._buffered, self._hop, self._max_batch = [frame], hop, min(vnet.MOST, _MAX_PAYLOAD // size)
+        self._buffered, self._hop, self._max_batch = [frame], hop, min(vnet.MAX_SEGMENTS, _MAX_PAYLOAD // size)
         self._shared_slices = one, other = self._shared_slices4 if v4 else self._shared_slices6
         self._shared_bytes = frame[one], frame[other]
         return True

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from enum import Enum
 from functools import cached_property
 
-from appswitch.linux.vnet import FINISHED, MOST, Unfinished
+from appswitch.linux.vnet import FINISHED, MAX_SEGMENTS, Unfinished
 from appswitch.model.address import MAPPED, is_multicast, is_v4
 
 ICMP, TCP, UDP, ICMPV6 = 1, 6, 17, 58
@@ -163,7 +163,12 @@ def _parse_v6(raw: bytes, left: Unfinished) -> Packet | None:
 
 def fits(left: Unfinished, at: int, length: int, partial: bool = False) -> bool:
     """Can that be left of a packet whose datagram begins at `at`, with a header and so many bytes in all?"""
-    return left.start == at and length >= 8 and not partial and (not left.segment or length - 8 <= MOST * left.segment)
+    return (
+        left.start == at
+        and length >= 8
+        and not partial
+        and (not left.segment or length - 8 <= MAX_SEGMENTS * left.segment)
+    )
 
 
 def key(packet: Packet) -> bytes | None:

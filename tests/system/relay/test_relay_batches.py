@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.linux import vnet
-from appswitch.linux.vnet import FINISHED, MOST, Unfinished
+from appswitch.linux.vnet import FINISHED, MAX_SEGMENTS, Unfinished
 from appswitch.relay import batches, fast_path, packets
 from appswitch.relay.conntrack import Change
 from appswitch.relay.readdress import readdressed
@@ -67,7 +67,7 @@ def test_datagrams_are_put_together_and_taken_apart(version: int) -> None:
 
 @pytest.mark.parametrize("version", [4, 6])
 def test_what_is_left_to_be_done_is_believed_only_if_it_fits(version: int) -> None:
-    start, packet = START[version], made(version, bytes(MOST * 4))
+    start, packet = START[version], made(version, bytes(MAX_SEGMENTS * 4))
     for good in (FINISHED, Unfinished(start), Unfinished(start, 4), Unfinished(start, 60000)):
         assert packets.parse(packet, good) is not None, good
     for bad in (Unfinished(start - 4), Unfinished(start + 1), Unfinished(-14), Unfinished(60000), Unfinished(start, 3)):
@@ -180,12 +180,12 @@ def test_a_batch_goes_whole_or_is_cut_and_takes_its_time(bench: Bench, kind: str
     one, two = begun(bench, ("tun-vnet", kind))
     bench.relay._programs[1].turn = bench.relay._turns - 1
     for _ in range(2):
-        one.send(frame(b"x" * MOST * 5, left=Unfinished(20, 5)))
+        one.send(frame(b"x" * MAX_SEGMENTS * 5, left=Unfinished(20, 5)))
     bench.turn()
     if kind == "tun-vnet":
-        assert taken(two) == [([b"xxxxx"] * MOST, 5)] * 2
+        assert taken(two) == [([b"xxxxx"] * MAX_SEGMENTS, 5)] * 2
     else:  # one was as much work as a turn may be
-        for _ in range(MOST):
+        for _ in range(MAX_SEGMENTS):
             assert two.recv(100) == datagram(A, 1000, B, 2000, b"xxxxx")[:26] + b"\0\0xxxxx"
         two.setblocking(False)
         with pytest.raises(BlockingIOError):
@@ -202,7 +202,7 @@ def test_a_batch_goes_whole_or_is_cut_and_takes_its_time(bench: Bench, kind: str
 )
 def test_a_header_that_does_not_fit_goes_nowhere(bench: Bench, header: tuple[int, ...]) -> None:
     one, two = begun(bench)
-    one.send(struct.pack("=BBHHHH", *header) + frame(bytes(MOST + 1))[vnet.SIZE :])
+    one.send(struct.pack("=BBHHHH", *header) + frame(bytes(MAX_SEGMENTS + 1))[vnet.SIZE :])
     one.send(frame(b"next"))
     bench.turn()
     bench.turn()
