@@ -17,6 +17,7 @@ from typing import Any
 from appswitch.control.client import TIMEOUT, Connection
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.control.requests import ControlRequest
 from appswitch.linux.features import ENVIRONMENT as WITHOUT
 
 from .modes import Mode, Person
@@ -83,7 +84,7 @@ class Switch:
     def ask(self, command: str) -> Any:
         """What `appswitch COMMAND -o json` says; no process is started for it, for tests ask again and again."""
         with contextlib.suppress(OSError, SwitchError), self._connect() as connection:
-            return connection.request({"op": command})["result"]
+            return connection.request(ControlRequest(op=command))["result"]
         return self.cli(command, "-o", "json")  # which tries again, or tells what is wrong
 
     @contextlib.contextmanager
@@ -256,7 +257,7 @@ class Switch:
         watched = watch(pids)
         try:
             with self._connect() as connection:  # as `appswitch down --force`, without a process for it
-                connection.request({"op": "down", "force": True})
+                connection.request(ControlRequest(op="down", force=True))
                 connection.wait_end()
         except (OSError, SwitchError) as error:
             problems.append(f"the switch does not go down: {error}")

@@ -10,6 +10,7 @@ from appswitch.app.file.document import AUTO, EXTERNAL, LISTEN, ONCE, RUN, START
 from appswitch.app.plan import Part, Plan
 from appswitch.control import client
 from appswitch.control.paths import RunDir
+from appswitch.control.requests import GetApp
 from appswitch.model.states import HEALTHY, UP
 
 #: From here up, a port may be one that the kernel chose.
@@ -67,7 +68,7 @@ class Observation(NamedTuple):
 
 def observe(run_dir: RunDir, copy: str, names: Iterable[str] = ()) -> Observation:
     """Raises SwitchError if the switch does not answer."""
-    found = client.request(run_dir, {"op": "app", "file": copy, "names": sorted(set(names))})["result"]
+    found = client.request(run_dir, GetApp(file=copy, names=sorted(set(names))))["result"]
     return Observation(
         found["cluster"],
         tuple(Program(*map(row.get, Program._fields)) for row in found["programs"]),

@@ -10,6 +10,7 @@ from appswitch.cli import which_switch
 from appswitch.cli.options import Values
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ControlRequest
 
 T = TypeVar("T")
 
@@ -31,14 +32,14 @@ def switch(values: Values, *, own: bool = False) -> client.Connection:
     return found
 
 
-def ask(values: Values, message: dict[str, Any]) -> Any:
+def ask(values: Values, request: ControlRequest) -> Any:
     """The result of one query; asked again when the supervisor dies over it."""
-    return _again(values, lambda connection: connection.request(message)["result"])
+    return _again(values, lambda connection: connection.request(request)["result"])
 
 
-def ask_for_json(values: Values, message: dict[str, Any]) -> str:
+def ask_for_json(values: Values, request: ControlRequest) -> str:
     """The same as JSON with an indent of two, as the switch wrote it."""
-    return _again(values, lambda connection: connection.document(message))
+    return _again(values, lambda connection: connection.document(request))
 
 
 def _again(values: Values, ask: Callable[[client.Connection], T]) -> T:

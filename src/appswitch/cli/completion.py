@@ -12,6 +12,7 @@ from appswitch.cli.candidates import FILES, HOSTS, PROGRAMS, TAGS, Candidates
 from appswitch.cli.main import COMMANDS, show
 from appswitch.cli.options import Command, Option, UsageError, Values, either
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ListMembers, ListPrograms, ListServices
 from appswitch.model import app_tags
 
 SHELLS = ("bash", "zsh", "fish")
@@ -53,7 +54,8 @@ def _live(kind: str, given: Values) -> set[str]:
     """Nothing when no switch is up."""
     try:
         which_switch.choose("completion", given)
-        rows = [row for op in (["members"] if kind == HOSTS else ["ps", "services"]) for row in ask(given, {"op": op})]
+        queries = [ListMembers()] if kind == HOSTS else [ListPrograms(), ListServices()]
+        rows = [row for query in queries for row in ask(given, query)]
     except (SwitchError, UsageError):
         return set()
     if kind == TAGS:

@@ -18,6 +18,7 @@ from appswitch.cli.starting import own_command
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.control.requests import StopSwitch
 from appswitch.linux import journal, storage
 from appswitch.switch import logfile, membership
 from appswitch.switch.settings.spec import SWITCH_SETTINGS
@@ -91,7 +92,7 @@ def _end_if_unused(run_dir: RunDir) -> bool:
     if connection is not None:
         with connection:
             try:
-                connection.request({"op": "down", "force": False})
+                connection.request(StopSwitch(force=False))
             except client.Refused:
                 return False
             connection.wait_end()

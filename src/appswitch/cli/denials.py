@@ -7,6 +7,7 @@ from appswitch.cli.ask import ask
 from appswitch.cli.listing import Columns, Row
 from appswitch.cli.options import Command, Values
 from appswitch.cli.output import local_time
+from appswitch.control.requests import ListDenials
 
 
 def _rule(row: Row) -> str:
@@ -22,7 +23,7 @@ _COLUMNS = Columns(
 
 
 def main(values: Values) -> int:
-    return listing.main(values, _COLUMNS, lambda: ask(values, {"op": "denials"}))
+    return listing.main(values, _COLUMNS, lambda: ask(values, ListDenials()))
 
 
 COMMAND = Command(

@@ -26,6 +26,7 @@ from appswitch.cli.output import report
 from appswitch.cli.settings import sources, startup
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import GetStatus, ListMembers, ListServices
 from appswitch.launch import confine
 
 _CHECKS = (
@@ -61,7 +62,7 @@ def _findings(values: Values) -> Iterator[tuple[str, Finding]]:
     try:
         if (connection := client.find(option, os.environ, uid)) is not None:
             connection.close()
-            answers = {op: ask(values, {"op": op}) for op in ("status", "members", "services")}
+            answers = {query.op: ask(values, query) for query in (GetStatus(), ListMembers(), ListServices())}
             facts = facts._replace(run_dir=connection.run_dir, **answers)
     except SwitchError as error:
         yield "switch", of_sentence(PROBLEM, error)

@@ -8,11 +8,12 @@ from appswitch.cli.ask import switch
 from appswitch.cli.main import tell
 from appswitch.cli.options import RUN_DIR, Command, Option, Values
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import StopSwitch
 
 
 def main(values: Values) -> int:
     with switch(values, own=True) as connection:
-        reply = connection.request({"op": "down", "force": values.flag("--force")})
+        reply = connection.request(StopSwitch(force=values.flag("--force")))
         try:
             connection.wait_end()
         except TimeoutError:

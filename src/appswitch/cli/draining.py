@@ -7,6 +7,7 @@ from appswitch.cli.fanout import Fanout, Row
 from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, suggestion
 from appswitch.cli.output import report
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import Drain, ListPrograms, ListServices
 from appswitch.model import app_tags
 from appswitch.model.address import pack, unpack
 from appswitch.model.draining import STOP, Request
@@ -67,9 +68,9 @@ class Selection(Fanout):
 
     def _find_part(self, label: str, hosts: list[str | None] | None) -> dict[str | None, list[int]]:
         """The numbers of a part's programs on these hosts, or on all. Older hosts know parts only by their tags."""
-        name, message = app_tags.split(label)[0], {"op": "ps"}
+        name, query = app_tags.split(label)[0], ListPrograms()
         found: dict[str | None, list[int]] = {}
-        for row in self.ask_all(message, name) if hosts is None else self.ask(hosts, message):
+        for row in self.ask_all(query, name) if hosts is None else self.ask(hosts, query):
             if row["id"] is not None and app_tags.label(row["name"], app_tags.pairs(row["tags"])) == label:
                 found.setdefault(row["host"], []).append(row["id"])
         return found
@@ -77,7 +78,7 @@ class Selection(Fanout):
     def _hint(self) -> str:
         if not (name := self._request.name):
             return ""
-        rows = [row for op in ("services", "ps") for row in ask(self._values, {"op": op})]
+        rows = [row for query in (ListServices(), ListPrograms()) for row in ask(self._values, query)]
         known = {word for row in rows for word in (row["name"], app_tags.row_label(row))} - {None, name}
         return f" as {name!r}{suggestion(name, sorted(known))}"
 
@@ -106,8 +107,9 @@ def main(action: str, values: Values) -> int:
     return selection.report(selection.carry_out())
 
 
-def _message(request: Request) -> Row:
-    return {"op": "drain", "list_skipped": True, **request._asdict()}
+def _message(request: Request) -> Drain:
+    action, name, programs, pid, seconds, grace = request
+    return Drain(action=action, name=name, programs=programs, pid=pid, seconds=seconds, grace=grace, list_skipped=True)
 
 
 def _request(values: Values, action: str, seconds: float) -> Request:

@@ -6,6 +6,7 @@ from appswitch.cli import following
 from appswitch.cli.listing import Columns
 from appswitch.cli.options import Command, Option, Values, either
 from appswitch.cli.output import short_time
+from appswitch.control.requests import ListEvents
 from appswitch.model.event import KINDS
 
 _ACTIONS = {"came": "added", "went": "removed"}
@@ -17,12 +18,11 @@ _COLUMNS = Columns(
 
 
 def main(values: Values) -> int:
-    request = {
-        "op": "events",
-        "kinds": following.some_of(values, "--kind", KINDS),
-        "name": values.one("--name"),
-        "all_hosts": not values.flag("--this-host"),
-    }
+    request = ListEvents(
+        kinds=following.some_of(values, "--kind", KINDS),
+        name=values.one("--name"),
+        all_hosts=not values.flag("--this-host"),
+    )
     return following.main(values, _COLUMNS, request)
 
 

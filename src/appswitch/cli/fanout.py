@@ -10,6 +10,7 @@ from appswitch.cli.main import complain, warn
 from appswitch.cli.options import Values, suggestion
 from appswitch.cli.output import printable
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import AskHosts, ControlRequest, GetStatus, ListMembers
 
 Row = dict[str, Any]
 
@@ -19,7 +20,7 @@ class Fanout:
 
     def __init__(self, values: Values) -> None:
         self._values = values
-        members = ask(values, {"op": "members"})
+        members = ask(values, ListMembers())
         self._names = [member["name"] for member in members]
         self.own: str | None = next((member["name"] for member in members if member["own"]), None)
         self.all = [self.own] + [
@@ -40,14 +41,14 @@ class Fanout:
         hint = suggestion(given, self._names)
         raise SwitchError(f"unknown member {given!r}{hint}: see `appswitch members`, or give . for this host")
 
-    def ask_all(self, message: Row, name: str | None) -> list[Row]:
+    def ask_all(self, request: ControlRequest, name: str | None) -> list[Row]:
         """Like `ask`, for every host. A restarted host that has not found its cluster yet knows no others to name."""
         alone = self.own is not None and len(self.all) == 1
-        if alone and not ask(self._values, {"op": "status"}).get("policy", {}).get("synced", True):
+        if alone and not ask(self._values, GetStatus()).get("policy", {}).get("synced", True):
             self.problems.append("no other host was asked: this one has not rejoined yet; see `appswitch status`")
-        return self.ask(self.all, message, name)
+        return self.ask(self.all, request, name)
 
-    def ask(self, hosts: Sequence[str | None], message: Row, name: str | None = None) -> list[Row]:
+    def ask(self, hosts: Sequence[str | None], request: ControlRequest, name: str | None = None) -> list[Row]:
         """The rows that these hosts answer, each with its `host`. Failures are added to `problems`.
 
         With `name`, a host that declines is no problem if it has no program of that name or virtual IP.
@@ -55,12 +56,12 @@ class Fanout:
         answers: dict[str | None, list[Row]] = {}
         if self.own in hosts:
             try:
-                answers[self.own] = ask(self._values, message)
+                answers[self.own] = ask(self._values, request)
             except SwitchError as error:
                 self.add_problem(self.own, str(error))
-        if others := [host for host in hosts if host != self.own]:
+        if others := [host for host in hosts if host is not None and host != self.own]:
             try:
-                found = ask(self._values, {"op": "hosts", "hosts": others, "request": message, "name": name})
+                found = ask(self._values, AskHosts(hosts=others, request=request.message(), name=name))
             except SwitchError as error:
                 found = {"answers": {}, "problems": dict.fromkeys(others, str(error))}
             answers |= found["answers"]

@@ -8,6 +8,7 @@ from appswitch.cli import following
 from appswitch.cli.listing import Columns, Row
 from appswitch.cli.options import Command, Option, Values, either
 from appswitch.cli.output import short_time
+from appswitch.control.requests import ListFlows
 from appswitch.model.flow import ALLOWED, FAILED, VERDICTS
 from appswitch.model.identity import DOMAIN
 from appswitch.model.service import program_of
@@ -45,13 +46,12 @@ def main(values: Values) -> int:
             "RULE": lambda row: row["rule"] if all_rules or row["verdict"] != ALLOWED else None,
         },
     )
-    request = {
-        "op": "flows",
-        "client": _name(values.one("--from")),
-        "service": _name(values.one("--to")),
-        "verdicts": following.some_of(values, "--verdict", VERDICTS),
-        "all_hosts": all_hosts,
-    }
+    request = ListFlows(
+        client=_name(values.one("--from")),
+        service=_name(values.one("--to")),
+        verdicts=following.some_of(values, "--verdict", VERDICTS),
+        all_hosts=all_hosts,
+    )
     return following.main(values, columns, request)
 
 

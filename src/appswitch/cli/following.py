@@ -7,9 +7,10 @@ from collections.abc import Sequence
 
 from appswitch.cli import listing, output
 from appswitch.cli.ask import ask
-from appswitch.cli.listing import Columns, Row
+from appswitch.cli.listing import Columns
 from appswitch.cli.main import show, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, either, suggestion
+from appswitch.control.requests import HistoryQuery
 from appswitch.model.flow import LIMIT, LIMIT_MOST
 from appswitch.text.documents import indented
 from appswitch.text.number import whole
@@ -45,11 +46,11 @@ def some_of(values: Values, option: str, known: Sequence[str]) -> list[str]:
     return words
 
 
-def main(values: Values, columns: Columns, request: Row) -> int:
-    what, since, as_json = request["op"], values.one("--since"), values.one("--output") == "json"
+def main(values: Values, columns: Columns, request: HistoryQuery) -> int:
+    what, since, as_json = request.op, values.one("--since"), values.one("--output") == "json"
     limit = last(values, LIMIT if since is None else LIMIT_MOST)
     seconds = None if since is None else values.seconds("--since", 0, _MAX_SINCE)
-    found = ask(values, request | {"seconds": seconds, "limit": limit})
+    found = ask(values, request | HistoryQuery(seconds=seconds, limit=limit))
     if len(found[what]) == LIMIT_MOST:
         found["warnings"].append(f"only the last {LIMIT_MOST:,} {what} are shown: use the options to narrow them down")
     if not values.flag(FOLLOW.name):
@@ -71,4 +72,4 @@ def main(values: Values, columns: Columns, request: Row) -> int:
             return 1
         if not listing.pause(EVERY):
             return 0
-        found = ask(values, request | {"cursor": found["cursor"], "limit": LIMIT_MOST})
+        found = ask(values, request | HistoryQuery(cursor=found["cursor"], limit=LIMIT_MOST))

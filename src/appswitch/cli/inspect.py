@@ -9,13 +9,14 @@ from appswitch.cli.ask import ask
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, UsageError, Values
 from appswitch.cli.output import age, age_since, health, local_time, report_all
 from appswitch.control.listings import user_name
+from appswitch.control.requests import Inspect
 from appswitch.model import app_tags
 
 
 def main(values: Values) -> int:
     if len(values.words) != 1:
         raise UsageError("inspect takes one NAME, virtual IP, program id, pid or instance")
-    found = ask(values, {"op": "inspect", "target": values.words[0]})
+    found = ask(values, Inspect(target=values.words[0]))
     for row in found["programs"]:
         row["user"] = user_name(row["uid"])
         row["command"] = shlex.join(row["command"])

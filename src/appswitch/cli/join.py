@@ -8,6 +8,7 @@ from appswitch.cli.ask import switch
 from appswitch.cli.main import tell
 from appswitch.cli.options import RUN_DIR, Command, UsageError, Values
 from appswitch.cli.settings.sources import CONFIG, collect
+from appswitch.control.requests import JoinCluster
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, ClusterSpec
 
 
@@ -16,7 +17,7 @@ def main(values: Values) -> int:
         raise UsageError("give one token, as printed by `appswitch token`")
     cluster = collect(values, os.environ, os.geteuid()).cluster.request() | {"token": values.words[0]}
     with switch(values, own=True) as connection:
-        found = connection.request({"op": "join", "cluster": cluster})["result"]
+        found = connection.request(JoinCluster(cluster=cluster))["result"]
     line = f"This host is {found['name']} in the cluster {found['label']}."
     return tell(" ".join([line, *filter(None, [found.get("remark")])]))
 

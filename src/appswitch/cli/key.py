@@ -9,6 +9,7 @@ from appswitch.cli.ask import switch
 from appswitch.cli.main import warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import printable, report
+from appswitch.control.requests import ManageKeys
 
 _ACTIONS = {"list": (0, 0), "add": (0, 1), "use": (1, 1), "remove": (1, 1)}
 _FORCE = Option("--force", help="use or remove a key even if some hosts are not ready; they will need a new token")
@@ -23,7 +24,7 @@ def main(values: Values) -> int:
         raise UsageError("missing subcommand: list, add [KEY], use NAME or remove NAME")
     if words == [_STDIN]:
         words = [sys.stdin.readline()]
-    request = {"op": "key", "action": action, "key": words[0] if words else None, "force": values.flag("--force")}
+    request = ManageKeys(action=action, key=words[0] if words else None, force=values.flag("--force"))
     with switch(values, own=True) as connection:
         found = connection.request(request)["result"]
     code = report(values, found, ("KEY", "DOES", "USED", "HOSTS", "MISSING"), [_row(key) for key in found])

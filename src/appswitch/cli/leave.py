@@ -8,6 +8,7 @@ from appswitch.cli.main import tell
 from appswitch.cli.options import RUN_DIR, Command, Option, Values
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import LeaveCluster
 from appswitch.switch import membership, trust_file
 
 _FORCE = Option("--force", help="leave even if this host is an admin, and so delete its copy of the authority")
@@ -19,7 +20,7 @@ def main(values: Values) -> int:
     connection = client.connect(home, uid=uid)
     if connection is not None:
         with connection:
-            connection.request({"op": "leave", "force": values.flag("--force")})
+            connection.request(LeaveCluster(force=values.flag("--force")))
         return tell("The switch has left its cluster.")
     memory = membership.memory_path(home, os.environ, uid)
     if not values.flag("--force"):

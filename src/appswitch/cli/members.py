@@ -9,6 +9,7 @@ from appswitch.cli.ask import ask
 from appswitch.cli.main import show, tell, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import age_since, printable, report
+from appswitch.control.requests import ListMembers, ManageTrust
 
 _HEADER = ("NAME", "ADDRESS", "STATE", "SINCE", "SERVICES", "PROGRAMS", "VERSION", "KIND", "TAGS", "POLICY", "GATEWAY")
 _FORCE = Option("--force", help="remove a host even if it is an admin")
@@ -24,7 +25,7 @@ def main(values: Values) -> int:
 
 
 def _remove(values: Values, name: str) -> int:
-    done = secure.request(values, "remove", name=name, force=values.flag("--force"))
+    done = secure.request(values, ManageTrust(action="remove", name=name, force=values.flag("--force")))
     revoked = " The token that it joined with is revoked." if done["revoked"] else ""
     tell(printable(f"Removed {done['name']}.{revoked}"))
     secure.replace_keys(values, f"appswitch members remove {done['name']}")
@@ -32,7 +33,7 @@ def _remove(values: Values, name: str) -> int:
 
 
 def _list(values: Values) -> int:
-    found = ask(values, {"op": "members"})
+    found = ask(values, ListMembers())
     if not found and values.one("--output") != "json":
         return show("This switch is not in a cluster.")
     rows = [

@@ -9,6 +9,7 @@ from appswitch.cli.options import Command, Option, UsageError, Values
 from appswitch.cli.output import age_since
 from appswitch.control import listings
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ListPrograms, ListServices
 from appswitch.model.address import pack, unpack
 from appswitch.model.identity import behind
 from appswitch.text.number import whole
@@ -41,10 +42,10 @@ def _connections(values: Values) -> int:
     names: dict[str, set[str]] = {}
 
     def read() -> list[Row]:
-        ends: list[Row] = ask(values, {"op": "ps", "connections": True})
+        ends: list[Row] = ask(values, ListPrograms(connections=True))
         names.clear()
         if ends and (values.one("--output") != "json" or values.flag("--filter")):
-            for row in (*ask(values, {"op": "services"}), *ask(values, {"op": "ps"})):
+            for row in (*ask(values, ListServices()), *ask(values, ListPrograms())):
                 if row["name"]:
                     names.setdefault(row["vip"], set()).add(row["name"])
         return ends
@@ -61,7 +62,7 @@ def _connections(values: Values) -> int:
 
 
 def _programs(values: Values) -> list[Row]:
-    return [_FIRST_KEYS | row for row in listings.programs(ask(values, {"op": "ps"}))]
+    return [_FIRST_KEYS | row for row in listings.programs(ask(values, ListPrograms()))]
 
 
 def _at_port(values: Values, text: str) -> list[Row]:
@@ -71,7 +72,7 @@ def _at_port(values: Values, text: str) -> list[Row]:
         raise UsageError(f"--port takes a port from 1 to 65535, not {text!r}")
     if values.flag("--connections"):
         raise UsageError("--port and --connections are mutually exclusive")
-    found = ask(values, {"op": "ps", "port": port})
+    found = ask(values, ListPrograms(port=port))
     if any("protocol" not in row for row in found):
         raise SwitchError("the switch runs an older version without --port: try `appswitch up --upgrade`")
     return listings.programs(found)

@@ -7,6 +7,7 @@ import os
 from appswitch.cli.ask import ask
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import report_all
+from appswitch.control.requests import ResolveTarget
 from appswitch.model import app_tags
 
 
@@ -16,8 +17,7 @@ def main(values: Values) -> int:
     tags = values.all("--tag")
     if values.flag("--as") and tags:
         raise UsageError("--as and --tag are mutually exclusive: a program has its own tags")
-    asker = {"as": values.one("--as"), "tags": tags, "uid": os.geteuid()}
-    found = ask(values, {"op": "resolve", "target": values.words[0]} | asker)
+    found = ask(values, ResolveTarget(target=values.words[0], as_=values.one("--as"), tags=tags, uid=os.geteuid()))
     ports = found["ports"]
     client = found["client"]
     unnamed = f"program {client['program']}" if client["program"] else "a program without a name"

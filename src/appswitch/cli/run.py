@@ -15,6 +15,7 @@ from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.control import capabilities, client, wire
 from appswitch.control.client import Connection
 from appswitch.control.errors import SwitchError
+from appswitch.control.wire import AttachDescriptors, RegisterProgram
 from appswitch.launch import confine
 from appswitch.launch.namespace_setup import Plan, source4
 from appswitch.model import run_arguments
@@ -47,7 +48,9 @@ def main(values: Values) -> int:
         ptrace_filter = confine.ptrace_filter_for(str(spec.given.get(ProgramSpec.generator, "auto")))
         if ptrace_filter is not None:
             spec.given[ProgramSpec.generator] = "ptrace"
-        request = run_arguments.request(spec, argv) | ({"user": user.uid} if user else {})
+        request = RegisterProgram(**spec.request(), argv=run_arguments.shortened(argv))
+        if user:
+            request.user = user.uid
         if values.flag("--trace") and values.one("--generator") == _KERNEL:
             raise UsageError("--trace cannot show calls that the kernel generator answers: use `appswitch flows`")
         runner = _runner(spec)
@@ -115,13 +118,13 @@ def _runner(spec: ProgramSpec) -> Runner | None:
     return Runner(command)
 
 
-def _register(run_dir: str | None, request: wire.Message, user: User | None) -> tuple[Connection, wire.Message]:
+def _register(run_dir: str | None, request: RegisterProgram, user: User | None) -> tuple[Connection, wire.Message]:
     """(the switch, the identity that it gave); begun anew when the switch's supervisor dies over it."""
     for _ in range(_TRIES):
         switch = find_or_start_switch(run_dir, request)
         try:
             _check_master(switch, user)
-            client.require(switch.run_dir, capabilities.needed_to_run(request))
+            client.require(switch.run_dir, capabilities.needed_to_run(request.message()))
             return switch, switch.request(request)
         except client.Ended as error:
             switch.close()
@@ -160,7 +163,7 @@ def _enter(
     trace = _trace(trace_to, switch.uid)
     handover = confined(plan)
     counts = handover.counts | {"trace": len(trace), "runner": len(runner)}
-    switch.request({"op": "attach", "device": handover.device, "fds": counts}, handover.fds + trace + runner)
+    switch.request(AttachDescriptors(device=handover.device, fds=counts), handover.fds + trace + runner)
 
 
 def _confine_for_kernel(stack: ExitStack, user: User | None, plan: Plan) -> confine.Handover:
@@ -200,7 +203,7 @@ def _check_readable(path: str, switch: Connection) -> None:
         )
 
 
-def find_or_start_switch(run_dir: str | None, request: wire.Message | None = None) -> Connection:
+def find_or_start_switch(run_dir: str | None, request: RegisterProgram | None = None) -> Connection:
     """The switch to run under; started in the background when none is up, unless it would refuse the request."""
     uid = os.geteuid()
     found = client.find(run_dir, os.environ, uid)
@@ -208,7 +211,7 @@ def find_or_start_switch(run_dir: str | None, request: wire.Message | None = Non
         return found
     home = client.home(run_dir, os.environ, uid)
     if request is not None:
-        if _MANAGED in (request.get("tags") or ()):  # a new switch would lack the settings of the one that was stopped
+        if _MANAGED in (request.tags or ()):  # a new switch would lack the settings of the one that was stopped
             raise SwitchError("the switch is down: start it with `appswitch up`")
         _check(request)
     _start(home.path)
@@ -218,12 +221,12 @@ def find_or_start_switch(run_dir: str | None, request: wire.Message | None = Non
     return found
 
 
-def _check(request: wire.Message) -> None:
+def _check(request: RegisterProgram) -> None:
     from appswitch.model.identity import Refusal  # here, for a switch that is up does it
     from appswitch.switch.program_request import check_request
 
     try:
-        check_request(request)
+        check_request(request.message())
     except Refusal as refusal:
         raise SwitchError(str(refusal)) from None
 

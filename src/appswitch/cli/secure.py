@@ -11,22 +11,24 @@ from appswitch.cli.main import warn
 from appswitch.cli.options import Values
 from appswitch.cli.output import printable
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ManageKeys, ManageTrust
 
 #: Seconds for connections that are being set up the old way.
 SETTLE_TIME = 1.5
 UNCONFIRMED = 3
 
 
-def request(values: Values, action: str, **fields: object) -> Any:
-    """Raises SwitchError."""
-    return _ask(values, {"op": "trust", "action": action, **fields})
+def request(values: Values, request: ManageTrust | ManageKeys) -> Any:
+    """Return the result from this user's own switch. Raises SwitchError."""
+    with switch(values, own=True) as connection:
+        return connection.request(request)["result"]
 
 
 def replace_keys(values: Values, command: str) -> None:
     """Leave the cluster with one new key. Hosts that are away get it when they return. Raises SwitchError."""
 
     def change(action: str, key: str | None = None) -> list[str]:
-        return [row["key"] for row in _ask(values, {"op": "key", "action": action, "key": key, "force": True})]
+        return [row["key"] for row in request(values, ManageKeys(action=action, key=key, force=True))]
 
     try:
         primary, *others = change("list")
@@ -45,8 +47,3 @@ def report_unconfirmed(hosts: Mapping[str, str], effect: str) -> int:
     for name, why in hosts.items():
         warn(printable(f"{name} has not confirmed ({why}), and {effect} until it reaches another member"))
     return UNCONFIRMED if hosts else 0
-
-
-def _ask(values: Values, message: dict[str, Any]) -> Any:
-    with switch(values, own=True) as connection:
-        return connection.request(message)["result"]

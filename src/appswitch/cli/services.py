@@ -8,6 +8,7 @@ from appswitch.cli.listing import PART_CELLS, Columns, Row
 from appswitch.cli.main import show
 from appswitch.cli.options import Command, Values
 from appswitch.cli.output import age
+from appswitch.control.requests import ListServices
 from appswitch.model import app_tags
 
 
@@ -40,7 +41,7 @@ _PROBLEMS = Columns("NAME PORT PROBLEM", "", PART_CELLS | {"PROBLEM": _problem},
 
 
 def main(values: Values) -> int:
-    question = {"op": "services"}
+    question = ListServices()
     if values.one("--output") == "json" and not values.flag("--filter") and not values.flag("--watch"):
         return show(ask_for_json(values, question))  # with thousands of rows it counts that nobody decodes them
     return listing.main(values, COLUMNS, lambda: ask(values, question), _PROBLEMS)

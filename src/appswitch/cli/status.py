@@ -8,6 +8,7 @@ from appswitch.cli.ask import ask
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, Values
 from appswitch.cli.output import age, report
 from appswitch.control import capabilities, listings
+from appswitch.control.requests import GetStatus
 from appswitch.switch.unserved_programs import REMEDY
 from appswitch.table import counters
 from appswitch.trap import core
@@ -25,7 +26,7 @@ _DETAILS = {
 
 
 def main(values: Values) -> int:
-    found, everything = listings.status(ask(values, {"op": "status"})), values.flag("--all")
+    found, everything = listings.status(ask(values, GetStatus())), values.flag("--all")
     rows: list[tuple[str, object]] = [
         ("version", capabilities.release(found)),
         *([("core", core.in_words(found["core"]["reason"]))] if "core" in found else []),

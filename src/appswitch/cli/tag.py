@@ -11,6 +11,7 @@ from appswitch.cli.main import warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import printable, report
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ChangeTags, FindHosts
 from appswitch.model import app_tags
 from appswitch.model.policy.groups import slips
 
@@ -22,16 +23,16 @@ def main(values: Values) -> int:
     host, everywhere = values.one("--host"), values.flag("--all-hosts")
     if everywhere and (host is not None or target.isdecimal()):
         raise UsageError("--all-hosts takes a name or a virtual IP, and no --host")
-    fanout, message = Fanout(values), {"op": "tag", "target": target, "changes": words}
+    fanout = Fanout(values)
     if everywhere:
         name = name_or_address(target)
-        found = fanout.ask_all(message | {"target": name, "missing_ok": True}, app_tags.split(name)[0])
+        found = fanout.ask_all(ChangeTags(target=name, changes=words, missing_ok=True), app_tags.split(name)[0])
         if not found and not fanout.problems:
             raise SwitchError(
                 f"no program {name!r} runs on any host: `appswitch services` and `appswitch ps` list them"
             )
     else:
-        found = fanout.ask([fanout.host(host)], message)
+        found = fanout.ask([fanout.host(host)], ChangeTags(target=target, changes=words))
         if host is None and len(fanout.all) > 1:
             _warn_of_other_hosts(values, target)
     if not found:
@@ -46,7 +47,7 @@ def main(values: Values) -> int:
 
 def _warn_of_other_hosts(values: Values, target: str) -> None:
     with suppress(SwitchError):  # an older switch cannot tell
-        if hosts := ask(values, {"op": "hosts_running", "name": target.lower()}):
+        if hosts := ask(values, FindHosts(name=target.lower())):
             warn(printable(f"{target} keeps its tags on {', '.join(hosts)}: add --all-hosts to change them there"))
 
 

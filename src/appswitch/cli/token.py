@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import hashlib
 import re
+from typing import Any
 
 from appswitch.cli import secure
 from appswitch.cli.ask import ask
@@ -12,6 +13,7 @@ from appswitch.cli.main import show, tell, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import report
 from appswitch.cluster import token
+from appswitch.control.requests import GetToken, ManageTrust
 from appswitch.text import duration
 from appswitch.text.number import whole
 
@@ -28,7 +30,7 @@ def main(values: Values) -> int:
     limits = _limits(values)
     match values.words:
         case [] | ["create"]:
-            text = secure.request(values, "token", **limits) if limits else ask(values, {"op": "token"})
+            text = secure.request(values, ManageTrust(action="token", **limits)) if limits else ask(values, GetToken())
             if text.startswith(token.SECURE_PREFIX) and "hosts" not in limits:
                 warn("this token admits a host under any free name, with that name's rights: limit it with --host")
             return show(text)
@@ -36,13 +38,13 @@ def main(values: Values) -> int:
             return _list(values)
         case ["revoke", given] if not limits:
             id_ = _id_of(given)
-            secure.request(values, "revoke", id=id_)
+            secure.request(values, ManageTrust(action="revoke", id=id_))
             return tell(f"Token {id_} is revoked. Hosts that have joined with it stay members.")
     raise UsageError("give only options to create a token; or list; or revoke ID")
 
 
-def _limits(values: Values) -> dict[str, object]:
-    found: dict[str, object] = {}
+def _limits(values: Values) -> dict[str, Any]:
+    found: dict[str, Any] = {}
     if (ttl := values.one("--ttl")) is not None:
         try:
             found["ttl"] = float(duration.parse(ttl, 1, _MAX_TTL))
@@ -69,7 +71,7 @@ def _id_of(given: str) -> str:
 
 
 def _list(values: Values) -> int:
-    found = secure.request(values, "tokens")
+    found = secure.request(values, ManageTrust(action="tokens"))
     for row in found:
         row["expires"] = datetime.datetime.fromtimestamp(row["expires"], datetime.UTC).isoformat(timespec="seconds")
     rows = [

@@ -10,6 +10,7 @@ from appswitch.cli.ask import ask
 from appswitch.cli.main import warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, either
 from appswitch.cli.output import report
+from appswitch.control.requests import GetTraffic
 
 #: Seconds that rates and times are of.
 USUAL, LONGEST = 10, 3600
@@ -19,7 +20,7 @@ def main(values: Values) -> int:
     seconds = round(values.seconds("--seconds", USUAL, LONGEST))
     if seconds < 1:
         raise UsageError(f"--seconds takes a time from 1s to {LONGEST}s, not {values.one('--seconds')!r}")
-    read = partial(ask, values, {"op": "traffic", "seconds": seconds, "all_hosts": values.flag("--all-hosts")})
+    read = partial(ask, values, GetTraffic(seconds=seconds, all_hosts=values.flag("--all-hosts")))
     found, order = read(), values.one("--sort") or top_table.USUAL_ORDER
     on_terminal = os.isatty(0) and os.isatty(1) and os.environ.get("TERM") not in ("dumb", "unknown")
     if on_terminal and not values.flag("--output"):

@@ -15,6 +15,7 @@ from appswitch.cli.main import show, tell, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import printable, report
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import GetTrustStatus, ListMembers, ManageTrust
 from appswitch.model import tunnel
 from appswitch.text import saved_text
 
@@ -36,7 +37,7 @@ def main(values: Values) -> int:
         case [] | ["status"]:
             return _show(values, _status(values))
         case ["init"]:
-            secure.request(values, "init")
+            secure.request(values, ManageTrust(action="init"))
             _wait(lambda: all(_is_settled(host) for host in _status(values)["hosts"]))
             found = _status(values)
             waiting = any(host["state"] == "waiting" for host in found["hosts"])
@@ -46,13 +47,13 @@ def main(values: Values) -> int:
         case ["export", path]:
             return _export(values, path)
         case ["import", path]:
-            secure.request(values, "import", pem=_read(path))
+            secure.request(values, ManageTrust(action="import", pem=_read(path)))
             return tell("This host is an admin now.")
     raise UsageError("unknown subcommand: give none, init, enforce, export FILE or import FILE")
 
 
 def _status(values: Values) -> Any:
-    return ask(values, {"op": "trust-status"})
+    return ask(values, GetTrustStatus())
 
 
 def _is_settled(host: dict[str, Any]) -> bool:
@@ -78,30 +79,30 @@ def _show(values: Values, found: dict[str, Any]) -> int:
 
 
 def _enforce(values: Values) -> int:
-    force, checked = values.flag("--force"), secure.request(values, "check")
+    force, checked = values.flag("--force"), secure.request(values, ManageTrust(action="check"))
     if checked["stage"] != "enforced":
         if checked["obstacles"] and not force:
             raise SwitchError(
                 printable(f"nothing was changed, because {'; '.join(checked['obstacles'])}: ")
                 + "see `appswitch trust`; upgrade or start those hosts, open their ports, or add --force"
             )
-        members = [row for row in ask(values, {"op": "members"}) if row["kind"] == "switch"]
+        members = [row for row in ask(values, ListMembers()) if row["kind"] == "switch"]
         live = {row["name"] for row in members if row["state"] == "alive" and row["tunnel"]}
         for row in (row for row in members if not row["tunnel"]):
             warn(printable(f"{row['name']} has no certificate: to return, it needs `appswitch leave` and a new token"))
-        secure.request(values, "advance", stage=_ENCRYPTING)
-        if not _wait(lambda: secure.request(values, "check")["moved"]) and not force:
+        secure.request(values, ManageTrust(action="advance", stage=_ENCRYPTING))
+        if not _wait(lambda: secure.request(values, ManageTrust(action="check"))["moved"]) and not force:
             raise SwitchError("some hosts have not moved their services into the tunnel yet: repeat this command")
         time.sleep(secure.SETTLE_TIME)
-        secure.request(values, "advance", stage=_ENFORCED)
+        secure.request(values, ManageTrust(action="advance", stage=_ENFORCED))
         _wait(lambda: live <= _in_tunnel(values))
-    unconfirmed = secure.request(values, "spread")
+    unconfirmed = secure.request(values, ManageTrust(action="spread"))
     secure.replace_keys(values, "appswitch trust enforce")
     return _show(values, _status(values)) or secure.report_unconfirmed(unconfirmed, "is cut off")
 
 
 def _in_tunnel(values: Values) -> set[str]:
-    rows = ask(values, {"op": "members"})
+    rows = ask(values, ListMembers())
     return {row["name"] for row in rows if row["state"] == "alive" and tunnel.has(row["address"])}
 
 
@@ -115,7 +116,7 @@ def _wait(is_done: Callable[[], object]) -> bool:
 
 
 def _export(values: Values, path: str) -> int:
-    text = secure.request(values, "export")
+    text = secure.request(values, ManageTrust(action="export"))
     if path == "-":
         return show(text.rstrip())
     try:

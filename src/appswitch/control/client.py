@@ -13,11 +13,10 @@ from collections.abc import Mapping, Sequence
 from appswitch.control import capabilities, paths, wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.control.wire import ControlRequest, GetCapabilities
 
 #: Seconds that any one answer may take.
 TIMEOUT = 20.0
-#: How every version begins its reply to an unknown operation.
-_UNKNOWN_OPERATION = "the switch does not know this request"
 _UPGRADE = "run `appswitch up --upgrade` as the switch's owner (programs keep running), then try again"
 
 
@@ -50,15 +49,15 @@ class Connection:
     def close(self) -> None:
         self._sock.close()
 
-    def request(self, message: wire.Message, fds: Sequence[int] = ()) -> wire.Message:
+    def request(self, request: ControlRequest, fds: Sequence[int] = ()) -> wire.Message:
         """Ask; the reply of a request that was granted. SwitchError when it was refused, or nobody answers; Ended."""
-        return self._granted(self._decoded(self._exchange(message, fds)))
+        return self._granted(self._decoded(self._exchange(request.message(), fds)))
 
-    def document(self, message: wire.Message) -> str:
+    def document(self, request: ControlRequest) -> str:
         """The same; the result of it alone, as JSON with an indent of two."""
         from appswitch.text.documents import indented  # here, for `run` does not need it
 
-        body = self._exchange({**message, "indented": True}, ())
+        body = self._exchange(request.message() | {"indented": True}, ())
         text = wire.result(body)
         return text if text is not None else indented(self._granted(self._decoded(body))["result"])
 
@@ -90,7 +89,7 @@ class Connection:
 
     def _granted(self, reply: wire.Message) -> wire.Message:
         if not reply.get("ok"):
-            if str(reply.get("error")).startswith(_UNKNOWN_OPERATION):
+            if str(reply.get("error")).startswith(wire.UNKNOWN_REQUEST):
                 raise Unsupported(f"the switch in {self.run_dir} is too old for this command: {_UPGRADE}")
             raise Refused(str(reply.get("error") or "the switch refused without giving a reason"))
         return reply
@@ -149,13 +148,13 @@ def connect(run_dir: RunDir, *, uid: int) -> Connection | None:
     return connection
 
 
-def request(run_dir: RunDir, message: wire.Message) -> wire.Message:
+def request(run_dir: RunDir, request: ControlRequest) -> wire.Message:
     """Send one request on a new connection to a switch that is known to be up. Raises SwitchError."""
     connection = connect(run_dir, uid=os.geteuid())
     if connection is None:
         raise Ended(f"the switch in {run_dir} has just stopped: try again")
     with connection:
-        return connection.request(message)
+        return connection.request(request)
 
 
 def require(run_dir: RunDir, needed: Mapping[str, str]) -> None:
@@ -163,9 +162,11 @@ def require(run_dir: RunDir, needed: Mapping[str, str]) -> None:
     if not needed:
         return
     try:
-        status = request(run_dir, {"op": "capabilities"})["result"]  # cheaper than `status`, which forks
+        status = request(run_dir, GetCapabilities())["result"]  # cheaper than `status`, which forks
     except Unsupported:
-        status = request(run_dir, {"op": "status"})["result"]
+        from appswitch.control.requests import GetStatus  # only a switch of an old release needs it
+
+        status = request(run_dir, GetStatus())["result"]
     if options := [option for option, capability in needed.items() if capability not in capabilities.of(status)]:
         raise Unsupported(
             f"the switch in {run_dir} is version {capabilities.release(status)}, "

@@ -14,7 +14,7 @@ import os
 import socket
 import struct
 from collections.abc import Sequence
-from typing import Any
+from typing import Annotated, Any, ClassVar, Self, dataclass_transform
 
 from appswitch.linux.fd_passing import receive_with_fds, send_with_fds
 
@@ -28,6 +28,60 @@ _LENGTH = struct.Struct("!I")
 _CREDENTIALS = struct.Struct("=iII")
 
 Message = dict[str, Any]
+#: How every version begins its reply to an unknown `op`.
+UNKNOWN_REQUEST = "the switch does not know this request"
+
+
+@dataclass_transform(kw_only_default=True, eq_default=False)
+class ControlRequest:
+    """The base of the types in `requests.py`. To mypy they are dataclasses, but `run` need not import that module.
+
+    Only the fields that were set are sent. A field's JSON key is its name without a trailing underscore.
+    """
+
+    op: ClassVar[str]
+    #: The user whose rights apply. Only the switch's own user may name another.
+    on_behalf_of: int | None = None
+    #: Whether a query's result is formatted for printing.
+    indented: bool = False
+
+    def __init_subclass__(cls, op: str = "") -> None:
+        if op:
+            cls.op = op
+
+    def __init__(self, **fields: object) -> None:
+        vars(self).update(fields)
+
+    def __or__(self, changes: ControlRequest) -> Self:
+        """Return a copy in which the fields that are set in `changes` are replaced."""
+        return type(self)(**vars(self) | vars(changes))
+
+    def message(self) -> Message:
+        return {"op": self.op} | {name.removesuffix("_"): value for name, value in vars(self).items()}
+
+
+class GetCapabilities(ControlRequest, op="capabilities"): ...
+
+
+class RegisterProgram(ControlRequest, op="register"):
+    """Asks for a program's identity. The first five fields are a `ProgramSpec`, and the last three are root's alone."""
+
+    name: str | None = None
+    ip: str | None = None
+    hostname: str | None = None
+    tags: Sequence[str] | None = None
+    options: dict[str, Any] = {}
+    argv: Sequence[str] = ()
+    user: Annotated[int, (0, 2**32 - 2)] | None = None  # to setresuid(2), the next number means "unchanged"
+    pid: int | None = None
+    container: Sequence[Any] | None = None
+
+
+class AttachDescriptors(ControlRequest, op="attach"):
+    """Hands over the descriptors of the program that this connection has registered. `fds` counts them by kind."""
+
+    device: dict[str, Any]
+    fds: dict[str, int]
 
 
 class Malformed(ValueError):

@@ -14,6 +14,7 @@ from appswitch.cluster.token import Token
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.control.requests import ControlRequest, GetStatus, GetToken, JoinCluster, LeaveCluster, ListMembers
 
 if TYPE_CHECKING:
     from appswitch.kubernetes.api import Api
@@ -61,17 +62,17 @@ class Joiner:
     def _step(self) -> str:
         shared, version = self._api.read_token(self._secret)
         own, alive = "", []
-        if self._ask("status").get("cluster"):
-            own = self._ask("token")
-            alive = [member["address"] for member in self._ask("members") if member["state"] == "alive"]
+        if self._ask(GetStatus()).get("cluster"):
+            own = self._ask(GetToken())
+            alive = [member["address"] for member in self._ask(ListMembers()) if member["state"] == "alive"]
             if not alive:
                 raise SwitchError("the switch has not listed its cluster's members yet")
         step = next_step(tokens.decode(shared) if shared else None, tokens.decode(own) if own else None, alive)
         if step in (CREATE, JOIN):
-            joined = self._ask("join", cluster=self._node | {"token": shared or None})
+            joined = self._ask(JoinCluster(cluster=self._node | {"token": shared or None}))
             log.info("this node is %s in the cluster %s", joined["name"], joined["label"])
         elif step == LEAVE:
-            self._ask("leave")
+            self._ask(LeaveCluster())
         elif step == PUBLISH:
             self._api.write_token(self._secret, own, version)
             return NOTHING
@@ -81,5 +82,5 @@ class Joiner:
             )
         return step
 
-    def _ask(self, operation: str, **arguments: object) -> Any:
-        return client.request(self._run_dir, {"op": operation, **arguments}).get("result")
+    def _ask(self, request: ControlRequest) -> Any:
+        return client.request(self._run_dir, request).get("result")

@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
+from appswitch.control.requests import ReportKubernetes
 from appswitch.kubernetes import pods, services
 from appswitch.kubernetes.services import Entries, Object
 from appswitch.model.containers.engine_tags import LABEL, misplaced_labels
@@ -124,9 +125,9 @@ class State:
         return found
 
 
-def messages(sent: Report, report: Report, lease: float) -> Iterator[dict[str, Any]]:
+def messages(sent: Report, report: Report, lease: float) -> Iterator[ReportKubernetes]:
     """The requests that turn `sent` into `report`; at least one. The last has the lease."""
-    message: dict[str, Any] = {"op": "kubernetes"}
+    changes: dict[str, Any] = {}
     size = 0
     for section, new in report.items():
         old = sent.get(section, {})
@@ -135,8 +136,8 @@ def messages(sent: Report, report: Report, lease: float) -> Iterator[dict[str, A
         changed = {key: value for key, value in new.items() if old.get(key) != value}
         for key, value in (dict.fromkeys(old.keys() - new.keys()) | changed).items():
             if size > MESSAGE_SIZE:
-                yield message
-                message, size = {"op": "kubernetes"}, 0
-            message.setdefault(section, {})[key] = value
+                yield ReportKubernetes(**changes)
+                changes, size = {}, 0
+            changes.setdefault(section, {})[key] = value
             size += len(json.dumps([key, value]))
-    yield message | {"lease": lease}
+    yield ReportKubernetes(**changes, lease=lease)

@@ -14,6 +14,7 @@ DRAIN, UNDRAIN, STOP = "drain", "undrain", "stop"
 WITHDRAW = "withdraw"
 #: Changes nothing.
 SHOW = "show"
+ACTIONS = (DRAIN, UNDRAIN, STOP, WITHDRAW, SHOW)
 #: Seconds that open connections may be given.
 LONGEST = 86400.0
 
@@ -27,23 +28,6 @@ class Request(NamedTuple):
     pid: int | None = None
     seconds: float = 0.0
     grace: float = DEFAULT_GRACE
-
-    @classmethod
-    def of(cls, message: Mapping[str, object]) -> Request:
-        """Refusal."""
-        match [message.get(field, cls._field_defaults.get(field)) for field in cls._fields]:
-            case [
-                str(action),
-                str() | None as name,
-                list() | None as programs,
-                int() | None as pid,
-                int() | float() as seconds,
-                int() | float() as grace,
-            ] if action in (DRAIN, UNDRAIN, STOP, WITHDRAW, SHOW) and 0 <= seconds <= LONGEST and 0 <= grace <= LONGEST:
-                request = cls(action, name, programs, pid, seconds, grace)
-                if action in (DRAIN, UNDRAIN) or not request.of_host:
-                    return request
-        raise Refusal("the request is malformed: use `appswitch` of the same version")
 
     @property
     def of_host(self) -> bool:

@@ -1,4 +1,4 @@
-"""Turns the arguments of `appswitch run` into a `register` request: for the command, and for the compiled launcher."""
+"""Turns the arguments of `appswitch run` into a `ProgramSpec`: for the command, and for the compiled launcher."""
 
 from __future__ import annotations
 
@@ -7,8 +7,7 @@ from typing import Any
 from appswitch.model.program_spec import FIELDS, Field, ProgramSpec, Repeated
 from appswitch.text.command_line import Option, UsageError, Values
 
-#: What of a command line is sent along, for `appswitch ps`.
-_SHOWN = 4096
+_MAX_COMMAND_LENGTH = 4096
 
 
 def _option(field: Field[Any]) -> Option:
@@ -23,10 +22,6 @@ OPTIONS = tuple(map(_option, FIELDS))
 def spec_of(values: Values) -> ProgramSpec:
     given = {field: (values.all if isinstance(field, Repeated) else values.one)(field.flag) for field in FIELDS}
     return ProgramSpec({**given, ProgramSpec.hostname: _hostname(values)})
-
-
-def request(spec: ProgramSpec, argv: list[str]) -> dict[str, Any]:
-    return {"op": "register", **spec.request(), "argv": _shown(argv)}
 
 
 def health_command(spec: ProgramSpec) -> str | None:
@@ -46,8 +41,9 @@ def _hostname(values: Values) -> str | None:
     return name
 
 
-def _shown(argv: list[str]) -> list[str]:
-    room, shown = _SHOWN, []
+def shortened(argv: list[str]) -> list[str]:
+    """Return the start of a command line, for `appswitch ps`."""
+    room, shown = _MAX_COMMAND_LENGTH, []
     for word in argv:
         shown.append(word[:room])
         room -= len(word) + 1

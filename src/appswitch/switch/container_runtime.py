@@ -38,6 +38,7 @@ from appswitch.container.spec import Document
 from appswitch.control import client, wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.control.requests import AttachDescriptors, Drain, RegisterProgram, ServeContainer
 from appswitch.launch import host_files
 from appswitch.launch.namespace_setup import Plan, SetupError
 from appswitch.model import draining
@@ -192,7 +193,7 @@ class _Call:
         if mode.firewalled and not self._is_hosts(f"/proc/{pid}/ns/net"):
             firewall.mark(pid)
             with self._switch() as switch:
-                switch.request({"op": "container", "firewalled": network.sandbox_of(network.socket_beside(pid))})
+                switch.request(ServeContainer(firewalled=network.sandbox_of(network.socket_beside(pid))))
         self._warn(pid, mode.warning)
 
     def _warn(self, pid: int, warning: str, *, logged: bool = False) -> None:
@@ -249,11 +250,12 @@ class _Call:
         # Clients that find it through its engine expect it to serve until it closes its listeners.
         if not wished.stops(self._line.signal) or (wished.plain and wished.engine_first):
             return
-        request = {"op": "drain", "programs": [entry.number for entry in self._programs()], "seconds": wished.drain}
+        programs = [entry.number for entry in self._programs()]
         action, latest = draining.WITHDRAW, time.monotonic() + wished.drain + _LATE
         while time.monotonic() < latest and (switch := client.connect(self._run_dir, uid=0)):
             with switch, suppress(client.Ended):
-                if not any(row["waiting"] for row in switch.request(request | {"action": action})["result"]):
+                request = Drain(action=action, programs=programs, seconds=wished.drain)
+                if not any(row["waiting"] for row in switch.request(request)["result"]):
                     return
                 action = draining.SHOW
             time.sleep(_ASK_EVERY)
@@ -290,11 +292,9 @@ class _Call:
         `engine`: see `Entry`.
         """
         pid, listener = init.confine(to_init, spec.capability_masks(config["process"]), self._runtime)
-        argv = check_request({"argv": config["process"]["args"]}).argv
+        argv = check_request({}, config["process"]["args"]).argv
         with self._switch() as switch:
-            ours: wire.Message = switch.request(
-                request | {"op": "register", "argv": argv, "pid": pid, "container": container}
-            )
+            ours: wire.Message = switch.request(RegisterProgram(**request, argv=argv, pid=pid, container=container))
             vip: str = ours["vip"]
             places = [(each.address, each.prefix) for each in container.attachments]
             plan = Plan(
@@ -311,7 +311,7 @@ class _Call:
             sysctls = network.ipv6_sysctls(engine) if plan.as_engine and container.plain else {}
             made = network.furnish(pid, listener, engine, plan, sysctls | (config["linux"].get("sysctl") or {}))
             counts = made.counts | {"engine": 1}
-            switch.request({"op": "attach", "device": made.device, "fds": counts}, [*made.fds, engine])
+            switch.request(AttachDescriptors(device=made.device, fds=counts), [*made.fds, engine])
         return ours | {"pid": pid}
 
 

@@ -8,17 +8,26 @@ from collections.abc import Mapping
 from typing import Any, NotRequired, TypedDict
 
 from appswitch.control import wire
-from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.control.requests import (
+    AskHosts,
+    ChangeTags,
+    Drain,
+    GetTraffic,
+    ListEvents,
+    ListFlows,
+    ListPrograms,
+    ListServices,
+)
 from appswitch.model import app_tags
 from appswitch.model.address import unpack
 from appswitch.switch import member_list
 from appswitch.table.store import Table
 
 #: All that one host may ask of another.
-OPERATIONS = ("drain", "events", "flows", "ps", "services", "tag", "traffic")
+OPERATIONS = (Drain.op, ChangeTags.op, ListEvents.op, ListFlows.op, ListPrograms.op, ListServices.op, GetTraffic.op)
 #: Those that change it. In a secure cluster they need an admin's signature.
-ADMIN_OPERATIONS = ("drain", "tag")
+ADMIN_OPERATIONS = (Drain.op, ChangeTags.op)
 #: Seconds for a host's first sign of life, and for all answers.
 GREETING, PATIENCE = 3.0, 10.0
 #: The key of a request that the router makes for a user of another host.
@@ -91,23 +100,18 @@ def ask(run_dir: RunDir, uid: int, requests: Mapping[str, wire.Message]) -> Answ
     )
 
 
-def forward(run_dir: RunDir, table: Table, uid: int, message: wire.Message) -> Answers:
-    """The control socket's operation `hosts`: one request for the named hosts, or for all others.
-
-    With `name`, the request is about programs of that name or virtual IP. A live host that has none may decline it.
-    """
-    known, request = names(table), message.get("request")
-    hosts = message.get("hosts", known)
-    if not isinstance(request, dict) or not isinstance(hosts, list):
-        raise SwitchError("the request is malformed: use `appswitch` of the same version")
-    found = ask(run_dir, uid, {host: request for host in known if host in hosts})
+def forward(run_dir: RunDir, table: Table, uid: int, request: AskHosts) -> Answers:
+    """Send one request to the named hosts, or to all others, and collect their answers."""
+    known = names(table)
+    hosts = known if request.hosts is None else request.hosts
+    found = ask(run_dir, uid, {host: request.request for host in known if host in hosts})
     members, problems = table.members(), found["problems"]
-    for host in map(str, hosts):
+    for host in hosts:
         if host not in known:
             problems[host] = (
                 _STANDBY if members.get(host, {}).get("standby") else ("it is not another host of this cluster")
             )
-    if isinstance(name := message.get("name"), str):
+    if (name := request.name) is not None:
         found["warnings"] = {}
         for host in problems.keys() & members.keys():
             state, last_names = members[host]["state"], members[host].get("names")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -21,8 +22,6 @@ from appswitch.trap.options import DENY, KERNEL, SECCOMP, UNIX, ProgramOptions, 
 
 #: What is kept of a command line, for `appswitch ps`.
 COMMAND_KEPT = 4096
-#: The number that means nobody (setresuid(2)).
-_NO_USER = 2**32 - 1
 #: Characters of a hostname (HOST_NAME_MAX of <limits.h>).
 _HOSTNAME_MOST = 64
 #: Services that a program may wait for.
@@ -46,14 +45,8 @@ class Request:
     chose_egress: bool = False
 
 
-def check_request(message: dict[str, Any]) -> Request:
-    """Validate a client's message, which may contain anything. Raises Refusal if it is invalid."""
-    argv, user = message.get("argv", []), message.get("user")
-    is_command = isinstance(argv, list) and all(isinstance(word, str) for word in argv)
-    if not is_command or not isinstance(message.get("options", {}), dict):
-        raise Refusal("the request is malformed: use `appswitch run` of the same version")
-    if user is not None and (type(user) is not int or not 0 <= user < _NO_USER):
-        raise Refusal("the request's user is not a user ID: use `appswitch run` of the same version")
+def check_request(message: Mapping[str, Any], argv: Sequence[str] = (), user: int | None = None) -> Request:
+    """Validate the `ProgramSpec` in a `register` message. Raises Refusal if it is invalid."""
     spec = ProgramSpec.from_request(message)
     if len(spec.tags) > TAG_COUNT_MOST:
         raise Refusal(f"{len(spec.tags)} tags are too many: give at most {TAG_COUNT_MOST}")
@@ -130,7 +123,7 @@ def _wait_for(text: str) -> WaitFor:
         raise Refusal(f"--wait-for: {refusal}") from None
 
 
-def _shortened(argv: list[str]) -> tuple[str, ...]:
+def _shortened(argv: Sequence[str]) -> tuple[str, ...]:
     """So much of it as is kept, as texts that can be stored: an argument may be any bytes."""
     kept, room = [], COMMAND_KEPT
     for word in argv:

@@ -15,6 +15,7 @@ from typing import Any
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.control.requests import ControlRequest
 from support.program import DEADLINE, wait_until
 
 PATH = "/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin"
@@ -109,7 +110,7 @@ class Machine:
         with suppress(SwitchError):
             if switch := client.connect(RunDir(str(self.run_dir)), uid=0):
                 with switch:
-                    return switch.request({"op": command})["result"]
+                    return switch.request(ControlRequest(op=command))["result"]
         return json.loads(self.sh(f"appswitch {command} -o json"))
 
     def wait_service(self, name: str, count: int = 1) -> list[dict[str, Any]]:

@@ -11,6 +11,7 @@ import pytest
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.control.requests import ControlRequest
 from appswitch.kubernetes.state import Report, messages
 from appswitch.model.routing.cluster_ip import MAX_LEASE
 from external.containers import kubelet
@@ -191,13 +192,13 @@ def test_a_new_agent_replaces_all_that_the_last_one_said(node: Node) -> None:
     ],
 )
 def test_a_malformed_report_is_refused(node: Node, report: dict[str, Any]) -> None:
-    with pytest.raises(client.Refused, match="report is invalid"):
-        client.request(RunDir(str(node.machine.run_dir)), {"op": "kubernetes", **report})
+    with pytest.raises(client.Refused, match=r"report is invalid|request is malformed"):
+        client.request(RunDir(str(node.machine.run_dir)), ControlRequest(op="kubernetes", **report))
 
 
 def test_only_root_may_report(node: Node) -> None:
     with pytest.raises(client.Refused, match="only root"):
-        client.request(RunDir(str(node.machine.run_dir)), {"op": "kubernetes", "on_behalf_of": 1000})
+        client.request(RunDir(str(node.machine.run_dir)), ControlRequest(op="kubernetes", on_behalf_of=1000))
 
 
 def test_without_the_agent_the_lease_expires_even_across_an_upgrade_and_tags_stay(node: Node) -> None:

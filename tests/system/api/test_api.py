@@ -13,6 +13,7 @@ import openapi_spec_validator
 import pytest
 
 from appswitch.client import ApiError, Client, GapWarning
+from appswitch.control.requests import ListFlows
 from appswitch.switch.api import streams
 from appswitch.switch.api.routes import ROUTES, Route
 from appswitch.switch.other_hosts import ON_BEHALF
@@ -107,7 +108,7 @@ def test_streams_bring_what_happens_from_now_on(shop: Shop) -> None:
 def test_a_stream_tells_what_it_lacks() -> None:
     found = {"flows": [1], "cursor": "", "lost": 3, "warnings": ["two is silent"]}
     lost = {"warning": "3 flows arrived too fast and were lost"}
-    batches = streams.follow(lambda _: found, {"op": "flows"})
+    batches = streams.follow(lambda _: found, ListFlows())
     assert next(batches) == [{"warning": "two is silent"}, lost, 1]
     assert next(batches) == [lost, 1]
 

@@ -128,7 +128,7 @@ def test_others_are_refused_and_so_is_nobody(new_switch: NewSwitch, python: str)
 @only("user-root")
 def test_nor_does_the_switch_take_an_ordinary_users_word(switch: Switch) -> None:
     script = (
-        "import socket, sys\nfrom appswitch.switch import wire\nsock = socket.socket(socket.AF_UNIX)\n"
+        "import socket, sys\nfrom appswitch.control import wire\nsock = socket.socket(socket.AF_UNIX)\n"
         "sock.connect(sys.argv[1])\nwire.send(sock, {'op': 'register', 'user': int(sys.argv[2])})\n"
         "print(wire.receive(sock)['error'])"
     )

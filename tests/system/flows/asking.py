@@ -4,12 +4,13 @@ import os
 
 from appswitch.control import client
 from appswitch.control.paths import RunDir
+from appswitch.control.requests import ControlRequest
 from support.program import wait_until
 
 
 def request(switch, op, **arguments):
     with client.connect(RunDir(str(switch.run_dir)), uid=os.geteuid()) as connection:
-        return connection.request({"op": op, **arguments})["result"]
+        return connection.request(ControlRequest(op=op, **arguments))["result"]
 
 
 def flows(switch, count, keys, **arguments):

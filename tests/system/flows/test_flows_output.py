@@ -9,6 +9,7 @@ from appswitch.cli.listing import selector
 from appswitch.cli.options import UsageError, Values
 from appswitch.cli.output import GrowingTable
 from appswitch.cli.services import COLUMNS
+from appswitch.control.requests import ListFlows
 from appswitch.switch import logfile
 
 WEB = {"name": "web", "vip": "100.64.100.200", "port": 80, "protocol": "tcp", "host": "rack-1-host-2", "program": 1}
@@ -38,7 +39,7 @@ def test_mistakes_are_told():
             selector(COLUMNS, [text])
     for text in ("-1m", "1y", "", "9" * 99 + "s"):
         with pytest.raises(UsageError, match="--since takes a number of seconds, or a time such as"):
-            following.main(Values({"--since": [text]}, []), COLUMNS, {"op": "flows"})
+            following.main(Values({"--since": [text]}, []), COLUMNS, ListFlows())
 
 
 @pytest.mark.parametrize("name", ["web", "n" * 63])

@@ -11,6 +11,7 @@ import pytest
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.control.validation import parse
 from appswitch.linux import clock
 from appswitch.model import event
 from appswitch.model.flow import Flow
@@ -33,7 +34,8 @@ def table(tmp_path):
 
 @pytest.fixture
 def ask(tmp_path, table):
-    return lambda answer, **message: answer(View(RunDir(str(tmp_path)), 0, [], 0, 0, []), table, message)
+    view = View(RunDir(str(tmp_path)), 0, [], 0, 0, [])
+    return lambda answer, **message: answer(view, table, parse({"op": answer.__name__, **message}))
 
 
 @pytest.mark.parametrize("seed", range(5))

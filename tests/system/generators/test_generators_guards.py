@@ -24,11 +24,11 @@ pytestmark = pytest.mark.skipif(modes.MYSELF.uid != 0, reason="two users need ro
 _SHOWING = """
 import os, socket
 from appswitch.cli.main import main
-from appswitch.switch import client, wire
+from appswitch.control import client, wire
 test = socket.socket(fileno=os.dup(0))
 def request(self, message, fds=(), real=client.Connection.request):
-    if message["op"] == "attach":
-        wire.send(test, message, fds)
+    if message.op == "attach":
+        wire.send(test, message.message(), fds)
         os.read(0, 1)
     return real(self, message, fds)
 client.Connection.request = request

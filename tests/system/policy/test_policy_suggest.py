@@ -6,6 +6,7 @@ from random import Random
 import pytest
 
 from appswitch.cli.policy.observed import late_hosts, of_connections, of_flow, passed_flows
+from appswitch.control.requests import ListFlows
 from appswitch.model.address import pack
 from appswitch.model.flow import VERDICTS, matches
 from appswitch.model.identity import check_tags
@@ -102,11 +103,11 @@ def test_a_busy_pair_hides_no_other():
     rows = [row("cron", "db"), row("web", "db", 81), row("gone", "mail"), *[row("web", "db")] * 9]
 
     def ask(request):
-        found = [one for one in rows if matches(request.get("client"), one["client"])]
-        found = [one for one in found if matches(request.get("service"), f"{one['service']}:{one['port']}")]
-        return {"flows": found[-request["limit"] :], "warnings": ["overwritten"]}
+        found = [one for one in rows if matches(request.client, one["client"])]
+        found = [one for one in found if matches(request.service, f"{one['service']}:{one['port']}")]
+        return {"flows": found[-request.limit :], "warnings": ["overwritten"]}
 
-    found, gaps = passed_flows(ask, {"limit": 5}, ["cron"], ["db:80", "db:81", "mail:80"])
+    found, gaps = passed_flows(ask, ListFlows(limit=5), ["cron"], ["db:80", "db:81", "mail:80"])
     assert set(map(of_flow, found)) == set(map(of_flow, rows))
     assert (gaps[0], "more flows" in gaps[1]) == ("overwritten", True)
 

@@ -5,6 +5,7 @@ import signal
 from contextlib import closing
 
 from appswitch.control import client as switch_client
+from appswitch.control.requests import ControlRequest
 from support.delay import slow_link
 from support.hosts import PATIENCE
 from support.program import wait_until
@@ -28,7 +29,7 @@ _END = "running = False; [thread.join() for thread in threads]"
 
 def request(host, action, **fields):
     """One step of a command."""
-    switch_client.request(switch_client.RunDir(str(host.run_dir)), {"op": "trust", "action": action, **fields})
+    switch_client.request(switch_client.RunDir(str(host.run_dir)), ControlRequest(op="trust", action=action, **fields))
 
 
 def test_no_connection_is_lost(appswitch_command, udp_on, kernel_on):

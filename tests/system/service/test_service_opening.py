@@ -15,6 +15,7 @@ from appswitch.control import wire
 from appswitch.control.client import Connection
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.control.requests import ControlRequest
 from appswitch.model.http_host import MAX_HEAD
 from appswitch.trap.inbound.opened_arrivals import MAX_WAITING, TIMEOUT
 from support import modes
@@ -84,7 +85,7 @@ def control(switch: Switch, message: dict[str, object]) -> object:
         sock.settimeout(DEADLINE)
         sock.connect(str(switch.run_dir / "control.sock"))
         try:
-            return Connection(sock, RunDir(str(switch.run_dir))).request(message)
+            return Connection(sock, RunDir(str(switch.run_dir))).request(ControlRequest(**message))
         except SwitchError as error:
             return str(error)
 

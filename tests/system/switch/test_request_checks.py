@@ -54,6 +54,6 @@ def test_other_hosts_are_told_which_names_are_shared() -> None:
 
 def test_a_request_may_go_up_to_its_limits() -> None:
     word = "x" * COMMAND_KEPT
-    assert check_request({"argv": [word], "options": {"wait_for": ["db"] * WAITS}}).argv == (word,)
+    assert check_request({"options": {"wait_for": ["db"] * WAITS}}, [word]).argv == (word,)
     with pytest.raises(Refusal, match="at most"):
         check_request({"options": {"wait_for": ["db"] * (WAITS + 1)}})

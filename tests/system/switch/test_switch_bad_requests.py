@@ -16,17 +16,17 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from appswitch.control import wire
-from appswitch.switch.queries import queries
-from appswitch.switch.supervisor import cluster, descriptors
+from appswitch.control import validation, wire
+from appswitch.switch.supervisor import descriptors
 from support import modes
 from support.program import DEADLINE, wait_until
 from support.switch import Switch
 
 one_mode = pytest.mark.parametrize("mode", modes.possible()[:1], ids=str)
 
-#: All but those that end the switch, or make it a member of a cluster.
-OPERATIONS = ["register", "attach", "dance", "", *sorted(queries.OPERATIONS), *sorted(cluster.OPERATIONS)]
+#: All but those that end the switch.
+OPERATIONS = ["dance", "", *sorted(validation.TYPES.keys() - {"down", "upgrade"})]
+FORKING = ["status", "trust-status", "services", "members", "denials", "ps", "flows", "events", "traffic"]
 ANYTHING = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=8),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=8), inner, max_size=3),
@@ -69,11 +69,11 @@ def test_any_bytes_in_any_pieces_make_a_message_or_none(frame: bytes, size: int)
 _SHOWING = """
 import os, socket
 from appswitch.cli.main import main
-from appswitch.switch import client, wire
+from appswitch.control import client, wire
 test = socket.socket(fileno=os.dup(0))
 def request(self, message, fds=(), real=client.Connection.request):
-    if message["op"] == "attach":
-        wire.send(test, message, fds)
+    if message.op == "attach":
+        wire.send(test, message.message(), fds)
         os.read(0, 1)
     return real(self, message, fds)
 client.Connection.request = request
@@ -118,12 +118,12 @@ def test_a_programs_descriptors_are_refused_when_one_thing_is_wrong(switch: Swit
         assert wrong in refusal(right[:-1])
         assert wrong in refusal([*right, right[-1]])
         assert wrong in refusal([*right, right[-1]], fds=counts | {"trace": 2})
-        assert wrong in refusal(right, fds=counts | {"trace": True})
-        assert wrong in refusal(right, fds=list(counts))
+        assert "`fds` must be" in refusal(right, fds=counts | {"trace": True})
+        assert "`fds` must be" in refusal(right, fds=list(counts))
         for no_packets in (right[diag], null):
             assert wrong in refusal([right[0], no_packets, *right[2:]], device={"kind": "packet"})
         assert wrong in refusal(right, device={"kind": "packet" if "tun" in attach["device"]["kind"] else "tun"})
-        for device in (None, {"kind": "wire"}):
+        for device in ({}, {"kind": []}, {"kind": "wire"}):
             assert "of an unknown kind" in refusal(right, device=device)
         assert refusal(right) == "None"
 
@@ -175,8 +175,8 @@ def test_whatever_is_asked_it_lives_on(switch: Switch) -> None:
             files = [null.fileno(), tcp.fileno(), sock.fileno(), 0, 1]
             try:
                 for message in messages:
-                    if message["op"] in [*queries.OPERATIONS] and len(replies) % 16:
-                        continue  # each takes a process
+                    if message["op"] in FORKING and len(replies) % 16:
+                        continue
                     wire.send(sock, message, [files[kind] for kind in kinds])
                     replies.append(wire.receive(sock))
             except (ConnectionError, wire.Malformed):
@@ -191,6 +191,38 @@ def test_whatever_is_asked_it_lives_on(switch: Switch) -> None:
     assert (status["processes"], status["programs"], status["restarts"]) == (before, 0, 0)
     wait_until(lambda: len(list(supervisor.iterdir())) <= open_before, lambda: "descriptors to be closed")
     assert "Traceback" not in (switch.run_dir / "switch.log").read_text()
+
+
+@one_mode
+def test_every_type_of_request_has_a_handler(switch: Switch) -> None:
+    required = {
+        "attach": {"device": {}, "fds": {}},
+        "inspect": {"target": "x"},
+        "resolve": {"target": "x"},
+        "app": {"file": "x", "names": []},
+        "hosts_running": {"name": "x"},
+        "hosts": {"request": {}},
+        "policy": {"action": "history"},
+        "drain": {"action": "stop"},
+        "tag": {"target": "x", "changes": []},
+        "open": {"program": 1, "port": 1},
+        "launch-check": (launch := {"build": "", "run_dir": "", "has_run_dir_option": False, "arguments": ""}),
+        "launch": launch | {"ifindex": 1, "nodename": "", "hosts": ""},
+        "launch-veth": {"namespace_fd": 3},
+        "metrics": {"address": "x"},
+        "upgrade": {"python": "", "path": "", "formats": []},
+        "join": {"cluster": {"x": None}},
+        "key": {"action": "list"},
+        "trust": {"action": "check"},
+    }
+    replies = {}
+    for op in sorted(validation.TYPES.keys() - {"down"}):  # the fixture sends that
+        validation.parse(message := {"op": op, **required.get(op, {})})
+        with Caller(switch).connect() as sock:
+            wire.send(sock, message)
+            replies[op] = wire.receive_body(sock)
+    assert not [op for op, reply in replies.items() if b"failed on this" in reply or b"cannot answer" in reply]
+    assert b"(`stop` needs a program)" in replies["drain"]
 
 
 @one_mode

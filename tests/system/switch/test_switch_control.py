@@ -30,7 +30,7 @@ class Desk:
         self.control = Control(self.loop, self._handle, self.late.append, self.gone.append)
         self.control.open(listener)
 
-    def _handle(self, client: Client, message: wire.Message, fds: list[int]) -> None:
+    def _handle(self, client: Client, message: wire.Message) -> None:
         self.asked.append(message)
         if "error" in message:
             raise SwitchError(message["error"])

@@ -30,7 +30,7 @@ def entry() -> Entry:
         "argv": ["nginx", "\udcff"],
         "options": {"wait_for": ["db:5432"], "transport": "tcp"},
     }
-    found = registry.claim(check_request(message), uid=1000, pid=7)
+    found = registry.claim(check_request(message, message["argv"]), uid=1000, pid=7)
     found.attached, found.since, found.worker, found.device = True, 12.5, 3, "tun"
     found.fds = {"ports": [9], "listener": [10], "device": [11], "acceptors": [12, 13], "diags": [14, 15], "dns": []}
     found.places = [Place("0.0.0.0", 8080, 80)]

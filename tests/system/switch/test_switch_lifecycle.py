@@ -388,7 +388,7 @@ def test_descriptors_that_are_no_programs_are_refused_and_closed(switch: Switch)
             wire.send(sock, message, [null.fileno()] * 7)
             reply = wire.receive(sock)
             assert reply["ok"] is False
-            assert "descriptors are malformed" in reply["error"]
+            assert "malformed" in reply["error"]
     assert switch.cli("ps", "-o", "json") == []
     wait_until(lambda: len(list(fd_directory.iterdir())) <= before, lambda: "the descriptors to be closed")
 

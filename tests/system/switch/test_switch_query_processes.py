@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from appswitch.control.paths import RunDir
+from appswitch.control.requests import GetStatus
 from appswitch.switch.loop import Loop
 from appswitch.switch.queries.view import View
 from appswitch.switch.supervisor.forks import Forks
@@ -49,7 +50,7 @@ class Desk(Forks):
 
         Client.uid = uid  # type: ignore[attr-defined]
         before = len(self.pids)
-        self.asking.ask(Client, {"op": "status"})  # type: ignore[arg-type]
+        self.asking.ask(Client, GetStatus(), lambda view: None)  # type: ignore[arg-type]
         self.asked += [uid] * (len(self.pids) - before)
         return Client
 

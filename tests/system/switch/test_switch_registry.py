@@ -6,6 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from appswitch.control import validation
+from appswitch.control.errors import SwitchError
 from appswitch.model.address import pack, unpack
 from appswitch.model.identity import Claim, Refusal
 from appswitch.model.virtual_ip import derived_vip
@@ -21,8 +23,6 @@ from system.switch.claims import RANGE, claim
         ({"ip": []}, "not a string"),
         ({"tags": "group=1"}, "same version"),
         ({"tags": [1]}, "same version"),
-        ({"argv": [None]}, "same version"),
-        ({"options": []}, "same version"),
         ({"options": {"transport": "carrier pigeon"}}, "auto, tcp, unix"),
         ({"options": {"balance": []}}, "round-robin"),
         ({"options": {"egress": "maybe"}}, "allow, gateway, deny"),
@@ -48,8 +48,9 @@ ATOMS = st.none() | st.integers() | st.text(max_size=20)
 )
 def test_any_request_is_taken_or_refused(message: dict[str, Any]) -> None:
     try:
+        validation.parse({"op": "register", **message})
         claim(Registry(RANGE), **message)
-    except Refusal:
+    except (Refusal, SwitchError):
         pass
 
 
@@ -59,7 +60,7 @@ def test_defaults() -> None:
 
 
 def test_a_long_command_line_is_shortened() -> None:
-    argv = check_request({"argv": ["x" * 3000, "y" * 3000, "z"]}).argv
+    argv = check_request({}, ["x" * 3000, "y" * 3000, "z"]).argv
     assert argv[0] == "x" * 3000
     assert argv[1].startswith("y")
     assert sum(map(len, argv)) <= COMMAND_KEPT + 1

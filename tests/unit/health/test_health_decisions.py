@@ -16,7 +16,6 @@ from appswitch.container import options as wishes
 from appswitch.header.keys import KeyRing
 from appswitch.model import health
 from appswitch.model.accept_queue import AcceptQueue
-from appswitch.model.draining import Request
 from appswitch.model.identity import Refusal
 from appswitch.model.program_spec import ProgramSpec
 from appswitch.model.routing import balance
@@ -142,14 +141,6 @@ def test_answers() -> None:
     early = b"HTTP/1.1 103 Early Hints\r\n\r\n"
     answers = [b"HTTP/1.0 30", early, early + b"HTTP/1.1 399\r\n", b"HTTP/1.1 400 No\n", b"SSH-2.0\r\n"]
     assert list(map(health.http_failure, answers)) == [None, None, "", "HTTP status 400", "the answer is not HTTP"]
-
-
-@pytest.mark.parametrize("fields", [{"name": None}, {"seconds": float("nan")}, {"pid": "self"}, {"action": "kill"}])
-def test_wrong_requests_are_refused(fields: dict[str, object]) -> None:
-    right = {"action": "stop", "name": "web"}
-    assert Request.of(right).name == "web"
-    with pytest.raises(Refusal):
-        Request.of(right | fields)
 
 
 def test_a_container_has_no_command_and_knows_its_stop_signal() -> None:

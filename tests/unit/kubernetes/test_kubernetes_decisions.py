@@ -176,7 +176,7 @@ def test_only_changes_are_sent_and_a_new_list_drops_what_was_deleted_meanwhile()
         before = known.report()
         known.apply(update)
         [message] = state.messages(before, known.report(), 1)
-        return json.loads(json.dumps(message)).get("services")
+        return json.loads(json.dumps(message.message())).get("services")
 
     assert changes(Update(SERVICES, {"shop/web": service()}, True)) is None
     assert changes(Update(SLICES, {"shop/web-1": slice_of(endpoint(1), owner="db")})) == {KEY: ["web.shop.svc", []]}
@@ -186,7 +186,7 @@ def test_only_changes_are_sent_and_a_new_list_drops_what_was_deleted_meanwhile()
 
 def test_a_large_report_is_split_and_only_its_last_part_has_the_lease() -> None:
     entries = {f"key {number}": ("name", ["10.0.0.1 80"] * 20) for number in range(5000)}
-    parts = list(state.messages({}, {"services": entries}, 1))
+    parts = [part.message() for part in state.messages({}, {"services": entries}, 1)]
     assert all(map(wire.encode, parts))
     assert {key: value for part in parts for key, value in part["services"].items()} == entries
     assert [part for part in parts if "lease" in part] == parts[-1:]

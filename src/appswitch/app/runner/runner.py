@@ -24,6 +24,7 @@ from appswitch.app.status import Status
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.control.requests import OpenPort
 from appswitch.linux import program_processes
 from appswitch.linux.event_loop import EventLoop
 
@@ -194,7 +195,7 @@ class Runner:
             if port in instance.opened or (port >= FIRST_EPHEMERAL_PORT and str(port) != part.env.get("PORT")):
                 continue
             try:
-                client.request(self._run_dir, {"op": "open", "program": program.number, "port": port})
+                client.request(self._run_dir, OpenPort(program=program.number, port=port))
             except client.Refused as refusal:
                 instance.opened[port] = False
                 self._note(part.key, instance.name, f"warning: port {port} is not open to browsers: {refusal}")

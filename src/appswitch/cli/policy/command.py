@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import pwd
 from base64 import b64encode
-from typing import Any
 
 from appswitch.cli.ask import ask, switch
 from appswitch.cli.main import complain, show, tell, warn
@@ -16,6 +15,7 @@ from appswitch.cli.policy.rollout import wait_for_members, why_missing
 from appswitch.cli.settings.file import decode
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import GetStatus, ManagePolicy
 from appswitch.model import capabilities
 from appswitch.model.policy.document import owner_review, review
 from appswitch.model.policy.document.reader import (
@@ -101,16 +101,16 @@ def _apply(values: Values, words: list[str]) -> int:
 
 
 def _rollback(values: Values, words: list[str]) -> int:
-    kept = _ask(values, "history")
+    kept = ask(values, ManagePolicy(action="history"))
     if not kept:
         raise SwitchError("no policy was applied yet, so there is nothing to roll back to")
     wanted = words[0] if words else str(kept[-1]["version"] - 1)
-    text = 'default = "group"\n' if wanted == "0" else _ask(values, "show", version=wanted)["text"]
+    text = 'default = "group"\n' if wanted == "0" else ask(values, ManagePolicy(action="show", version=wanted))["text"]
     return _change(values, f"policy {wanted}", text, f"rollback to {wanted}", stored=True)
 
 
 def _show(values: Values, words: list[str]) -> int:
-    found = _ask(values, "show", version=words[0] if words else None)
+    found = ask(values, ManagePolicy(action="show", version=words[0] if words else None))
     if _is_json(values):
         return show(indented(found))
     text = found["text"].removesuffix("\n") if found else f"# {_NONE}"
@@ -118,7 +118,7 @@ def _show(values: Values, words: list[str]) -> int:
 
 
 def _history(values: Values, _: list[str]) -> int:
-    found = _ask(values, "history")
+    found = ask(values, ManagePolicy(action="history"))
     if not found and not _is_json(values):
         return show(_NONE)
     rows = [
@@ -136,7 +136,7 @@ def _history(values: Values, _: list[str]) -> int:
 
 
 def _test(values: Values, words: list[str]) -> int:
-    inventory = Inventory(_ask(values, "inventory"))
+    inventory = Inventory(ask(values, ManagePolicy(action="inventory")))
     found = inventory.test(_current(values, inventory)[1], *words)
     rows = [
         (pair(row), " → ".join(host or "-" for host in row["hosts"]), row["decision"], row["rule"]) for row in found
@@ -181,11 +181,11 @@ def _review(values: Values, source: str, text: str, *, live: bool, stored: bool 
         return found | {"errors": _problems(source, [invalid.problem], "")}
     errors = list(review.failed_tests(document))
     warnings = [*document.warnings, *review.shadowed_rules(document), *owner_review.unowned_selectors(document)]
-    if live and document.owners and capabilities.OWNERS not in ask(values, {"op": "status"}).get("capabilities", ()):
+    if live and document.owners and capabilities.OWNERS not in ask(values, GetStatus()).get("capabilities", ()):
         text = "the running switch is too old to enforce owners, and would ignore them: run `appswitch up --upgrade`"
         errors.append(Problem(document.owners[0].line, 1, text))
     if live and not errors:
-        inventory = Inventory(_ask(values, "inventory"))
+        inventory = Inventory(ask(values, ManagePolicy(action="inventory")))
         found["replaces"], old = _current(values, inventory)
         if old is not None and old.default == DENY and not document.default_line:
             warnings.append(Problem(1, 1, 'it has no default, so the group rule replaces default = "deny"'))
@@ -223,8 +223,8 @@ def _change(values: Values, source: str, text: str, note: str, *, stored: bool =
     found = _review(values, source, text, live=True, stored=stored)
     if found["errors"]:
         return (_is_json(values) and show(indented(found))) or complain("nothing was applied", 1)
-    request = {"op": "policy", "action": "apply", "after": found["replaces"], "cut": values.flag("--cut"), "note": note}
-    request |= {"text": b64encode(compress(text)).decode(), "allow_unknown_keys": values.flag(_LENIENT)}
+    request = ManagePolicy(action="apply", after=found["replaces"], cut=values.flag("--cut"), note=note)
+    request.text, request.allow_unknown_keys = b64encode(compress(text)).decode(), values.flag(_LENIENT)
     with switch(values) as connection:
         result = connection.request(request)["result"]
     if values.flag("--cut") and "unjudged" not in result:
@@ -239,7 +239,7 @@ def _change(values: Values, source: str, text: str, note: str, *, stored: bool =
 
 def _roll_out(values: Values, id_: str, unjudged: list[Row]) -> Row:
     """Wait for the other hosts, and report what each has done. `unjudged` is this host's."""
-    status = ask(values, {"op": "status"})
+    status = ask(values, GetStatus())
     synced, is_secure = status.get("policy", {}).get("synced", True), (status.get("cluster") or {}).get("secure")
     # A removed host has no tunnel, and does not return.
     members = [row for row in wait_for_members(values, id_) if row["state"] != "left" or not is_secure or row["tunnel"]]
@@ -269,14 +269,10 @@ def _roll_out(values: Values, id_: str, unjudged: list[Row]) -> Row:
 
 
 def _current(values: Values, inventory: Inventory) -> tuple[str | None, Policy | None]:
-    found = _ask(values, "show", version=None)
+    found = ask(values, ManagePolicy(action="show", version=None))
     if not found:
         return None, None
     return found["id"], inventory.policy(read_stored(found["text"]), f"policy {found['version']}")
-
-
-def _ask(values: Values, action: str, **more: object) -> Any:
-    return ask(values, {"op": "policy", "action": action, **more})
 
 
 def _is_json(values: Values) -> bool:

@@ -7,9 +7,18 @@ from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime
 from typing import Any
 
+from appswitch.control.requests import (
+    AskHosts,
+    ControlRequest,
+    GetStatus,
+    ListFlows,
+    ListMembers,
+    ListPrograms,
+    ManagePolicy,
+)
 from appswitch.model import app_tags
 from appswitch.model.address import is_any, is_link_local, is_loopback, pack, unpack
-from appswitch.model.flow import ALLOWED, DENIED, FAILED, LIMIT_MOST, PASSED, REFUSED
+from appswitch.model.flow import ALLOWED, DENIED, FAILED, LIMIT, LIMIT_MOST, PASSED, REFUSED
 from appswitch.model.identity import behind
 from appswitch.model.policy.document.suggest import Peer, Seen
 from appswitch.model.policy.party import Party
@@ -19,27 +28,27 @@ from appswitch.switch import member_list
 from appswitch.switch.policy.inventory import parties
 
 Row = dict[str, Any]
-Ask = Callable[[Row], Any]
+Ask = Callable[[ControlRequest], Any]
 _MAX_QUERIES = 200
 
 
 def observe(ask: Ask, seconds: float) -> tuple[set[Seen], list[Party], list[str]]:
     """Return the flows of all hosts, the programs that run now, and a warning for each gap."""
-    uptime, now = ask({"op": "status"})["uptime_s"], time.time()
-    inventory = ask({"op": "policy", "action": "inventory"})
+    uptime, now = ask(GetStatus())["uptime_s"], time.time()
+    inventory = ask(ManagePolicy(action="inventory"))
     programs = [Party.of(each) for each in (*inventory["programs"], *inventory["numbers"].values())]
     targets = sorted({f"{Party.of(party).label}:{port}" for party, port, *_ in inventory["services"]})
-    request = {"op": "flows", "all_hosts": True, "seconds": seconds, "limit": LIMIT_MOST}
+    request = ListFlows(all_hosts=True, seconds=seconds, limit=LIMIT_MOST)
     rows, gaps = passed_flows(ask, request, sorted({party.label for party in programs}), targets)
-    others = ask(request | {"verdicts": [DENIED, REFUSED, FAILED]})["flows"]
-    gaps += late_hosts(uptime, ask({"op": "members"}), rows + others, now - seconds, now)
+    others = ask(request | ListFlows(verdicts=[DENIED, REFUSED, FAILED]))["flows"]
+    gaps += late_hosts(uptime, ask(ListMembers()), rows + others, now - seconds, now)
 
-    connections = {"op": "ps", "connections": True}
-    remote = ask({"op": "hosts", "request": connections})
+    connections = ListPrograms(connections=True)
+    remote = ask(AskHosts(request=connections.message()))
     gaps += [f"the open connections of host {host} are omitted: {why}" for host, why in remote["problems"].items()]
     ends = [end for part in (ask(connections), *remote["answers"].values()) if isinstance(part, list) for end in part]
     # The inventory merges programs that differ only in their link-local addresses.
-    programs += _unnamed(ask({"op": "hosts", "request": {"op": "ps"}})["answers"])
+    programs += _unnamed(ask(AskHosts(request=ListPrograms().message()))["answers"])
     seen = {flow for row in rows + others if (flow := of_flow(row))}
     return seen | set(of_connections(ends, programs, rows)), programs, list(dict.fromkeys(gaps))
 
@@ -48,28 +57,30 @@ def _unnamed(answers: Row) -> list[Party]:
     return [party for host, rows in answers.items() for party in parties(Access(), host, rows) if not party.name]
 
 
-def passed_flows(ask: Ask, request: Row, clients: Sequence[str], targets: Sequence[str]) -> tuple[list[Row], list[str]]:
+def passed_flows(
+    ask: Ask, request: ListFlows, clients: Sequence[str], targets: Sequence[str]
+) -> tuple[list[Row], list[str]]:
     """An answer has only the newest flows. If it is full, ask for each client and target, so that none hides others."""
-    request = request | {"verdicts": list(PASSED)}
-    found = ask(request)
+    request = request | ListFlows(verdicts=list(PASSED))
+    found, limit = ask(request), request.limit or LIMIT
     rows, gaps = _distinct(found["flows"]), list(found["warnings"])
-    if len(found["flows"]) < request["limit"]:
+    if len(found["flows"]) < limit:
         return rows, gaps
     complete = time.time() - _moment(found["flows"][0]["time"])
     gaps.append(
-        f"there are more flows than the {request['limit']:,} of one answer: the last {complete:,.0f} s are complete, "
+        f"there are more flows than the {limit:,} of one answer: the last {complete:,.0f} s are complete, "
         "and older flows were searched by the programs that run now"
     )
     names = sorted({*clients, *(row["client"] for row in rows if row["transport"] != "ingress")})
-    filters = [{"client": name} for name in names] + [{"service": target} for target in targets]
+    filters = [ListFlows(client=name) for name in names] + [ListFlows(service=target) for target in targets]
     for number, narrow in enumerate(filters):  # it grows
         if number == _MAX_QUERIES:
             gaps.append(f"the search for older flows stopped after {_MAX_QUERIES} queries: use a shorter --since")
             break
         more = ask(request | narrow)["flows"]
         rows += _distinct(more)
-        if len(more) >= request["limit"] and "service" not in narrow:
-            filters += [narrow | {"service": target} for target in targets]
+        if len(more) >= limit and narrow.service is None:
+            filters += [narrow | ListFlows(service=target) for target in targets]
     return rows, gaps
 
 

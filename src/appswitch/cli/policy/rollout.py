@@ -7,6 +7,7 @@ from typing import Any
 
 from appswitch.cli.ask import ask
 from appswitch.cli.options import Values
+from appswitch.control.requests import ListMembers
 from appswitch.model.policy.versions import is_behind
 
 Member = dict[str, Any]
@@ -17,7 +18,7 @@ def wait_for_members(values: Values, id_: str) -> list[Member]:
     """The other hosts, once each that is reachable has acknowledged this version or reported an error."""
     deadline = time.monotonic() + ROLLOUT_TIMEOUT
     while True:
-        others = [row for row in ask(values, {"op": "members"}) if row["kind"] == "switch" and not row["own"]]
+        others = [row for row in ask(values, ListMembers()) if row["kind"] == "switch" and not row["own"]]
         if not any(_is_pending(row, id_) for row in others) or time.monotonic() > deadline:
             return others
         time.sleep(_POLL_INTERVAL)

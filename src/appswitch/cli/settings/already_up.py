@@ -18,6 +18,7 @@ from appswitch.cli.settings.sources import Config
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.control.requests import GetStatus, JoinCluster, ServeMetrics, SyncSettings, UpgradeSwitch
 from appswitch.switch.fd_store import EARLIER, FORMAT
 from appswitch.switch.membership import SavedOption
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, ClusterSpec
@@ -44,7 +45,7 @@ def _steps(values: Values, run_dir: RunDir, config: Config) -> Iterator[str]:
         diff = _check(values, switch, config)
         node = {key: text for key, text in config.cluster.request().items() if key != "token"}
         if switch.cluster and node:
-            client.request(run_dir, {"op": "join", "cluster": node})  # a member only compares them
+            client.request(run_dir, JoinCluster(cluster=node))  # a member only compares them
     if values.flag("--upgrade"):
         yield _upgrade(run_dir)
         switch = running.read(run_dir, config)
@@ -54,7 +55,7 @@ def _steps(values: Values, run_dir: RunDir, config: Config) -> Iterator[str]:
     if keep:
         return
     if "metrics" in (*diff.different, *diff.unknown) and config.metrics:
-        client.request(run_dir, {"op": "metrics", "address": config.metrics})
+        client.request(run_dir, ServeMetrics(address=config.metrics))
     if config.metrics:
         yield f"Its metrics are at http://{diff.options['metrics'].values[0]}/metrics."
     is_owner = os.geteuid() in (0, os.stat(run_dir.path).st_uid)
@@ -106,7 +107,7 @@ def _origin(name: str, config: Config) -> str:
 
 
 def _save(run_dir: RunDir, options: dict[str, SavedOption]) -> None:
-    client.request(run_dir, {"op": "settings", "options": options})
+    client.request(run_dir, SyncSettings(options=options))
 
 
 def _join(switch: RunningSwitch, config: Config) -> str:
@@ -114,9 +115,7 @@ def _join(switch: RunningSwitch, config: Config) -> str:
     # Old switches fail if no member answers, which a token in the settings file must not cause.
     may_skip = switch.old_release and config.is_from_file(ClusterSpec.token)
     if cluster is None or (token and (token.label != cluster["label"] or not may_skip)):
-        cluster = client.request(switch.run_dir, {"op": "join", "cluster": config.cluster.request(), "rejoin": True})[
-            "result"
-        ]
+        cluster = client.request(switch.run_dir, JoinCluster(cluster=config.cluster.request(), rejoin=True))["result"]
         warn_if_isolated(switch.run_dir)
     return f"This host is {cluster['name']} in the cluster {cluster['label']}. {cluster.get('remark', '')}".rstrip()
 
@@ -131,13 +130,13 @@ def warn_of_cluster_flags(values: Values) -> None:
 
 
 def warn_if_isolated(run_dir: RunDir) -> None:
-    if not client.request(run_dir, {"op": "status"})["result"].get("policy", {}).get("synced", True):
+    if not client.request(run_dir, GetStatus())["result"].get("policy", {}).get("synced", True):
         warn("this host carries no cluster traffic until it has synced with another member: see `appswitch status`")
 
 
 def warn_if_no_gateway(run_dir: RunDir) -> None:
     """Warn if the policy refuses this host its gateway role."""
-    if refusal := client.request(run_dir, {"op": "status"})["result"].get("policy", {}).get("gateway_refusal"):
+    if refusal := client.request(run_dir, GetStatus())["result"].get("policy", {}).get("gateway_refusal"):
         from appswitch.switch.policy import health  # imported late, because it loads parts of the switch
 
         warn(health.refused_gateway(refusal))
@@ -152,13 +151,12 @@ def _upgrade(run_dir: RunDir) -> str:
         raise SwitchError(
             f"version {__version__} does not work here ({error!r}): the switch in {run_dir} keeps running unchanged"
         ) from None
-    request = {
-        "op": "upgrade",
-        "python": sys.executable,
-        "path": os.path.dirname(os.path.dirname(os.path.abspath(appswitch.__file__))),
-        "formats": [FORMAT, *EARLIER],
-        "version": __version__,
-    }
+    request = UpgradeSwitch(
+        python=sys.executable,
+        path=os.path.dirname(os.path.dirname(os.path.abspath(appswitch.__file__))),
+        formats=[FORMAT, *EARLIER],
+        version=__version__,
+    )
     connection = client.connect(run_dir, uid=os.geteuid())
     if connection is None:
         raise SwitchError(f"the switch in {run_dir} has just stopped: try again")
@@ -168,7 +166,7 @@ def _upgrade(run_dir: RunDir) -> str:
             connection.wait_end()
         except TimeoutError:
             raise SwitchError(f"the old version does not stop: see {run_dir.log}") from None
-    version = client.request(run_dir, {"op": "status"})["result"]["version"]
+    version = client.request(run_dir, GetStatus())["result"]["version"]
     if version != __version__:
         raise SwitchError(f"version {__version__} died while taking over, and {version} runs again: see {run_dir.log}")
     return f"The switch in {run_dir} now runs version {version}."

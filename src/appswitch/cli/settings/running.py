@@ -11,6 +11,7 @@ from appswitch.cli.settings import saved, startup
 from appswitch.cli.settings.sources import Config
 from appswitch.control import capabilities, client
 from appswitch.control.paths import RunDir
+from appswitch.control.requests import GetStatus, SyncSettings
 from appswitch.switch import address_range
 from appswitch.switch.membership import SavedOption, saved_options
 from appswitch.switch.settings.effective import actual_socket
@@ -39,9 +40,9 @@ class SettingsDiff(NamedTuple):
 def read(run_dir: RunDir, config: Config) -> RunningSwitch:
     """Ask the switch for its settings. Raises SwitchError if it does not answer."""
     try:
-        reply = client.request(run_dir, {"op": "settings"})["result"]
+        reply = client.request(run_dir, SyncSettings())["result"]
     except client.Unsupported:
-        return _from_status(run_dir, client.request(run_dir, {"op": "status"})["result"])
+        return _from_status(run_dir, client.request(run_dir, GetStatus())["result"])
     switch = RunningSwitch(run_dir, reply["values"], saved_options(reply["options"] or {}), reply["cluster"])
     return switch if reply["options"] is not None else switch._replace(options=_infer_options(switch, config))
 

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
+from appswitch.control.requests import GetFlowTotals, GetStatus, ListMembers, ListServices
 from appswitch.model import app_tags
 from appswitch.model.policy.versions import number_of
 from appswitch.switch.api.routes import Ask
@@ -71,9 +72,9 @@ _MEMBER_STATES = ("alive", "suspect", "failed", "left")
 
 
 def collect(ask: Ask) -> list[Family]:
-    status = ask({"op": "status"})
-    members = ask({"op": "members"}) if status["cluster"] else []
-    return families(status, members, ask({"op": "services"}), ask({"op": "flow_totals"}))
+    status = ask(GetStatus())
+    members = ask(ListMembers()) if status["cluster"] else []
+    return families(status, members, ask(ListServices()), ask(GetFlowTotals()))
 
 
 def families(status: Row, members: list[Row], services: list[Row], totals: list[Row]) -> list[Family]:

@@ -5,11 +5,28 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import partial
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import parse_qs, unquote
 
-from appswitch.control import listings, wire
+from appswitch.control import listings
+from appswitch.control.requests import (
+    ControlRequest,
+    GetStatus,
+    GetTraffic,
+    HistoryQuery,
+    Inspect,
+    ListDenials,
+    ListEvents,
+    ListFlows,
+    ListMembers,
+    ListPrograms,
+    ListServices,
+    ManageKeys,
+    ManagePolicy,
+    ResolveTarget,
+)
 from appswitch.model import app_tags
 from appswitch.model.event import KINDS
 from appswitch.model.flow import LIMIT, LIMIT_MOST, VERDICTS, matches
@@ -18,7 +35,7 @@ from appswitch.switch.api.web import Refused
 from appswitch.text.number import whole
 
 #: Gives the result of a request to the control socket.
-Ask = Callable[[wire.Message], Any]
+Ask = Callable[[ControlRequest], Any]
 Arguments = dict[str, Any]
 Answer = Callable[[Ask, Arguments], Any]
 _TRUTH = {"true": True, "1": True, "": True, "false": False, "0": False}
@@ -26,7 +43,7 @@ _TRUTH = {"true": True, "1": True, "": True, "false": False, "0": False}
 
 @dataclass(frozen=True, slots=True)
 class Parameter:
-    """`kind`: str, bool, list[str], or int from 1 to `most`. `key`: its name at the control socket, if that differs."""
+    """`kind`: str, bool, list[str], or int from 1 to `most`. `key`: its field in the request, if that differs."""
 
     name: str
     meaning: str
@@ -77,14 +94,14 @@ class Route:
         return f"{{{parameter.name}}}" in self.path
 
 
-def _asking(operation: str, finish: Callable[[Any], Any] = lambda found: found, **fixed: Any) -> Answer:
-    return lambda ask, arguments: finish(ask({"op": operation} | fixed | arguments))
+def _asking(build: Callable[..., ControlRequest], finish: Callable[[Any], Any] = lambda found: found) -> Answer:
+    return lambda ask, arguments: finish(ask(build(**arguments)))
 
 
 def _services(ask: Ask, arguments: Arguments) -> Any:
     return [
         row
-        for row in ask({"op": "services"})
+        for row in ask(ListServices())
         if matches(arguments.get("name"), row["name"], app_tags.row_label(row), row["vip"])
         and matches(arguments.get("host"), row["host"])
         and matches(arguments.get("state"), row["state"])
@@ -93,8 +110,11 @@ def _services(ask: Ask, arguments: Arguments) -> Any:
     ]
 
 
-def _recorded(name: str, what: str, document: Any, *filters: Parameter, all_hosts: bool = False) -> tuple[Route, Route]:
+def _recorded(
+    kind: type[HistoryQuery], what: str, document: Any, *filters: Parameter, all_hosts: bool = False
+) -> tuple[Route, Route]:
     """The list and the stream of flows, or of events."""
+    name = kind.op
     parameters = (
         *filters,
         _SECONDS,
@@ -107,12 +127,8 @@ def _recorded(name: str, what: str, document: Any, *filters: Parameter, all_host
         replace(_ALL_HOSTS, meaning=f"Ask all hosts of the cluster; {str(all_hosts).lower()} by default."),
     )
 
-    def question(arguments: Arguments, limit: int) -> wire.Message:
-        return {
-            "op": name,
-            "all_hosts": all_hosts,
-            "limit": LIMIT_MOST if "seconds" in arguments else limit,
-        } | arguments
+    def question(arguments: Arguments, limit: int) -> HistoryQuery:
+        return kind(all_hosts=all_hosts, limit=LIMIT_MOST if "seconds" in arguments else limit) | kind(**arguments)
 
     def listing(ask: Ask, arguments: Arguments) -> Any:
         return ask(question(arguments, LIMIT))[name]
@@ -130,8 +146,10 @@ def _recorded(name: str, what: str, document: Any, *filters: Parameter, all_host
 _SECONDS = Parameter("seconds", "Only those of the last N seconds.", int, 10**9)
 _ALL_HOSTS = Parameter("all_hosts", "Ask all hosts of the cluster.", bool)
 ROUTES = (
-    Route("/v1/status", "status", "The switch's status.", documents.Status, _asking("status", listings.status)),
-    Route("/v1/programs", "ps", "This host's programs.", list[documents.Program], _asking("ps", listings.programs)),
+    Route("/v1/status", "status", "The switch's status.", documents.Status, _asking(GetStatus, listings.status)),
+    Route(
+        "/v1/programs", "ps", "This host's programs.", list[documents.Program], _asking(ListPrograms, listings.programs)
+    ),
     Route(
         "/v1/services",
         "services",
@@ -146,21 +164,23 @@ ROUTES = (
             Parameter("tag", "With all of these tags, such as tier=db or tier=*.", list[str]),
         ),
     ),
-    Route("/v1/members", "members", "The hosts of the cluster.", list[documents.Member], _asking("members")),
-    Route("/v1/denials", "denials", "The connections that policy denied.", list[documents.Denial], _asking("denials")),
+    Route("/v1/members", "members", "The hosts of the cluster.", list[documents.Member], _asking(ListMembers)),
+    Route(
+        "/v1/denials", "denials", "The connections that policy denied.", list[documents.Denial], _asking(ListDenials)
+    ),
     Route(
         "/v1/connections",
         "ps --connections",
         "The ends of open connections on this host.",
         list[documents.Connection],
-        _asking("ps", connections=True),
+        _asking(partial(ListPrograms, connections=True)),
     ),
     Route(
         "/v1/ports/{port}",
         "ps --port PORT",
         "The processes that listen at a port.",
         list[documents.PortOwner],
-        _asking("ps", listings.programs),
+        _asking(ListPrograms, listings.programs),
         (Parameter("port", "Of TCP or UDP, or a published one.", int, 65535),),
     ),
     Route(
@@ -168,7 +188,7 @@ ROUTES = (
         "inspect TARGET",
         "The details of one service or program.",
         documents.Inspection,
-        _asking("inspect", listings.inspection),
+        _asking(Inspect, listings.inspection),
         (Parameter("target", "A name, part (shop%2Fapi), virtual IP, program id, pid or instance."),),
     ),
     Route(
@@ -176,10 +196,10 @@ ROUTES = (
         "resolve TARGET",
         "What a connection would do, and why.",
         documents.Resolution,
-        _asking("resolve", tags=[]),
+        _asking(ResolveTarget),
         (
             Parameter("target", "NAME, NAME:PORT or a virtual IP."),
-            Parameter("client", "Ask as this program of this host.", key="as"),
+            Parameter("client", "Ask as this program of this host.", key="as_"),
             Parameter("tag", "Without a client: ask as a program with these tags.", list[str], key="tags"),
         ),
     ),
@@ -188,14 +208,14 @@ ROUTES = (
         "key list",
         "The names of the cluster's keys; for the switch's owner and root.",
         list[documents.Key],
-        _asking("key", action="list", key=None, force=False),
+        _asking(partial(ManageKeys, action="list")),
     ),
     Route(
         "/v1/policy",
         "policy show",
         "The policy in force; null when there is none.",
         documents.Policy | None,
-        _asking("policy", action="show", version=None),
+        _asking(partial(ManagePolicy, action="show", version=None)),
         (Parameter("version", "Another version, by its number or id."),),
     ),
     Route(
@@ -203,18 +223,18 @@ ROUTES = (
         "policy history",
         "The last versions of the policy.",
         list[documents.Policy],
-        _asking("policy", action="history"),
+        _asking(partial(ManagePolicy, action="history")),
     ),
     Route(
         "/v1/traffic",
         "top",
         "Rates, open connections and set-up times, by service and by client.",
         documents.Traffic,
-        _asking("traffic"),
+        _asking(GetTraffic),
         (_SECONDS, _ALL_HOSTS),
     ),
     *_recorded(
-        "flows",
+        ListFlows,
         "Connects and conversations",
         documents.Flow,
         Parameter("client", "A name, a pattern such as web-*, or an address."),
@@ -222,7 +242,7 @@ ROUTES = (
         Parameter("verdict", "With one of these verdicts.", list[str], choices=VERDICTS, key="verdicts"),
     ),
     *_recorded(
-        "events",
+        ListEvents,
         "What was added, removed or changed",
         documents.Event,
         Parameter("name", "A name, or a pattern such as web-*."),
@@ -234,7 +254,7 @@ _PATTERNS = [(re.compile(re.sub(r"\{(\w+)\}", r"(?P<\1>[^/]+)", route.path) + "/
 
 
 def find(path: str, query: str) -> tuple[Route, Arguments]:
-    """The route, and its arguments by their names at the control socket. Refused."""
+    """The route, and its arguments by their fields in the request. Refused."""
     for pattern, route in _PATTERNS:
         if match := pattern.fullmatch(path):
             given = parse_qs(query, keep_blank_values=True)

@@ -14,13 +14,13 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any
 
-from appswitch.control import client, wire
+from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.control.requests import ControlRequest
 from appswitch.linux import priority
 from appswitch.switch.api import documents, metrics, openapi, routes, web
 from appswitch.switch.api.web import Refused, Request, Response
-from appswitch.switch.other_hosts import ON_BEHALF
 from appswitch.text.documents import indented
 
 #: Seconds without a client after which the process ends: more than lie between two usual scrapes.
@@ -55,8 +55,8 @@ def _answer(run_dir: RunDir, request: Request) -> Response:
         return Response(_lines(route.answer(ask, arguments)), web.JSON_LINES)
     headers = {}
 
-    def ask_and_note(message: wire.Message) -> Any:
-        found = ask(message)
+    def ask_and_note(query: ControlRequest) -> Any:
+        found = ask(query)
         if isinstance(found, dict) and found.get("warnings"):
             headers[documents.WARNINGS] = json.dumps(found["warnings"][:_WARNINGS])
         return found
@@ -74,14 +74,15 @@ def _lines(batches: Iterator[list[Any]]) -> Iterator[bytes]:
             yield "".join(f"{json.dumps(row)}\n" for row in rows).encode()
 
 
-def _ask(run_dir: RunDir, caller: int, message: wire.Message) -> Any:
+def _ask(run_dir: RunDir, caller: int, query: ControlRequest) -> Any:
     """The result that this user would get at the control socket. Refused."""
+    query.on_behalf_of = caller
     try:
         connection = client.connect(run_dir, uid=os.geteuid())
         if connection is None:
             raise SwitchError("the switch is going down")
         with connection:
-            return connection.request(message | {ON_BEHALF: caller})["result"]
+            return connection.request(query)["result"]
     except client.Refused as error:
         raise Refused(HTTPStatus.UNPROCESSABLE_ENTITY, str(error)) from None
     except SwitchError as error:

@@ -7,16 +7,16 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from appswitch.control import wire
+from appswitch.control.requests import HistoryQuery
 from appswitch.model.flow import LIMIT_MOST
 
 #: Seconds between two questions.
 _EVERY = 0.25
 
 
-def follow(ask: Callable[[wire.Message], Any], question: wire.Message) -> Iterator[list[Any]]:
+def follow(ask: Callable[[HistoryQuery], Any], question: HistoryQuery) -> Iterator[list[Any]]:
     """The rows that answer the question, then lists of new ones, often empty."""
-    operation = question["op"]
-    later = {key: value for key, value in question.items() if key != "seconds"} | {"limit": LIMIT_MOST}
+    operation = question.op
 
     def batches(found: wire.Message) -> Iterator[list[Any]]:
         told: list[str] = []
@@ -26,6 +26,6 @@ def follow(ask: Callable[[wire.Message], Any], question: wire.Message) -> Iterat
             told = found["warnings"]
             yield [*({"warning": sentence} for sentence in gaps), *found[operation]]
             time.sleep(_EVERY)
-            found = ask(later | {"cursor": found["cursor"]})
+            found = ask(question | HistoryQuery(seconds=None, limit=LIMIT_MOST, cursor=found["cursor"]))
 
     return batches(ask(question))  # asked now, so that a refusal gets its status

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping
 from ipaddress import ip_address
 from typing import Any
 
+from appswitch.control.requests import ListPrograms
 from appswitch.model.address import is_link_local, is_loopback, pack, show, unpack
 from appswitch.model.identity import link_local
 from appswitch.model.policy.party import Party, outsider
@@ -146,7 +147,7 @@ class Peers:
     def _remote_owners(self, host: str, end: End) -> set[int]:
         if host not in self._remote_ends:
             owners = self._remote_ends[host] = defaultdict(set)
-            for row in self._ask([host], {"op": "ps", "connections": True}).get(host, ()):
+            for row in self._ask([host], ListPrograms(connections=True)).get(host, ()):
                 match row:
                     case {"program": int(number), "local": str(local), "peer": str(peer), "side": side}:
                         owners[local, peer, side == "server"].add(number)
@@ -184,13 +185,13 @@ class Peers:
     def _load_programs(self, hosts: Iterable[str]) -> None:
         new = [host for host in hosts if host not in self._programs]
         self._programs.update(dict.fromkeys(new))
-        for host, rows in self._ask(new, {"op": "ps"}).items():
+        for host, rows in self._ask(new, ListPrograms()).items():
             self._programs[host] = {
                 row["id"]: party for row in rows for party in inventory.parties(self._access, host, [row])
             }
 
-    def _ask(self, hosts: list[str], request: dict[str, Any]) -> dict[str, list[Any]]:
-        requests = {host: request for host in hosts if host != _THIS_HOST}
+    def _ask(self, hosts: list[str], request: ListPrograms) -> dict[str, list[Any]]:
+        requests = {host: request.message() for host in hosts if host != _THIS_HOST}
         answers = other_hosts.ask(self._view.run_dir, os.geteuid(), requests)["answers"]
         return {host: rows for host, rows in answers.items() if isinstance(rows, list)}
 

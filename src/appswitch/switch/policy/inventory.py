@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
+from appswitch.control.requests import ListPrograms
 from appswitch.model.address import is_link_local, pack
 from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import Refusal, check_tags
@@ -23,7 +24,7 @@ def inventory(view: View, table: Table, uid: int) -> dict[str, Any]:
     users.look_up(table, {entry.identity.uid for entry in view.entries})
     access = table.policy.access()
     hosts = other_hosts.names(table)
-    requests = {host: {"op": "ps"} for host in hosts if not access.groups_only(host)}
+    requests = {host: ListPrograms().message() for host in hosts if not access.groups_only(host)}
     answers = other_hosts.ask(view.run_dir, uid, requests)["answers"]
     here = {entry.number: access.party(entry.identity) for entry in view.entries}
     services = {(access.party(row), row.port, row.proto, row.own_only): None for row in table.all_services()}

@@ -6,8 +6,8 @@ import os
 from base64 import b64decode
 from typing import Any
 
-from appswitch.control import wire
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ManagePolicy
 from appswitch.model.policy.versions import decompress, number_of
 from appswitch.switch.policy import inventory, users
 from appswitch.switch.policy.history import History
@@ -17,32 +17,32 @@ Row = dict[str, Any]
 _NOTE_MOST = 200
 
 
-def answer(store: Store, uid: int, message: wire.Message) -> Any:
-    """`uid`: who asks. SwitchError."""
-    match message:
-        case {"action": "history"}:
+def answer(store: Store, uid: int, request: ManagePolicy) -> Any:
+    """Return the result for the user `uid`. Raises SwitchError."""
+    match request.action:
+        case "history":
             kept = store.versions()
             return [_listed(kept, id_) for id_ in kept.packed]
-        case {"action": "show", "version": str() | None as wanted}:
-            return _shown(store.versions(), wanted)
-        case {"action": "inventory"}:
+        case "show":
+            return _shown(store.versions(), request.version)
+        case "inventory":
             return inventory.inventory(store.view, store.table, uid)
-        case {"action": "apply"} if uid not in (0, os.geteuid()):
-            raise SwitchError(f"only root and the switch's user ({os.geteuid()}) may change the policy")
-        case {"action": "apply", "text": str(packed), "after": str() | None as after, "cut": bool(cut), "note": str()}:
-            lenient = message.get("allow_unknown_keys") is True
-            return _apply(store, uid, packed, after, cut, message["note"][:_NOTE_MOST], lenient)
-    raise SwitchError("the request is malformed: use `appswitch` of the same version")
+        case "apply":
+            return _apply(store, uid, request)
 
 
-def _apply(store: Store, uid: int, packed: str, after: str | None, cut: bool, note: str, lenient: bool) -> Row:
+def _apply(store: Store, uid: int, request: ManagePolicy) -> Row:
+    if uid not in (0, os.geteuid()):
+        raise SwitchError(f"only root and the switch's user ({os.geteuid()}) may change the policy")
     try:
-        text = str(decompress(b64decode(packed)))
+        text = str(decompress(b64decode(request.text)))
     except ValueError:
         raise SwitchError("the request has no policy: use `appswitch` of the same version") from None
-    user = users.name_of(uid) or str(uid)
+    user, note, lenient = users.name_of(uid) or str(uid), request.note[:_NOTE_MOST], request.allow_unknown_keys
     try:
-        done = store.apply(text, after=after, cutting=cut, user=user, note=note, allow_unknown_keys=lenient)
+        done = store.apply(
+            text, after=request.after, cutting=request.cut, user=user, note=note, allow_unknown_keys=lenient
+        )
     except OSError as error:
         where = f"{store.path} and {store.view.run_dir}"
         raise SwitchError(f"cannot save the policy ({error.strerror}): check that {where} can be written") from None

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from appswitch.control.errors import SwitchError
+from appswitch.control.requests import GetApp
+from appswitch.control.validation import malformed
 from appswitch.linux import namespace, sock_diag
 from appswitch.model import app_tags
 from appswitch.model.service import PROTOCOLS, UDP
@@ -17,15 +18,11 @@ from appswitch.table.store import Table
 _MAX_NAMES = 2000
 
 
-def application(view: View, table: Table, message: Row) -> Row:
+def application(view: View, table: Table, request: GetApp) -> Row:
     """This host's programs with one of `names` or with the tag `app.file=FILE`, and these names on all hosts."""
-    match message:
-        case {"names": list(names), "file": str(file)} if len(names) <= _MAX_NAMES and all(
-            isinstance(name, str) and name.isascii() for name in names
-        ):
-            vips = {name: vip for name in names if (vip := table.vip_of(name)) is not None}
-        case _:
-            raise SwitchError("the request is malformed: use `appswitch` of the same version")
+    if len(request.names) > _MAX_NAMES or not all(map(str.isascii, request.names)):
+        raise malformed(f"`names` must be at most {_MAX_NAMES} ASCII strings")
+    vips = {name: vip for name in request.names if (vip := table.vip_of(name)) is not None}
     rows = [row for vip in set(vips.values()) for row in table.under(vip)]
     with sock_diag.open_socket() as netlink:
         listening = sock_diag.unix_listeners(netlink) if rows else {}
@@ -34,7 +31,7 @@ def application(view: View, table: Table, message: Row) -> Row:
         "programs": [
             _program(table, entry)
             for entry in view.entries
-            if entry.identity.name in vips or (app_tags.FILE, file) in entry.identity.tags
+            if entry.identity.name in vips or (app_tags.FILE, request.file) in entry.identity.tags
         ],
         "services": [
             {

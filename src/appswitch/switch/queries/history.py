@@ -9,16 +9,19 @@ import base64
 import json
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from operator import itemgetter
 from typing import Any
 
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import HistoryQuery, ListEvents, ListFlows
+from appswitch.control.validation import schema_of
 from appswitch.linux import clock
 from appswitch.model.app_tags import aliases
 from appswitch.model.event import KINDS, Event
 from appswitch.model.flow import ALLOWED, LIMIT, LIMIT_MOST, VERDICTS, Flow, matches
 from appswitch.model.service import PROTOCOLS
-from appswitch.switch.queries.parts import field, gather
+from appswitch.switch.queries.parts import gather
 from appswitch.switch.queries.view import Row, View, iso
 from appswitch.table import dns_names
 from appswitch.table import events as event_file
@@ -38,9 +41,8 @@ _SHAPES: dict[str, dict[str, Any]] = {
 _DEFAULTS = {"dns_name": None}
 
 
-def flows(view: View, table: Table, message: Row) -> Row:
-    client, service = field(message, "client", str), field(message, "service", str)
-    verdicts = _some_of(message, "verdicts", VERDICTS)
+def flows(view: View, table: Table, query: ListFlows) -> Row:
+    client, service, verdicts = query.client, query.service, query.verdicts or VERDICTS
     layouts = tuple({flow_files.OF_ALLOWED if one == ALLOWED else flow_files.OF_OTHERS for one in verdicts})
     looked_up = dns_names.read(view.run_dir.table)
 
@@ -56,33 +58,32 @@ def flows(view: View, table: Table, message: Row) -> Row:
         row = flow._asdict() | {"client_host": view.host, "host": host, "protocol": PROTOCOLS[flow.protocol]}
         return row | {"dns_name": dns_name}
 
-    def part(request: Row) -> Row:
-        found = _part("flows", flow_files.read(view.run_dir.table, _seen(request), layouts), select, request)
+    def part(request: HistoryQuery) -> Row:
+        found = _part("flows", flow_files.read(view.run_dir.table, request.seen or {}, layouts), select, request)
         if not flow_files.is_complete(view.run_dir.table):
             found["warnings"].append(f"some flows are not recorded, because {view.run_dir} was full")
         return found
 
-    return _merged("flows", view, table, message, part)
+    return _merged("flows", view, table, query, part)
 
 
-def events(view: View, table: Table, message: Row) -> Row:
-    name, kinds = field(message, "name", str), _some_of(message, "kinds", KINDS)
+def events(view: View, table: Table, query: ListEvents) -> Row:
+    name, kinds = query.name, query.kinds or KINDS
 
     def select(fields: Sequence[Any]) -> Row | None:
         event = Event(*fields)
         is_wanted = event.kind in kinds and matches(name, *aliases(event.name))
         return {"host": view.host, **event._asdict()} if is_wanted else None
 
-    def part(request: Row) -> Row:
-        return _part("events", event_file.read(view.run_dir.table, _seen(request), kinds), select, request)
+    def part(request: HistoryQuery) -> Row:
+        return _part("events", event_file.read(view.run_dir.table, request.seen or {}, kinds), select, request)
 
-    return _merged("events", view, table, message, part)
+    return _merged("events", view, table, query, part)
 
 
-def _part(what: str, readings: list[Reading], select: Callable[[Any], Row | None], request: Row) -> Row:
+def _part(what: str, readings: list[Reading], select: Callable[[Any], Row | None], request: HistoryQuery) -> Row:
     now, boot, limit = clock.now(), clock.boot(), _limit(request)
-    seconds = field(request, "seconds", int | float)
-    earliest = 0 if seconds is None else now - seconds * 1e9
+    earliest = 0 if request.seconds is None else now - request.seconds * 1e9
     found = []
     for reading in readings:
         rows = {key: select(fields) for key, fields in reading.descriptions.items()}
@@ -93,7 +94,7 @@ def _part(what: str, readings: list[Reading], select: Callable[[Any], Row | None
         earliest = shown[0][0] if shown else now
     lost, warnings = sum(reading.lost for reading in readings), []
     whole_from = max((one.records[0][0] if one.records else now for one in readings if one.lost), default=0)
-    following = request.get("seen") is not None
+    following = request.seen is not None
     if not following and whole_from > max(0, earliest):
         warnings.append(
             f"{lost:,} older {what} were overwritten: the last {(now - whole_from) / 1e9:,.1f} s are complete"
@@ -107,10 +108,10 @@ def _part(what: str, readings: list[Reading], select: Callable[[Any], Row | None
     }
 
 
-def _merged(what: str, view: View, table: Table, message: Row, part: Callable[[Row], Row]) -> Row:
-    if message.get("part"):
-        return part(message)
-    cursor, shape, asked = _cursor(message), _SHAPES[what], time.time()
+def _merged(what: str, view: View, table: Table, query: HistoryQuery, part: Callable[[HistoryQuery], Row]) -> Row:
+    if query.part:
+        return part(query)
+    cursor, shape, asked = _cursor(query.cursor), _SHAPES[what], time.time()
     rows: list[Row] = []
     warnings: list[str] = []
     lost = 0
@@ -123,40 +124,28 @@ def _merged(what: str, view: View, table: Table, message: Row, part: Callable[[R
         if not all(isinstance(row[key], kind) for row in theirs for key, kind in shape.items()):
             raise TypeError(what)
         rows.extend([{"time": iso(row["time"] + shift)} | {key: row[key] for key in shape} for row in theirs])
-        cursor[host] = _seen(found)
+        cursor[host] = {ring: count for ring, count in dict(found.get("seen") or {}).items() if type(count) is int}
         lost += int(found["lost"])
         warnings.extend(f"{host}: {text}" if host else text for text in found["warnings"])
 
-    problems = gather(view, table, lambda host: message | {"cursor": None, "seen": cursor.get(host)}, part, take)
+    problems = gather(view, table, lambda host: query | HistoryQuery(cursor=None, seen=cursor.get(host)), part, take)
     rows.sort(key=itemgetter("time"))
-    surplus = max(0, len(rows) - _limit(message))
+    surplus = max(0, len(rows) - _limit(query))
     return {
         what: rows[surplus:],
         "cursor": base64.urlsafe_b64encode(json.dumps(cursor, separators=(",", ":")).encode()).decode().rstrip("="),
-        "lost": lost + surplus if message.get("cursor") else 0,
+        "lost": lost + surplus if query.cursor else 0,
         "warnings": warnings + problems,
     }
 
 
-def _cursor(message: Row) -> Row:
-    text = field(message, "cursor", str)
-    try:
-        return dict(json.loads(base64.urlsafe_b64decode(text + "=="))) if text else {}
-    except (ValueError, TypeError, RecursionError):
-        raise SwitchError("invalid cursor: give the one from the last response, or none") from None
+def _cursor(text: str | None) -> dict[str, dict[str, int]]:
+    with suppress(ValueError, RecursionError):
+        cursor = json.loads(base64.urlsafe_b64decode(text + "==")) if text else {}
+        if schema_of(dict[str, dict[str, int]]).accepts(cursor):
+            return cursor
+    raise SwitchError("invalid cursor: give the one from the last response, or none")
 
 
-def _seen(message: Row) -> dict[str, int]:
-    return {ring: count for ring, count in (field(message, "seen", dict) or {}).items() if isinstance(count, int)}
-
-
-def _limit(message: Row) -> int:
-    limit: int | None = field(message, "limit", int)
-    return LIMIT if limit is None else min(limit, LIMIT_MOST)
-
-
-def _some_of(message: Row, key: str, known: Sequence[str]) -> Sequence[str]:
-    found: Sequence[str] = field(message, key, list) or known
-    if any(one not in known for one in found):
-        raise SwitchError(f"the {key} are: {', '.join(known)}")
-    return found
+def _limit(query: HistoryQuery) -> int:
+    return LIMIT if query.limit is None else min(query.limit, LIMIT_MOST)

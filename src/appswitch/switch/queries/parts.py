@@ -3,31 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, TypeVar
 
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ClusterQuery
 from appswitch.switch import other_hosts
-from appswitch.switch.queries.view import Row, View
+from appswitch.switch.queries.view import View
 from appswitch.table.store import Table
 
-
-def field(message: Row, key: str, kind: Any) -> Any:
-    """A value of this type, or None. No number is negative. SwitchError."""
-    value = message.get(key)
-    if value is not None and (
-        not isinstance(value, kind) or (isinstance(value, int | float) and not 0 <= value < 1e12)
-    ):
-        raise SwitchError(f"the request's {key} cannot be {str(value)[:80]!r}")
-    return value
+Q = TypeVar("Q", bound=ClusterQuery)
 
 
 def gather(
-    view: View, table: Table, request: Callable[[str], Row], own: Callable[[Row], Any], take: Callable[[str, Any], None]
+    view: View, table: Table, request: Callable[[str], Q], own: Callable[[Q], Any], take: Callable[[str, Any], None]
 ) -> list[str]:
     """Give `take` the part of this host (""), and with `all_hosts` those of the others. Tells which are missing."""
     take("", own(request("")))
-    hosts = other_hosts.names(table) if request("").get("all_hosts") else []
-    found = other_hosts.ask(view.run_dir, view.asker, {host: request(host) | {"part": True} for host in hosts})
+    hosts = other_hosts.names(table) if request("").all_hosts else []
+    messages = {host: (request(host) | ClusterQuery(part=True)).message() for host in hosts}
+    found = other_hosts.ask(view.run_dir, view.asker, messages)
     for host, part in found["answers"].items():
         try:
             take(host, part)

@@ -7,25 +7,24 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import replace
-from typing import Any
 
 from appswitch import __version__
 from appswitch.cluster.ownership import RowCheck
 from appswitch.control import capabilities
-from appswitch.control.errors import SwitchError
-from appswitch.linux import features, namespace, priority, procfs, program_cgroup, sock_diag
+from appswitch.control.requests import Inspect, ListPrograms, ResolveTarget
+from appswitch.linux import features, namespace, procfs, program_cgroup, sock_diag
 from appswitch.model import app_tags
 from appswitch.model.address import unpack
 from appswitch.model.containers import engine_tags
 from appswitch.model.identity import Tags
 from appswitch.model.service import PROTOCOLS, UDP, Service
 from appswitch.model.states import DENIED, UP
-from appswitch.switch import logfile, member_list, other_hosts, published_ports, unserved_programs
+from appswitch.switch import logfile, member_list, published_ports, unserved_programs
 from appswitch.switch.policy import exchange
 from appswitch.switch.policy import health as policy_health
-from appswitch.switch.queries import apps, history, inspection, port_owners, resolution, traffic
+from appswitch.switch.queries import inspection, port_owners, resolution
 from appswitch.switch.queries.connections import connections
 from appswitch.switch.queries.gateways import Gateways
 from appswitch.switch.queries.peer_parts import with_peer_parts
@@ -36,18 +35,6 @@ from appswitch.table import counters, drained_hosts, gateway_gauges
 from appswitch.table.store import Table
 from appswitch.table.trust import PROBLEMS as TRUST_PROBLEMS
 from appswitch.trap import core, sigpipe
-
-
-def answer(view: View, operation: str, message: dict[str, Any]) -> Any:
-    """The document for one operation; SwitchError when there is nothing of the kind that was asked for."""
-    priority.be_ordinary()
-    table = Table(view.run_dir.table, readonly=True)
-    try:
-        if operation in _LISTINGS:
-            return _LISTINGS[operation](view, table)
-        return _WITH_ARGUMENTS[operation](view, table, message)
-    finally:
-        table.close()  # gives its reader's slot back
 
 
 def status(view: View, table: Table) -> Row:
@@ -164,12 +151,13 @@ def services(view: View, table: Table) -> list[Row]:
     ]
 
 
-def inspect(view: View, table: Table, message: dict[str, Any]) -> Row:
+def resolve(view: View, table: Table, request: ResolveTarget) -> Row:
+    return resolution.resolution(view, table, live_services(table), request)
+
+
+def inspect(view: View, table: Table, request: Inspect) -> Row:
     """What all the listings tell of one thing."""
-    target = message.get("target")
-    if not isinstance(target, str):
-        raise SwitchError("the request is malformed: use `appswitch` of the same version")
-    entries, rows = inspection.select(target, view.entries, services(view, table), table, view.host)
+    entries, rows = inspection.select(request.target, view.entries, services(view, table), table, view.host)
     chosen = replace(view, entries=entries)
     # Connections of all, for over TCP both ends are in the network of the client.
     ends = with_peer_parts(view, table, connections(view))
@@ -206,13 +194,13 @@ def members(view: View, table: Table) -> list[Row]:
     ]
 
 
-def ps(view: View, table: Table, message: dict[str, Any]) -> list[Row]:
+def ps(view: View, table: Table, request: ListPrograms) -> list[Row]:
     """The programs, or what was asked of them."""
-    if message.get("connections"):
+    if request.connections:
         return with_peer_parts(view, table, connections(view))
     rows = live_services(table)
-    if isinstance(port := message.get("port"), int):
-        return port_owners.at_port(view, rows, port)
+    if request.port is not None:
+        return port_owners.at_port(view, rows, request.port)
     found = programs(view, rows)
     for row, entry in zip(found, view.entries, strict=True):
         if problem := published_ports.problem(entry, rows, time.time()):
@@ -304,24 +292,3 @@ def _endpoint(real: tuple[str, int]) -> str | None:
     if not host:
         return None
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
-_LISTINGS: dict[str, Callable[[View, Table], object]] = {
-    "status": status,
-    "services": services,
-    "denials": denials,
-    "members": members,
-    "flow_totals": traffic.flow_totals,
-}
-_WITH_ARGUMENTS: dict[str, Callable[[View, Table, Row], object]] = {
-    "ps": ps,
-    "inspect": inspect,
-    "resolve": lambda view, table, message: resolution.resolution(view, table, live_services(table), message),
-    "hosts": lambda view, table, message: other_hosts.forward(view.run_dir, table, view.asker, message),
-    "hosts_running": lambda view, table, message: other_hosts.running(table, str(message.get("name"))),
-    "flows": history.flows,
-    "events": history.events,
-    "traffic": traffic.traffic,
-    "app": apps.application,
-}
-OPERATIONS = frozenset({*_LISTINGS, *_WITH_ARGUMENTS})

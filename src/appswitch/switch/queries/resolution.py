@@ -8,6 +8,7 @@ from random import Random
 from typing import Any
 
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ResolveTarget
 from appswitch.linux.routes import is_routed
 from appswitch.linux.signals import dispositions
 from appswitch.model.address import pack, show, unpack
@@ -36,12 +37,11 @@ Row = dict[str, Any]
 _DNS = 53
 
 
-def resolution(view: View, table: Table, live: list[Service], message: dict[str, Any]) -> Row:
+def resolution(view: View, table: Table, live: list[Service], request: ResolveTarget) -> Row:
     """The document; SwitchError when nobody has the name, or the request is not right. `live`: this host's rows."""
-    if isinstance(wanted := message.get("as"), str):
-        message = message | {"as": short_names.full_name(table, wanted)}
-    client, entry = _client(view.entries, message)
-    name, vip, port = _target(table, view.entries, message.get("target"), client, entry)
+    wanted = None if request.as_ is None else short_names.full_name(table, request.as_)
+    client, entry = _client(view.entries, wanted, request)
+    name, vip, port = _target(table, view.entries, request.target, client, entry)
     ports = [port] if port else sorted({row.port for row in table.under(vip) if row.proto == TCP})
     if name is None and not ports:
         raise SwitchError(f"no service has the address {unpack(vip)}: add a port to see where a connection would go")
@@ -74,11 +74,9 @@ def known_names(table: Table, entries: Iterable[Entry]) -> set[str]:
 
 
 def _target(
-    table: Table, entries: list[Entry], text: object, client: Identity, entry: Entry | None
+    table: Table, entries: list[Entry], text: str, client: Identity, entry: Entry | None
 ) -> tuple[str | None, bytes, int]:
     """(name, virtual IP, port or 0) of NAME[:PORT], ADDRESS[:PORT] or [ADDRESS]:PORT."""
-    if not isinstance(text, str):
-        raise SwitchError("the request is malformed: use `appswitch` of the same version")
     try:
         return None, pack(text), 0
     except ValueError:
@@ -106,20 +104,18 @@ def _target(
     return name, vip, port
 
 
-def _client(entries: list[Entry], message: dict[str, Any]) -> tuple[Identity, Entry | None]:
+def _client(entries: list[Entry], wanted: str | None, request: ResolveTarget) -> tuple[Identity, Entry | None]:
     """Who asks: a program that runs here, or a nobody with some tags."""
-    wanted, tags = message.get("as"), message.get("tags", [])
     if wanted is None:
-        uid = message["uid"] if isinstance(message.get("uid"), int) else 0
         try:
-            return Identity(None, link_local(b"resolve"), check_tags(map(str, tags)), uid, named=False), None
+            return Identity(None, link_local(b"resolve"), check_tags(request.tags), request.uid, named=False), None
         except Refusal as refusal:
             raise SwitchError(str(refusal)) from None
     for entry in sorted(entries, key=lambda entry: entry.identity.part is not None):
         if wanted in (entry.identity.name, entry.identity.label, unpack(entry.identity.vip), str(entry.number)):
             return entry.identity, entry
     names = [name for entry in entries if entry.identity.name for name in (entry.identity.name, entry.identity.label)]
-    near = similar_names(str(wanted), names)
+    near = similar_names(wanted, names)
     raise SwitchError(
         f"no program {wanted!r} runs on this host: "
         + (f"did you mean {near[0]!r}?" if near else "give its tags with --tag instead")

@@ -8,6 +8,7 @@ from functools import cache
 from itertools import accumulate
 from typing import Any
 
+from appswitch.control.requests import GetTraffic
 from appswitch.linux import clock
 from appswitch.model import app_tags
 from appswitch.model.address import pack, unpack
@@ -15,7 +16,7 @@ from appswitch.model.flow import DENIED, PASSED, Flow
 from appswitch.model.routing.resolve import where
 from appswitch.model.traffic import Load
 from appswitch.switch.queries.connections import connections
-from appswitch.switch.queries.parts import field, gather
+from appswitch.switch.queries.parts import gather
 from appswitch.switch.queries.peer_parts import with_peer_parts
 from appswitch.switch.queries.view import Row, View
 from appswitch.table import dns_names, flows
@@ -29,9 +30,9 @@ _BOUNDS = range(4, 23, 2)
 _Sums = dict[str, defaultdict[tuple[str | None, ...], Load]]
 
 
-def traffic(view: View, table: Table, message: Row) -> Row:
-    if message.get("part"):
-        return _part(view, table, message)
+def traffic(view: View, table: Table, request: GetTraffic) -> Row:
+    if request.part:
+        return _part(view, table, request)
     sums: _Sums = {what: defaultdict(Load) for what in _KEYS}
 
     def take(_: str, part: Any) -> None:
@@ -42,7 +43,7 @@ def traffic(view: View, table: Table, message: Row) -> Row:
                     raise TypeError(what)
                 sums[what][tuple(names)].add(Load.of(packed).with_details(more))
 
-    found: Row = {"warnings": gather(view, table, lambda _: message, lambda _: _part(view, table, message), take)}
+    found: Row = {"warnings": gather(view, table, lambda _: request, lambda _: _part(view, table, request), take)}
     states: defaultdict[tuple[str, str | None], Counter[str]] = defaultdict(Counter)
     for instance in table.all_services():
         states[instance.label or unpack(instance.vip), instance.host or view.host][instance.state] += 1
@@ -57,8 +58,8 @@ def traffic(view: View, table: Table, message: Row) -> Row:
     return found
 
 
-def _part(view: View, table: Table, message: Row) -> Row:
-    seconds = field(message, "seconds", int | float) or _SECONDS
+def _part(view: View, table: Table, request: GetTraffic) -> Row:
+    seconds = request.seconds or _SECONDS
     sums: _Sums = {what: defaultdict(Load) for what in _KEYS}
     now, looked_up = clock.now(), dns_names.read(view.run_dir.table)
     for reading in flows.read(view.run_dir.table, {}):

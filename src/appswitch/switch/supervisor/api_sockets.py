@@ -10,8 +10,9 @@ import socket
 import stat
 from contextlib import suppress
 
-from appswitch.control import wire
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ServeMetrics
+from appswitch.control.validation import malformed
 from appswitch.switch.processes import Exit
 from appswitch.switch.supervisor import control
 from appswitch.switch.supervisor.context import Context
@@ -44,12 +45,12 @@ class ApiSockets:
         self._keeper.put(_METRICS, {"address": address}, [listener.detach()])
         log.info("metrics are at http://%s/metrics", address)
 
-    def add_metrics(self, client: control.Client, message: wire.Message) -> None:
+    def add_metrics(self, client: control.Client, request: ServeMetrics) -> None:
         """`up --metrics` for a switch that is up. SwitchError."""
         if client.uid not in (0, os.geteuid()):
             raise SwitchError("only the switch's owner and root can open a port for its metrics")
-        if (address := listen_address.usual(str(message.get("address")))) is None:
-            raise SwitchError("the request is malformed: use `appswitch` of the same version")
+        if (address := listen_address.usual(request.address)) is None:
+            raise malformed("`address` is not a listen address")
         if _METRICS not in self._keeper.kept:
             self.bind_metrics(address)
             if self._pid:

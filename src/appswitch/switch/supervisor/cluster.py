@@ -6,7 +6,7 @@ import itertools
 import logging
 import os
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
@@ -20,6 +20,7 @@ from appswitch.cluster.key_usage import used_fraction
 from appswitch.cluster.ring import KeyRefused, Ring, parse
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import GetToken, JoinCluster, LeaveCluster, ManageKeys, ManageTrust
 from appswitch.linux.timers import Timer
 from appswitch.model import draining, states
 from appswitch.model.node import Node
@@ -37,8 +38,6 @@ log = logging.getLogger("appswitch.supervisor")
 
 #: Seconds for a router to say whether it has joined, and to leave.
 _PATIENCE = 20.0
-OPERATIONS = frozenset({"join", "leave", "token", "key", "trust"})
-_OTHER_VERSION = "the request is malformed: use `appswitch` of the same version"
 _NOT_IN_A_CLUSTER = (
     "this switch is not in a cluster: create one with `appswitch up --node-interface eth0`, or with the address "
     "at which other hosts reach this one"
@@ -137,37 +136,49 @@ class Cluster:
         """For `status`."""
         return (f"a restart would lose recent changes; {self._file.error}",) if self._file.error else ()
 
-    def handle(self, client: Client, message: wire.Message) -> None:
-        """One of `OPERATIONS`, of root or the switch's user. SwitchError."""
+    def join(self, client: Client, request: JoinCluster) -> None:
+        self._check_ready(client)
+        self._join(ClusterSpec.from_request(request.cluster), rejoin=request.rejoin)
+        self._waiting.append(self._hold(client))
+        if not self.pending:
+            self._settle(None)
+
+    def leave(self, client: Client, request: LeaveCluster) -> None:
+        self._check_ready(client)
+        self._leave(force=request.force)
+        self._waiting.append(self._hold(client))
+
+    def send_token(self, client: Client, _: GetToken) -> None:
+        self._check_owner(client)
+        if self.membership is not None and self.membership.secure:
+            self.manage_trust(client, ManageTrust(action="token"))
+        else:
+            self._control.reply(client, {"ok": True, "result": self._token()})
+            self._control.drop(client)
+
+    def manage_trust(self, client: Client, request: ManageTrust) -> None:
+        """Forward the request to the router, whose reply goes to the client."""
+        self._check_ready(client)
+        self._require_router()
+        self._asked[number := next(self._number)] = self._hold(client)
+        self._children.tell(self.router, 0, messages.TrustRequest(number, request.message()))
+
+    def _check_owner(self, client: Client) -> None:
         if client.uid not in (0, os.geteuid()):
             raise SwitchError(
                 f"the switch in {self._run_dir} is user {os.geteuid()}'s: only that user and root may do this"
             )
-        operation = message.get("op")
-        if operation == "token" and self.membership is not None and self.membership.secure:
-            operation, message = "trust", {"action": "token"}
-        if operation == "token":
-            self._control.reply(client, {"ok": True, "result": self._token()})
-            self._control.drop(client)
-            return
+
+    def _check_ready(self, client: Client) -> None:
+        self._check_owner(client)
         if self.pending or self._leaving:
             raise SwitchError("the switch is joining or leaving a cluster: try again in a moment")
-        if operation == "key":
-            self._asked[self._ask_about_keys(message)] = client
-        elif operation == "trust":
-            self._require_router()
-            self._asked[number := next(self._number)] = client
-            self._children.tell(self.router, 0, messages.TrustRequest(number, message))
-        else:
-            if operation == "join":
-                self._join(_cluster_spec(message), rejoin=message.get("rejoin") is True)
-            else:
-                self._leave(force=message.get("force") is True)
-            self._waiting.append(client)
-        self._control.release(client)  # it may take longer than clients are given
+
+    def _hold(self, client: Client) -> Client:
+        """Exempt the client from the control socket's timeout until the router has answered."""
+        self._control.release(client)
         client.busy = True
-        if operation == "join" and not self.pending:
-            self._settle(None)
+        return client
 
     def _join(self, spec: ClusterSpec, *, rejoin: bool) -> None:
         if self.membership is None:
@@ -232,12 +243,11 @@ class Cluster:
         if not self.router.alive:
             raise SwitchError("the router is restarting: try again in a moment")
 
-    def _ask_about_keys(self, message: wire.Message) -> int:
-        """Have the router see to it; the number of the question. SwitchError."""
+    def manage_keys(self, client: Client, request: ManageKeys) -> None:
+        """Forward the request to the router, whose reply goes to the client."""
+        self._check_ready(client)
         self._require_router()
-        action, key = message.get("action"), message.get("key")
-        if action not in ("list", "add", "use", "remove") or not isinstance(key, str | None):
-            raise SwitchError(_OTHER_VERSION)
+        action, key = request.action, request.key
         if action == "add":
             try:
                 key = (parse(key) if key is not None else keys.new_secret()).hex()
@@ -247,10 +257,8 @@ class Cluster:
             self._remember()
             if self._file.error:
                 raise SwitchError(f"the keys are unchanged; {self._file.error}")
-        number = next(self._number)
-        force = message.get("force") is True
-        self._children.tell(self.router, 0, messages.KeyRequest(number, action, key or "", force))
-        return number
+        self._asked[number := next(self._number)] = self._hold(client)
+        self._children.tell(self.router, 0, messages.KeyRequest(number, action, key or "", request.force))
 
     # the router ------------------------------------------------------------------------------------------
 
@@ -467,10 +475,3 @@ class Cluster:
         """In a forked process: let go of every descriptor without closing it."""
         for client in [*self._waiting, *self._asked.values()]:
             client.sock.detach()
-
-
-def _cluster_spec(message: Mapping[str, Any]) -> ClusterSpec:
-    found = message.get("cluster")
-    if not isinstance(found, dict) or not all(isinstance(value, str | None) for value in found.values()):
-        raise SwitchError(_OTHER_VERSION)
-    return ClusterSpec.from_request(found)

@@ -7,8 +7,8 @@ from contextlib import suppress
 from functools import partial
 
 from appswitch.container import init
-from appswitch.control import wire
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import RegisterProgram, ServeContainer
 from appswitch.model.containers.container import Container
 from appswitch.switch import container_runtime, published_ports
 from appswitch.switch.supervisor.context import Context
@@ -16,14 +16,14 @@ from appswitch.switch.supervisor.control import Client
 from appswitch.switch.supervisor.sandboxes import Sandboxes
 
 
-def serve_runtime(context: Context, sandboxes: Sandboxes, client: Client, message: wire.Message) -> None:
+def serve_runtime(context: Context, sandboxes: Sandboxes, client: Client, request: ServeContainer) -> None:
     """Hand the connection of `appswitch-runc` to a process of its own. SwitchError."""
     _check_root(client)
-    if isinstance(id_ := message.get("firewalled"), int):  # from that process
-        sandboxes.isolate(id_)
+    if request.firewalled is not None:  # from that process
+        sandboxes.isolate(request.firewalled)
         context.control.reply(client, {"ok": True})
         return
-    if message.get("version") != container_runtime.VERSION:
+    if request.version != container_runtime.VERSION:
         raise SwitchError("the runtime's version differs from the switch's: run `appswitch container install` again")
     init.seccomp_filter()  # built once, here
     entries = [
@@ -38,13 +38,13 @@ def serve_runtime(context: Context, sandboxes: Sandboxes, client: Client, messag
     context.control.drop(client)
 
 
-def registered(client: Client, message: wire.Message) -> tuple[int, Container | None]:
+def registered(client: Client, request: RegisterProgram) -> tuple[int, Container | None]:
     """For which process an identity is asked, and its container. SwitchError."""
-    if "container" not in message:
+    if request.container is None:
         return client.pid, None
     _check_root(client)
-    match message:
-        case {"pid": int(pid), "container": [str(), str(), str(), list() | None, list(), *_] as fields}:
+    match request:
+        case RegisterProgram(pid=int(pid), container=[str(), str(), str(), list() | None, list(), *_] as fields):
             with suppress(TypeError):
                 return pid, Container.of(fields)
     raise SwitchError("the request's container is malformed: start it through its engine")

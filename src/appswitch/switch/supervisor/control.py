@@ -31,12 +31,14 @@ _PAUSE = 1.0
 class Client:
     """A connection to the control socket. `entry`: the identity that it holds; `busy`: it waits for our answer."""
 
-    __slots__ = ("busy", "entry", "incoming", "is_launcher", "pid", "sock", "uid")
+    __slots__ = ("busy", "entry", "fds", "incoming", "is_launcher", "pid", "sock", "uid")
 
     def __init__(self, sock: socket.socket) -> None:
         self.sock = sock
         self.pid, self.uid = wire.credentials(sock)
         self.incoming = wire.Incoming()
+        #: The descriptors of the request that is being handled. They are closed unless its handler takes them.
+        self.fds: list[int] = []
         self.entry: Entry | None = None
         self.is_launcher = False
         self.busy = False
@@ -63,14 +65,14 @@ def _log_exhaustion(error: OSError) -> None:
 
 
 class Control:
-    """`handle` is called with each whole request and its descriptors, which it must close; what it raises as
+    """`handle` is called with each whole request; what it raises as
     SwitchError is told the client. `late` is called when a client's time is over, `gone` when a client is dropped.
     """
 
     def __init__(
         self,
         loop: Loop,
-        handle: Callable[[Client, wire.Message, list[int]], None],
+        handle: Callable[[Client, wire.Message], None],
         late: Callable[[Client], None],
         gone: Callable[[Client], None],
     ) -> None:
@@ -190,10 +192,14 @@ class Control:
             self.drop(client)
             return
         client.uid = other_hosts.acting_user(client.uid, message)
+        client.fds = fds
         try:
-            self._handle(client, message, fds)
+            self._handle(client, message)
         except SwitchError as error:
             self.refuse(client, str(error))
         except Exception:
             log.exception("a request of user %d failed", client.uid)
             self.refuse(client, "the switch failed on this request: see its log")
+        finally:
+            while client.fds:
+                os.close(client.fds.pop())

@@ -6,10 +6,9 @@ import fcntl
 import os
 import socket
 import stat
-from typing import Any
 
-from appswitch.control import wire
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import AttachDescriptors
 from appswitch.linux import device
 
 _LISTENER_LINK = "anon_inode:seccomp notify"
@@ -42,22 +41,19 @@ _SOCKETS = {
 }
 
 
-def sort(message: wire.Message, fds: list[int], *, has_listener: bool = True) -> dict[str, list[int]]:
+def sort(request: AttachDescriptors, fds: list[int], *, has_listener: bool = True) -> dict[str, list[int]]:
     """The descriptors by kind; SwitchError unless they are as many and of the kinds that their client says."""
     wrong = SwitchError("the program's descriptors are malformed: use the same version of both")
-    counts = message.get("fds")
-    if not isinstance(counts, dict):
-        raise wrong
     found: dict[str, list[int]] = {}
     rest = list(fds)
     for kind, allowed in (_COUNTS if has_listener else _COUNTS | {"listener": (0,)}).items():
-        count = counts.get(kind, 0)
-        if type(count) is not int or count not in allowed or count > len(rest):
+        count = request.fds.get(kind, 0)
+        if count not in allowed or count > len(rest):
             raise wrong
         found[kind], rest = rest[:count], rest[count:]
     if rest:
         raise wrong
-    kind = device_kind(message)
+    kind = device_kind(request)
     try:
         right = (
             all(os.readlink(f"/proc/self/fd/{fd}") == _LISTENER_LINK for fd in found["listener"])
@@ -94,13 +90,12 @@ def _is_socket(fd: int, families: tuple[int, ...], kind: int, protocol: int | No
         sock.detach()
 
 
-def device_kind(message: wire.Message) -> str:
+def device_kind(request: AttachDescriptors) -> str:
     """The kind of the program's device; SwitchError when the relay does not know it."""
-    found: Any = message.get("device")
-    kind = found.get("kind") if isinstance(found, dict) else None
+    kind = str(request.device.get("kind"))
     if kind not in device.LINK:
         raise SwitchError("the program's device is of an unknown kind: use the same version of both")
-    return str(kind)
+    return kind
 
 
 def close_all(fds: list[int]) -> None:

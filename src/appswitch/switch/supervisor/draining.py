@@ -12,6 +12,8 @@ from functools import partial
 
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import Drain
+from appswitch.control.validation import malformed
 from appswitch.linux import namespace, program_cgroup
 from appswitch.model import draining, states
 from appswitch.model.draining import Request
@@ -40,14 +42,16 @@ class Draining:
         self._attended: set[int] = set()
         self.stopped: list[int] = []
 
-    def handle(self, client: Client, message: wire.Message) -> None:
+    def handle(self, client: Client, drain: Drain) -> None:
         """The result lists the programs that were meant, as they are now. SwitchError.
 
         With `list_skipped` it also has a row {"skipped": why} for each one that belongs to another user.
         """
         context = self._context
+        request = Request(drain.action, drain.name, drain.programs, drain.pid, drain.seconds, drain.grace)
+        if request.of_host and request.action not in (draining.DRAIN, draining.UNDRAIN):
+            raise malformed(f"`{request.action}` needs a program")
         try:
-            request = Request.of(message)
             if request.name:
                 with closing(Table(context.run_dir.table, readonly=True)) as table:
                     request = request._replace(name=short_names.full_name(table, request.name))
@@ -65,7 +69,7 @@ class Draining:
             self._save_host()
         if any(row["waiting"] and row["program"] not in self._attended for row in result):
             self.attend()
-        if message.get("list_skipped"):
+        if drain.list_skipped:
             result += [{"skipped": why} for why in skipped]
         context.control.reply(client, {"ok": True, "result": result})
         context.control.drop(client)

@@ -11,6 +11,7 @@ import struct
 
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import CheckLaunch, DescribeVeth, Launch, RegisterProgram
 from appswitch.launch import filter, host_files, launcher, namespace_setup
 from appswitch.linux import device, features
 from appswitch.model import run_arguments
@@ -41,24 +42,23 @@ class LaunchRequests:
         self._run_dir, self._control, self._programs = context.run_dir, context.control, programs
         self._filter = filter.build()
 
-    def check(self, client: Client, message: wire.Message) -> None:
-        request, command_index = self._parse(message)
+    def check(self, client: Client, request: CheckLaunch) -> None:
+        registration, command_index = self._parse(request)
         try:
-            check_request(request)
+            check_request(registration.message())
         except Refusal as refusal:
             raise SwitchError(str(refusal)) from None
         self._reply(client, struct.pack("!I", command_index))
 
-    def describe_veth(self, client: Client, message: wire.Message) -> None:
-        self._reply(client, *device.veth_recipe(namespace_setup.DEVICE, _number(message.get("namespace_fd"))))
+    def describe_veth(self, client: Client, request: DescribeVeth) -> None:
+        self._reply(client, *device.veth_recipe(namespace_setup.DEVICE, request.namespace_fd))
 
-    def register(self, client: Client, message: wire.Message) -> None:
-        request, _ = self._parse(message)
-        index = _number(message.get("ifindex"))
-        hosts, hostname = _bytes(message.get("hosts")), _text(message.get("nodename"))
+    def register(self, client: Client, request: Launch) -> None:
+        registration, _ = self._parse(request)
+        hosts, hostname = _bytes(request.hosts), _text(request.nodename)
         if len(hostname) > 64 or not hostname.isascii():
             raise SwitchError(_MALFORMED)
-        entry, warnings = self._programs.admit(client, request)
+        entry, warnings = self._programs.admit(client, registration)
         client.is_launcher = True
         address = unpack(entry.identity.vip)
         plan = namespace_setup.Plan(
@@ -73,16 +73,16 @@ class LaunchRequests:
         self._reply(
             client,
             b"".join(diagnostics.line(diagnostics.warning(sentence)) for sentence in warnings),
-            namespace_setup.netlink_requests(plan, index),
+            namespace_setup.netlink_requests(plan, request.ifindex),
             host_files.hosts(hosts, hostname, address),
             self._filter,
         )
 
-    def _parse(self, message: wire.Message) -> tuple[wire.Message, int]:
+    def _parse(self, request: CheckLaunch) -> tuple[RegisterProgram, int]:
         """Returns the `register` request that `appswitch run` would send, and the index of the command's first word."""
-        if features.left_out(features.LAUNCHER) or not _text(message.get("build")).startswith(_BUILD_ID):
+        if features.left_out(features.LAUNCHER) or not _text(request.build).startswith(_BUILD_ID):
             raise SwitchError("this switch does not serve this launcher")
-        arguments = _text(message.get("arguments")).split("\0")[:-1]
+        arguments = _text(request.arguments).split("\0")[:-1]
         if len(arguments) > _MAX_ARGUMENTS:
             raise SwitchError(_MALFORMED)
         try:
@@ -93,30 +93,25 @@ class LaunchRequests:
         except UsageError as error:
             raise SwitchError(str(error)[:200]) from None
         # The launcher has to find a switch before anything is parsed, so it guesses which word is --run-dir.
-        guessed_right = (values.one(RUN_DIR.name) is not None) is message.get("has_run_dir_option")
-        run_dirs = {_text(message.get("run_dir")), *values.all(RUN_DIR.name)}
+        guessed_right = (values.one(RUN_DIR.name) is not None) is request.has_run_dir_option
+        run_dirs = {_text(request.run_dir), *values.all(RUN_DIR.name)}
         if not guessed_right or run_dirs != {self._run_dir.path}:
             raise SwitchError("the arguments may mean another switch")
         if spec.hostname is not None or run_arguments.health_command(spec) is not None:
             raise SwitchError("the launcher supports neither --hostname nor health commands")
         if spec.given.get(ProgramSpec.generator) in (PTRACE, KERNEL):
             raise SwitchError("the launcher supports only seccomp")
-        return run_arguments.request(spec, values.words), len(arguments) - len(values.words)
+        registration = RegisterProgram(**spec.request(), argv=run_arguments.shortened(values.words))
+        return registration, len(arguments) - len(values.words)
 
     def _reply(self, client: Client, *parts: bytes) -> None:
         if not self._control.send(client, wire.parts(*parts)):
             self._control.drop(client)
 
 
-def _number(value: object) -> int:
-    if type(value) is not int or not 0 < value < 2**31:
-        raise SwitchError(_MALFORMED)
-    return value
-
-
-def _bytes(value: object) -> bytes:
+def _bytes(value: str) -> bytes:
     """The launcher sends each byte as one character."""
-    if not isinstance(value, str) or len(value) > _MAX_TEXT:
+    if len(value) > _MAX_TEXT:
         raise SwitchError(_MALFORMED)
     try:
         return value.encode("latin-1")
@@ -124,6 +119,6 @@ def _bytes(value: object) -> bytes:
         raise SwitchError(_MALFORMED) from None
 
 
-def _text(value: object) -> str:
+def _text(value: str) -> str:
     """As Python decodes its own arguments."""
     return _bytes(value).decode(errors="surrogateescape")

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 
-from appswitch.control import wire
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ReportKubernetes
 from appswitch.linux.timers import Timer
 from appswitch.model.containers import engine_tags
 from appswitch.model.containers.sandbox import PodFacts
@@ -45,18 +45,17 @@ class NodeAgent:
             self._lease.start(cluster_ip.MAX_LEASE)
             self._set_pods(pods)
 
-    def handle(self, client: Client, message: wire.Message) -> None:
+    def handle(self, client: Client, request: ReportKubernetes) -> None:
         """Raises SwitchError."""
         if client.uid != 0 or os.geteuid() != 0:
             raise SwitchError("only root may report Kubernetes' state, and only to root's switch")
         try:
-            services = dict(cluster_ip.parse(*item) for item in _section(message, "services").items())
-            pods = {key: _pod(value) for key, value in _section(message, "pods").items()}
-            lease = _lease(message.get("lease", 0))
+            services = dict(cluster_ip.parse(*item) for item in request.services.items())
+            pods = {key: _pod(*pod) if pod else None for key, pod in request.pods.items()}
         except (ValueError, Refusal) as error:
             raise SwitchError(f"the agent's report is invalid ({error}): use the switch's version of it") from None
         try:
-            self._apply(client, services, pods, lease)
+            self._apply(client, services, pods, request.lease)
         except OSError as error:
             raise SwitchError(f"the table has no room for the report ({error.strerror}): free some space") from None
         self._control.renew(client)
@@ -109,25 +108,8 @@ class NodeAgent:
             self._lease.start(_RETRY_INTERVAL)
 
 
-def _section(message: wire.Message, name: str) -> dict[str, object]:
-    found = message.get(name, {})
-    if not isinstance(found, dict):
-        raise ValueError(f"`{name}` is not an object")
-    return found
-
-
-def _pod(value: object) -> PodFacts | None:
-    match value:
-        case None:
-            return None
-        case [list(texts), (bool() | None) as selected, str(uid)]:
-            tags = check_tags(map(str, texts))
-            if all(key == engine_tags.SERVICE_ACCOUNT or key.startswith(engine_tags.LABEL) for key, _ in tags):
-                return PodFacts(tags, selected, uid)
-    raise ValueError("a pod is malformed, or has a tag that is neither a label nor its service account")
-
-
-def _lease(value: object) -> float:
-    if not isinstance(value, int | float) or not 0 <= value <= cluster_ip.MAX_LEASE:
-        raise ValueError(f"`lease` is not between 0 and {cluster_ip.MAX_LEASE:g} seconds")
-    return value
+def _pod(texts: Sequence[str], selected: bool | None, uid: str) -> PodFacts:
+    tags = check_tags(texts)
+    if not all(key == engine_tags.SERVICE_ACCOUNT or key.startswith(engine_tags.LABEL) for key, _ in tags):
+        raise ValueError("a pod has a tag that is neither a label nor its service account")
+    return PodFacts(tags, selected, uid)

@@ -8,8 +8,8 @@ from contextlib import closing
 from dataclasses import replace
 
 from appswitch.channel import messages
-from appswitch.control import wire
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import OpenPort
 from appswitch.model import opening
 from appswitch.model.identity import Refusal
 from appswitch.model.opening import Opening
@@ -26,11 +26,9 @@ class OpenRequests:
     def __init__(self, context: Context, keep: Callable[[Entry], None], end: Callable[[list[Entry]], None]) -> None:
         self._context, self._keep, self._end = context, keep, end
 
-    def handle(self, client: Client, message: wire.Message) -> None:
+    def handle(self, client: Client, request: OpenPort) -> None:
         """Raises SwitchError, and then nothing is changed."""
-        number, port = message.get("program"), message.get("port")
-        if type(number) is not int or type(port) is not int or not 1 <= port <= 65535:
-            raise SwitchError("the request is malformed: `open` takes a program's number and a port from 1 to 65535")
+        number, port = request.program, request.port
         entry = self._context.registry.entries.get(number)
         if entry is None or not entry.attached or published_ports.has_ended(entry):
             raise SwitchError(f"no program {number} runs on this host: `appswitch ps` shows those that do")

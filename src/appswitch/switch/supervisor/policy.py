@@ -12,8 +12,8 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Any
 
-from appswitch.control import wire
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ManagePolicy
 from appswitch.linux.timers import Timer
 from appswitch.switch.policy import exchange, history, requests, users
 from appswitch.switch.policy.store import Store
@@ -67,10 +67,10 @@ class PolicyUpdates:
         with closing(Table(self._run_dir.table)) as table:
             self._store(self._view(), table).restore()
 
-    def answer(self, uid: int, view: View, _operation: str, message: wire.Message) -> Any:
+    def answer(self, view: View, request: ManagePolicy) -> Any:
         """In a query's process."""
         with closing(Table(self._run_dir.table)) as table:
-            return requests.answer(self._store(view, table), uid, message)
+            return requests.answer(self._store(view, table), view.asker, request)
 
     def programs_adopted(self) -> None:
         self._adopted = True

@@ -12,8 +12,8 @@ from functools import partial
 
 from appswitch.channel import messages
 from appswitch.channel.codec import Message
-from appswitch.control import wire
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import AttachDescriptors, RegisterProgram
 from appswitch.linux import systemd_units
 from appswitch.model.address import unpack
 from appswitch.model.identity import Refusal
@@ -108,8 +108,8 @@ class Programs:
 
     # clients ------------------------------------------------------------------------------------------
 
-    def register(self, client: Client, message: wire.Message) -> None:
-        entry, warnings = self.admit(client, message)
+    def register(self, client: Client, request: RegisterProgram) -> None:
+        entry, warnings = self.admit(client, request)
         reply = {
             "ok": True,
             "id": entry.number,
@@ -123,14 +123,14 @@ class Programs:
         if not self._control.reply(client, reply):
             self._control.drop(client)
 
-    def admit(self, client: Client, message: wire.Message) -> tuple[Entry, list[str]]:
+    def admit(self, client: Client, registration: RegisterProgram) -> tuple[Entry, list[str]]:
         """Give the client the identity that a `register` request asks for. Returns it with warnings for its user."""
         if client.entry is not None:
             raise SwitchError("this connection already has an identity: use `appswitch run` of the same version")
         try:
-            request = check_request(message)
+            request = check_request(registration.message(), registration.argv, registration.user)
             uid = self._user(request, client)
-            pid, container = containers.registered(client, message)
+            pid, container = containers.registered(client, registration)
             if container and request.options.generator != SECCOMP:
                 raise Refusal("containers can only use the seccomp generator: leave --generator out")
             with closing(Table(self._run_dir.table)) as table:
@@ -198,21 +198,17 @@ class Programs:
             self._registry.release(entry.number)
             raise
 
-    def attach(self, client: Client, message: wire.Message, fds: list[int]) -> None:
+    def attach(self, client: Client, request: AttachDescriptors) -> None:
         """A registered program has become one: hand its descriptors on, and say so when its worker has taken it."""
         entry = client.entry
         if entry is None or entry.attached:
-            descriptors.close_all(fds)
             raise SwitchError("there is no identity to attach to: use `appswitch run` of the same version")
         traced = entry.options.generator == PTRACE
-        try:
-            entry.device = descriptors.device_kind(message)
-            found = descriptors.sort(message, fds, has_listener=not traced)
-            self.kernel.attach(entry, found)
-            entry.fds |= (found | self.tracers.start(entry)) if traced else found
-        except SwitchError:
-            descriptors.close_all(fds)
-            raise
+        entry.device = descriptors.device_kind(request)
+        found = descriptors.sort(request, client.fds, has_listener=not traced)
+        self.kernel.attach(entry, found)
+        entry.fds |= (found | self.tracers.start(entry)) if traced else found
+        client.fds = []
         entry.since = time.time()
         fenced = self._isolation.worker_for(entry.identity.uid)
         if fenced is None:

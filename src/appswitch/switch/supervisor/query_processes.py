@@ -14,8 +14,8 @@ from functools import partial
 
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ControlRequest
 from appswitch.switch.processes import Exit
-from appswitch.switch.queries import queries
 from appswitch.switch.queries.view import View
 from appswitch.switch.supervisor.control import PATIENCE, Client, Control
 from appswitch.switch.supervisor.forks import Forks
@@ -27,7 +27,7 @@ log = logging.getLogger("appswitch.supervisor")
 #: does not read a long answer holds a place for `PATIENCE` seconds.
 _AT_ONCE, _OF_OTHERS, _OF_USER = 8, 6, 2
 
-Answer = Callable[[View, str, wire.Message], object]
+Answer = Callable[[View], object]
 
 
 class QueryProcesses:
@@ -37,18 +37,18 @@ class QueryProcesses:
         self._control, self._view, self._forks = control, view, forks
         self._uid = os.geteuid()
         self._running: Counter[int] = Counter()
-        self._queued: deque[tuple[Client, wire.Message, Answer]] = deque()
+        self._queued: deque[tuple[Client, ControlRequest, Answer]] = deque()
 
-    def ask(self, client: Client, message: wire.Message, answer: Answer = queries.answer) -> None:
+    def ask(self, client: Client, request: ControlRequest, answer: Answer) -> None:
         """See to the answer; SwitchError when no process can be had for it."""
         client.busy = True
         if not self._admits(client.uid):
-            self._queued.append((client, message, answer))
+            self._queued.append((client, request, answer))
             return
         view, fd = replace(self._view(), asker=client.uid), client.sock.fileno()
         keep = [fd, *(entry.diags.queries for entry in view.entries)]
         keep += [fd for entry in view.entries for fd in entry.fds.get("engine", ())]
-        work = partial(_answer, fd, view, message, answer)
+        work = partial(_answer, fd, view, request, answer)
         try:
             self._forks.spawn("appswitch-ask", work, keep, signal.SIGTERM, partial(self._on_answered, client.uid))
         except OSError as error:
@@ -69,19 +69,19 @@ class QueryProcesses:
         if not self._running[uid]:
             del self._running[uid]
         queued, self._queued = self._queued, deque()
-        for client, message, answer in queued:
+        for client, request, answer in queued:
             if client in self._control:
                 try:
-                    self.ask(client, message, answer)  # or back into the queue
+                    self.ask(client, request, answer)  # or back into the queue
                 except SwitchError as error:
                     self._control.refuse(client, str(error))
 
 
-def _answer(fd: int, view: View, message: wire.Message, answer: Answer) -> None:
+def _answer(fd: int, view: View, request: ControlRequest, answer: Answer) -> None:
     """In a process of its own: work out the answer and send it."""
     gc.disable()  # it ends soon, and each of a hundred thousand rows would be looked at again and again
     with socket.socket(fileno=fd) as sock:
-        data = _reply(view, message, answer)
+        data = _reply(view, request, answer)
         sock.settimeout(PATIENCE)
         try:
             sock.sendall(data, socket.MSG_NOSIGNAL)
@@ -89,10 +89,10 @@ def _answer(fd: int, view: View, message: wire.Message, answer: Answer) -> None:
             pass  # the client has gone, or does not read
 
 
-def _reply(view: View, message: wire.Message, answer: Answer) -> bytes:
+def _reply(view: View, request: ControlRequest, answer: Answer) -> bytes:
     try:
-        result = answer(view, str(message["op"]), message)
-        if message.get("indented"):
+        result = answer(view)
+        if request.indented:
             return wire.granted(indented(result))
         return wire.encode({"ok": True, "result": result}, wire.REPLY_LIMIT)
     except SwitchError as error:

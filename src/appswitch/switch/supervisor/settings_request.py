@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 import os
 
-from appswitch.control import wire
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import SyncSettings
 from appswitch.switch import membership
 from appswitch.switch.settings.effective import Settings, actual_socket
 from appswitch.switch.supervisor.cluster import Cluster
@@ -14,16 +14,13 @@ from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
 
 
-def handle(context: Context, cluster: Cluster, client: Client, message: wire.Message) -> None:
+def handle(context: Context, cluster: Cluster, client: Client, request: SyncSettings) -> None:
     """Reply with the effective values and the saved options. With `options`, save those first. Raises SwitchError."""
     kept = context.keeper.kept
-    if "options" in message:
+    if request.options is not None:
         if client.uid not in (0, os.geteuid()):
             raise SwitchError("only the switch's owner and root can change its settings")
-        try:
-            options = membership.saved_options(message["options"])
-        except (TypeError, ValueError):
-            raise SwitchError("the request is malformed: use `appswitch` of the same version") from None
+        options = membership.saved_options(request.options)
         context.keeper.put("settings", kept["settings"].document | {"options": options})
         cluster.save_host_state()
     document = kept["settings"].document

@@ -10,8 +10,8 @@ from functools import partial
 import lmdb
 
 from appswitch import __version__
-from appswitch.control import wire
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import StopSwitch, UpgradeSwitch
 from appswitch.linux.timers import Timer
 from appswitch.switch.fd_store import FORMAT
 from appswitch.switch.supervisor import orphans, run_dir_watch
@@ -80,23 +80,20 @@ class Shutdown:
 
     # another version ------------------------------------------------------------------------------
 
-    def upgrade(self, client: Client, message: wire.Message) -> None:
+    def upgrade(self, client: Client, request: UpgradeSwitch) -> None:
         """Have the version that asks replace this one. SwitchError."""
         self._check_owner(client, "upgrade it")
-        python, path, formats = message.get("python"), message.get("path"), message.get("formats")
-        if not isinstance(python, str) or not isinstance(path, str) or not isinstance(formats, list):
-            raise SwitchError("the request is malformed: use `appswitch` of the same version")
-        if FORMAT not in formats:
+        if FORMAT not in request.formats:
             raise SwitchError(
-                f"what runs under version {__version__} cannot be taken over by version {message.get('version')}: "
+                f"what runs under version {__version__} cannot be taken over by version {request.version}: "
                 "stop the programs, then restart the switch"
             )
         if self._upgrading is not None:
             raise SwitchError("the switch is already being upgraded: try again in a moment")
-        log.info("user %d upgrades the switch to %s", client.uid, path)
+        log.info("user %d upgrades the switch to %s", client.uid, request.path)
         self._control.release(client)  # it may take longer than clients are given
         self._upgrading = client
-        self._keeper.replace(python, path)
+        self._keeper.replace(request.python, request.path)
 
     def succeeded(self, refusal: str | None) -> None:
         """Another version's keeper has begun: end with all others, and have it start them again. Or it has not."""
@@ -118,11 +115,11 @@ class Shutdown:
 
     # the end --------------------------------------------------------------------------------------
 
-    def down(self, client: Client, message: wire.Message) -> None:
+    def down(self, client: Client, request: StopSwitch) -> None:
         """A client wants it. SwitchError."""
         self._check_owner(client, "stop it")
         live = self._registry.attached()
-        if live and message.get("force") is not True:
+        if live and not request.force:
             names = list(dict.fromkeys(entry.identity.label for entry in live))
             which = ", ".join(names[:5]) + (", …" if len(names) > 5 else "")
             count, them = ("1 program runs", "it") if len(live) == 1 else (f"{len(live)} programs run", "them")

@@ -20,25 +20,20 @@ from functools import partial
 from appswitch import __version__
 from appswitch.channel import messages
 from appswitch.channel.codec import Message
-from appswitch.control import capabilities, paths, wire
+from appswitch.control import paths, validation, wire
 from appswitch.control.errors import SwitchError
 from appswitch.model.identity import DOMAIN
 from appswitch.relay.resolver_file import ResolverFile
 from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.fd_store import Kept, Line
 from appswitch.switch.loop import Loop
-from appswitch.switch.queries import queries
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Registry
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.supervisor import (
     adoption,
-    cluster,
-    containers,
     control,
-    descriptors,
     run_dir_watch,
-    settings_request,
 )
 from appswitch.switch.supervisor.api_sockets import ApiSockets
 from appswitch.switch.supervisor.child import Child
@@ -49,15 +44,14 @@ from appswitch.switch.supervisor.control import Client, Control
 from appswitch.switch.supervisor.draining import Draining
 from appswitch.switch.supervisor.forks import Forks
 from appswitch.switch.supervisor.gateway import GatewayLink
+from appswitch.switch.supervisor.handlers import handler_table
 from appswitch.switch.supervisor.host_files_watch import HostFiles
 from appswitch.switch.supervisor.isolation import Isolation
 from appswitch.switch.supervisor.keeper_link import KeeperLink
-from appswitch.switch.supervisor.launch_requests import LaunchRequests
 from appswitch.switch.supervisor.node_agent import NodeAgent
 from appswitch.switch.supervisor.orphans import await_orphans
 from appswitch.switch.supervisor.policy import PolicyUpdates
 from appswitch.switch.supervisor.programs import Programs
-from appswitch.switch.supervisor.query_processes import QueryProcesses
 from appswitch.switch.supervisor.roles import Roles
 from appswitch.switch.supervisor.shutdown import Shutdown
 from appswitch.switch.supervisor.watchdog import Watchdog
@@ -67,12 +61,6 @@ from appswitch.table.counters import Counters
 from appswitch.trap import loop as trap_loop
 
 log = logging.getLogger("appswitch.supervisor")
-
-
-def _trust_status(memory: str, view: View, _operation: str, _message: wire.Message) -> object:
-    from appswitch.switch.router.secure import status  # here, in a query's process: it loads X.509
-
-    return status.status(view.run_dir, memory, view.cluster)
 
 
 class Supervisor:
@@ -105,21 +93,29 @@ class Supervisor:
         self._context = context
         self._shutdown = Shutdown(context)
         self._api = ApiSockets(context)
-        memory = self._memory = settings.memory or f"{settings.run_dir}.cluster"
+        memory = settings.memory or f"{settings.run_dir}.cluster"
         self._cluster = Cluster(context, memory)
         self._policy = PolicyUpdates(context, self._cluster, self._view, memory)
-        self._serve_settings = partial(settings_request.handle, context, self._cluster)
         self._gateway = GatewayLink(context)
         self._isolation = Isolation(self._workers, self._add_worker, self._registry, self._children)
         self._pool = WorkerPool(context, settings)
         self._programs = Programs(context, self._cluster, self._pool, self._isolation, self._shutdown)
-        self._launches = LaunchRequests(context, self._programs)
-        self._serve_runtime = partial(containers.serve_runtime, context, self._programs.sandboxes)
         self._node_agent = NodeAgent(context, self._programs.sandboxes.set_pods)
         self._watchdog = Watchdog(self._loop, self._children, self._pending_of, self._programs.held_up)
         self._host_files = HostFiles(self._run_dir, self._registry, self._loop, self._forks)
-        self._queries = QueryProcesses(self._control, self._view, self._forks)
         self._draining = Draining(context, self._view, self._cluster.save_host_state)
+        self._handlers = handler_table(
+            context,
+            self._view,
+            api=self._api,
+            cluster=self._cluster,
+            draining=self._draining,
+            node_agent=self._node_agent,
+            policy=self._policy,
+            programs=self._programs,
+            shutdown=self._shutdown,
+            memory=memory,
+        )
         self._wake_r, self._wake_w = socket.socketpair()
         for sock in (self._wake_r, self._wake_w):
             sock.setblocking(False)
@@ -287,51 +283,9 @@ class Supervisor:
 
     # clients --------------------------------------------------------------------------------------
 
-    def _handle(self, client: Client, message: wire.Message, fds: list[int]) -> None:
-        operation = message.get("op")
-        if operation == "attach":
-            self._programs.attach(client, message, fds)
-            return
-        descriptors.close_all(fds)
-        if operation == "register":
-            self._programs.register(client, message)
-        elif operation == "launch-check":
-            self._launches.check(client, message)
-        elif operation == "launch-veth":
-            self._launches.describe_veth(client, message)
-        elif operation == "launch":
-            self._launches.register(client, message)
-        elif operation == "capabilities":
-            result = {"version": __version__, "capabilities": capabilities.CURRENT}
-            self._control.reply(client, {"ok": True, "result": result})
-        elif operation == "container":
-            self._serve_runtime(client, message)
-        elif operation == "kubernetes":
-            self._node_agent.handle(client, message)
-        elif operation == "drain":
-            self._draining.handle(client, message)
-        elif operation == "policy":
-            self._queries.ask(client, message, partial(self._policy.answer, client.uid))
-        elif operation == "trust-status":
-            self._queries.ask(client, message, partial(_trust_status, self._memory))
-        elif operation == "tag":
-            self._programs.tagging.handle(client, message)
-        elif operation == "open":
-            self._programs.open_requests.handle(client, message)
-        elif operation == "metrics":
-            self._api.add_metrics(client, message)
-        elif operation == "settings":
-            self._serve_settings(client, message)
-        elif operation == "down":
-            self._shutdown.down(client, message)
-        elif operation == "upgrade":
-            self._shutdown.upgrade(client, message)
-        elif isinstance(operation, str) and operation in queries.OPERATIONS:
-            self._queries.ask(client, message)
-        elif isinstance(operation, str) and operation in cluster.OPERATIONS:
-            self._cluster.handle(client, message)
-        else:
-            raise SwitchError("the switch does not know this request: use the `appswitch` that started it")
+    def _handle(self, client: Client, message: wire.Message) -> None:
+        request = validation.parse(message)
+        self._handlers[type(request)](client, request)
 
     def _client_late(self, client: Client) -> None:
         self._programs.late(client)

@@ -12,6 +12,7 @@ from itertools import count
 from appswitch.channel import messages
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ChangeTags
 from appswitch.model import app_tags
 from appswitch.model.address import unpack
 from appswitch.model.containers.engine_tags import is_reserved
@@ -48,15 +49,12 @@ class Tagging:
         #: The numbers of the messages that children have yet to confirm, and the client's answer.
         self._waiting: dict[Client, tuple[set[int], list[wire.Message]]] = {}
 
-    def handle(self, client: Client, message: wire.Message) -> None:
+    def handle(self, client: Client, request: ChangeTags) -> None:
         """SwitchError, and nothing is changed."""
-        match message:
-            case {"target": str(target), "changes": list(words)} if all(isinstance(word, str) for word in words):
-                with closing(Table(self._context.run_dir.table, readonly=True)) as table:
-                    entries = self._select(short_names.full_name(table, target), client.uid)
-            case _:
-                raise SwitchError("the request is malformed: use `appswitch` of the same version")
-        if not entries and not message.get("missing_ok"):
+        target, words = request.target, request.changes
+        with closing(Table(self._context.run_dir.table, readonly=True)) as table:
+            entries = self._select(short_names.full_name(table, target), client.uid)
+        if not entries and not request.missing_ok:
             labels = sorted({entry.identity.label for entry in self._context.registry.attached()})
             near = similar_names(target[:80], labels) if "/" in target else []
             hint = f"did you mean {near[0]!r}?" if near else "`appswitch ps` shows those that do"

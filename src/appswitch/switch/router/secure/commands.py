@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any
 
 from appswitch.cluster import token as token_text
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ManageTrust
+from appswitch.control.validation import malformed
 from appswitch.switch.membership import Address
 from appswitch.switch.policy.exchange import HEAD
 from appswitch.switch.router.secure import mesh, tls
@@ -21,8 +23,6 @@ from appswitch.trust.certificates import Host
 from appswitch.trust.ledger import ENCRYPTING, ENFORCED
 from appswitch.trust.signing import Untrusted
 
-#: Seconds for which a token is valid by default.
-DEFAULT_TTL = 24 * 3600.0
 _NAMED = 5
 
 
@@ -33,30 +33,27 @@ class Commands:
         self._member, self._identity, self._ledger = member, member.identity, member.ledger
         self._label, self._directory = label, directory
 
-    async def answer(self, request: Mapping[str, Any], own: Address, unenrolled: list[str]) -> object:
+    async def answer(self, request: ManageTrust, own: Address, unenrolled: list[str]) -> object:
         """`own`: this host's address outside the tunnel. `unenrolled`: the members without a certificate."""
-        force = request.get("force") is True
-        match {"ttl": DEFAULT_TTL, "uses": 0, "hosts": "*", **request}:
-            case {"action": "token", "ttl": float(ttl), "uses": int(uses), "hosts": str(hosts)}:
-                return self._create_token(own, ttl, uses, hosts)
-            case {"action": "tokens"}:
+        match request.action:
+            case "token":
+                return self._create_token(own, request.ttl, request.uses, request.hosts)
+            case "tokens":
                 return self._tokens()
-            case {"action": "revoke", "id": str(id_)}:
-                self._revoke(id_)
-            case {"action": "remove", "name": str(name)}:
-                return await self._remove(name, force=force)
-            case {"action": "export"}:
+            case "revoke":
+                self._revoke(request.id)
+            case "remove":
+                return await self._remove(request.name, force=request.force)
+            case "export":
                 return self._ledger.authority.export(self._identity.require_admin("export the authority")).decode()
-            case {"action": "import", "pem": str(pem)}:
-                await self._import(pem)
-            case {"action": "check"}:
+            case "import":
+                await self._import(request.pem)
+            case "check":
                 return await self._check(unenrolled)
-            case {"action": "advance", "stage": ledger.ENCRYPTING | ledger.ENFORCED as stage}:
-                await self._advance(stage)
-            case {"action": "spread"}:
+            case "advance":
+                await self._advance(request.stage)
+            case "spread":
                 return _shortened(await self._member.exchange.with_all())
-            case _:
-                raise SwitchError("the request is malformed: use `appswitch` of the same version")
         return None
 
     def _create_token(self, own: Address, ttl: float, uses: int, hosts: str) -> str:
@@ -153,6 +150,8 @@ class Commands:
         return {"obstacles": obstacles[: 4 * _NAMED], "moved": moved, "stage": ledger.STAGES[self._ledger.stage]}
 
     async def _advance(self, stage: int) -> None:
+        if stage not in (ENCRYPTING, ENFORCED):
+            raise malformed("`stage` is unknown")
         statement = ledger.advance(self._identity.require_admin("enforce trust"), stage)
         self._ledger.add(statement)
         if problem := await self._member.apply():

@@ -16,7 +16,9 @@ from typing import Any
 
 from appswitch.cluster import token as token_text
 from appswitch.cluster.ring import Ring
+from appswitch.control import validation
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ManageTrust
 from appswitch.linux import wireguard
 from appswitch.model import tunnel
 from appswitch.switch import trust_file
@@ -192,10 +194,12 @@ class Trust:
             )
         return found
 
-    async def answer(self, request: Mapping[str, Any], names: list[str]) -> dict[str, Any]:
+    async def answer(self, message: Mapping[str, Any], names: list[str]) -> dict[str, Any]:
         """The reply to a client. `names`: of the members that have not left."""
         try:
-            if request.get("action") == "init":
+            request = validation.parse({**message, "op": ManageTrust.op})  # a released supervisor may omit `op`
+            assert isinstance(request, ManageTrust)
+            if request.action == "init":
                 await self._init()
                 return {"ok": True, "result": None}
             if self.member is None:

@@ -1,0 +1,265 @@
+"""The requests of the control socket: one type for each `op`.
+
+The annotations are the schema that `validation.py` enforces. Released commands and switches exchange the same JSON,
+so keep the names of fields, and give a new field a default. The three requests of `appswitch run` are declared in
+`wire.py`, so that starting a program does not import this module.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Annotated, Any, Literal
+
+from appswitch.control.wire import AttachDescriptors as AttachDescriptors
+from appswitch.control.wire import ControlRequest as ControlRequest
+from appswitch.control.wire import GetCapabilities as GetCapabilities
+from appswitch.control.wire import RegisterProgram as RegisterProgram
+from appswitch.model.states import DEFAULT_GRACE
+
+if TYPE_CHECKING:  # only the switch evaluates the annotations, and commands start faster without these modules
+    from appswitch.model import draining, event, flow
+    from appswitch.model.routing import cluster_ip
+
+# A pair of numbers is an inclusive range, and a frozenset lists the valid values.
+Seconds = Annotated[float, (0, 10**12)]
+PositiveInt32 = Annotated[int, (1, 2**31 - 1)]
+
+
+# Queries. Each is answered by a process of its own.
+
+
+class GetStatus(ControlRequest, op="status"): ...
+
+
+class GetTrustStatus(ControlRequest, op="trust-status"): ...
+
+
+class GetFlowTotals(ControlRequest, op="flow_totals"): ...
+
+
+class ListServices(ControlRequest, op="services"): ...
+
+
+class ListMembers(ControlRequest, op="members"): ...
+
+
+class ListDenials(ControlRequest, op="denials"): ...
+
+
+class ListPrograms(ControlRequest, op="ps"):
+    """Lists this host's programs, their open connections, or the processes that listen on a port."""
+
+    connections: bool = False
+    port: int | None = None
+
+
+class Inspect(ControlRequest, op="inspect"):
+    target: str
+
+
+class ResolveTarget(ControlRequest, op="resolve"):
+    """Predicts a connect() by the program `as_`, or else by an unnamed program with `tags` and `uid`."""
+
+    target: str
+    as_: str | None = None
+    tags: Sequence[str] = ()
+    uid: int = 0
+
+
+class GetApp(ControlRequest, op="app"):
+    """Returns the programs and services of the application in `file`, and those with one of `names`."""
+
+    file: str
+    names: Sequence[str]
+
+
+class FindHosts(ControlRequest, op="hosts_running"):
+    """Lists the other hosts that run a program with this name or virtual IP."""
+
+    name: str
+
+
+class AskHosts(ControlRequest, op="hosts"):
+    """Forwards the message of another request to `hosts`, by default to all others. The receivers validate it.
+
+    With `name`, the request concerns programs of that name or virtual IP, and a live host that has none may refuse it.
+    """
+
+    request: dict[str, Any]
+    hosts: Sequence[str] | None = None
+    name: str | None = None
+
+
+class ClusterQuery(ControlRequest):
+    """A query about the last `seconds`. For `all_hosts`, the switch asks each host for its `part` and merges them."""
+
+    seconds: Seconds | None = None
+    all_hosts: bool = False
+    part: bool = False
+
+
+class GetTraffic(ClusterQuery, op="traffic"): ...
+
+
+class HistoryQuery(ClusterQuery):
+    """A query that can continue from the `cursor` of an earlier reply. `seen` is one host's share of that cursor."""
+
+    limit: Annotated[int, (0, 10**12)] | None = None
+    cursor: str | None = None
+    seen: dict[str, int] | None = None
+
+
+class ListFlows(HistoryQuery, op="flows"):
+    client: str | None = None
+    service: str | None = None
+    verdicts: Sequence[Annotated[str, frozenset(flow.VERDICTS)]] | None = None
+
+
+class ListEvents(HistoryQuery, op="events"):
+    name: str | None = None
+    kinds: Sequence[Annotated[str, frozenset(event.KINDS)]] | None = None
+
+
+class ManagePolicy(ControlRequest, op="policy"):
+    """`show` takes a `version`. `apply` replaces the version `after` with `text`, compressed and in base64."""
+
+    action: Literal["history", "show", "inventory", "apply"]
+    version: str | None = None
+    text: str = ""
+    after: str | None = None
+    cut: bool = False
+    note: str = ""
+    allow_unknown_keys: bool = False
+
+
+# Running programs
+
+
+class Drain(ControlRequest, op="drain"):
+    """Drains, undrains or stops programs: see `model.draining`. `list_skipped` also reports other users' programs."""
+
+    action: Annotated[str, frozenset(draining.ACTIONS)]
+    name: str | None = None
+    programs: list[int] | None = None
+    pid: int | None = None
+    seconds: Annotated[float, (0, draining.LONGEST)] = 0.0
+    grace: Annotated[float, (0, draining.LONGEST)] = DEFAULT_GRACE
+    list_skipped: bool = False
+
+
+class ChangeTags(ControlRequest, op="tag"):
+    """Each change is KEY=VALUE or KEY-."""
+
+    target: str
+    changes: Sequence[str]
+    missing_ok: bool = False
+
+
+class OpenPort(ControlRequest, op="open"):
+    program: int
+    port: Annotated[int, (1, 65535)]
+
+
+# The compiled launcher (native/launcher/requests.c), which sends each byte of a string as one character
+
+
+class CheckLaunch(ControlRequest, op="launch-check"):
+    """Each of the `arguments` of `appswitch run` ends with a NUL."""
+
+    build: str
+    run_dir: str
+    has_run_dir_option: bool
+    arguments: str
+
+
+class Launch(CheckLaunch, op="launch"):
+    ifindex: PositiveInt32
+    nodename: str
+    hosts: str
+
+
+class DescribeVeth(ControlRequest, op="launch-veth"):
+    namespace_fd: PositiveInt32
+
+
+# Containers
+
+
+class ServeContainer(ControlRequest, op="container"):
+    """The runc wrapper sends its protocol `version`. The process that serves it may report a `firewalled` sandbox."""
+
+    version: int | None = None
+    firewalled: int | None = None
+
+
+class ReportKubernetes(ControlRequest, op="kubernetes"):
+    """The node agent's changes; None removes an entry. A pod is its tags, whether a policy selects it, and its UID."""
+
+    services: Mapping[str, object] = {}
+    pods: Mapping[str, tuple[Sequence[str], bool | None, str] | None] = {}
+    lease: Annotated[float, (0, cluster_ip.MAX_LEASE)] = 0
+
+
+# The switch
+
+
+class SyncSettings(ControlRequest, op="settings"):
+    """Returns the effective settings, after saving `options` if they are given."""
+
+    options: Mapping[str, tuple[Sequence[str], str, Sequence[str]]] | None = None
+
+
+class ServeMetrics(ControlRequest, op="metrics"):
+    address: str
+
+
+class StopSwitch(ControlRequest, op="down"):
+    force: bool = False
+
+
+class UpgradeSwitch(ControlRequest, op="upgrade"):
+    """Replaces the switch with the package in `path`, which can take over state in these `formats`."""
+
+    python: str
+    path: str
+    formats: Sequence[int]
+    version: str | None = None
+
+
+# The cluster
+
+
+class JoinCluster(ControlRequest, op="join"):
+    """With `rejoin`, it succeeds even if no member answers."""
+
+    cluster: Mapping[str, str | None]
+    rejoin: bool = False
+
+
+class LeaveCluster(ControlRequest, op="leave"):
+    force: bool = False
+
+
+class GetToken(ControlRequest, op="token"): ...
+
+
+class ManageKeys(ControlRequest, op="key"):
+    """`key` is the secret to add, or the name of the key to use or remove."""
+
+    action: Annotated[str, frozenset({"list", "add", "use", "remove"})]
+    key: str | None = None
+    force: bool = False
+
+
+class ManageTrust(ControlRequest, op="trust"):
+    """Administers a secure cluster. The comments name the action that reads each field."""
+
+    action: Literal["init", "token", "tokens", "revoke", "remove", "export", "import", "check", "advance", "spread"]
+    ttl: Seconds = 24 * 3600.0  # token
+    uses: int = 0  # token; 0 means any number
+    hosts: str = "*"  # token
+    id: str = ""  # revoke
+    name: str = ""  # remove
+    force: bool = False  # remove
+    pem: str = ""  # import
+    stage: int = 0  # advance

@@ -1,0 +1,122 @@
+"""The table that maps each type of control request to its handler.
+
+A handler replies to its client, now or later. If it raises SwitchError, the client gets that error and is dropped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
+from typing import Any, TypeVar
+
+from appswitch import __version__
+from appswitch.control import capabilities, requests
+from appswitch.control.requests import ControlRequest
+from appswitch.linux import priority
+from appswitch.switch import other_hosts
+from appswitch.switch.queries import apps, history, queries, traffic
+from appswitch.switch.queries.view import View
+from appswitch.switch.supervisor import containers, settings_request
+from appswitch.switch.supervisor.api_sockets import ApiSockets
+from appswitch.switch.supervisor.cluster import Cluster
+from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.control import Client
+from appswitch.switch.supervisor.draining import Draining
+from appswitch.switch.supervisor.launch_requests import LaunchRequests
+from appswitch.switch.supervisor.node_agent import NodeAgent
+from appswitch.switch.supervisor.policy import PolicyUpdates
+from appswitch.switch.supervisor.programs import Programs
+from appswitch.switch.supervisor.query_processes import QueryProcesses
+from appswitch.switch.supervisor.shutdown import Shutdown
+from appswitch.table.store import Table
+
+R = TypeVar("R", bound=ControlRequest)
+HandlerTable = dict[type[ControlRequest], Callable[[Client, Any], None]]
+
+
+def handler_table(
+    context: Context,
+    view: Callable[[], View],
+    *,
+    api: ApiSockets,
+    cluster: Cluster,
+    draining: Draining,
+    node_agent: NodeAgent,
+    policy: PolicyUpdates,
+    programs: Programs,
+    shutdown: Shutdown,
+    memory: str,
+) -> HandlerTable:
+    """`view` returns a snapshot of the supervisor's state. `memory` is the path of the membership file."""
+    handlers: HandlerTable = {}
+    launches, processes = LaunchRequests(context, programs), QueryProcesses(context.control, view, context.forks)
+
+    def on(kind: type[R], handler: Callable[[Client, R], None]) -> None:
+        handlers[kind] = handler
+
+    def forked(kind: type[R], answer: Callable[[View, R], object]) -> None:
+        on(kind, lambda client, request: processes.ask(client, request, lambda view: answer(view, request)))
+
+    def query(kind: type[R], answer: Callable[[View, Table, R], object]) -> None:
+        forked(kind, lambda view, request: _read_table(answer, view, request))
+
+    def listing(kind: type[R], answer: Callable[[View, Table], object]) -> None:
+        query(kind, lambda view, table, _: answer(view, table))
+
+    on(requests.GetCapabilities, partial(_send_capabilities, context))
+    on(requests.RegisterProgram, programs.register)
+    on(requests.AttachDescriptors, programs.attach)
+    on(requests.CheckLaunch, launches.check)
+    on(requests.DescribeVeth, launches.describe_veth)
+    on(requests.Launch, launches.register)
+    on(requests.ServeContainer, partial(containers.serve_runtime, context, programs.sandboxes))
+    on(requests.ReportKubernetes, node_agent.handle)
+    on(requests.Drain, draining.handle)
+    on(requests.ChangeTags, programs.tagging.handle)
+    on(requests.OpenPort, programs.open_requests.handle)
+    on(requests.SyncSettings, partial(settings_request.handle, context, cluster))
+    on(requests.ServeMetrics, api.add_metrics)
+    on(requests.StopSwitch, shutdown.down)
+    on(requests.UpgradeSwitch, shutdown.upgrade)
+    on(requests.JoinCluster, cluster.join)
+    on(requests.LeaveCluster, cluster.leave)
+    on(requests.GetToken, cluster.send_token)
+    on(requests.ManageKeys, cluster.manage_keys)
+    on(requests.ManageTrust, cluster.manage_trust)
+
+    # These may be slow, so each runs in a process of its own, and returns its result.
+    forked(requests.ManagePolicy, policy.answer)
+    forked(requests.GetTrustStatus, lambda view, _: _trust_status(view, memory))
+    listing(requests.GetStatus, queries.status)
+    listing(requests.ListServices, queries.services)
+    listing(requests.ListMembers, queries.members)
+    listing(requests.ListDenials, queries.denials)
+    listing(requests.GetFlowTotals, traffic.flow_totals)
+    query(requests.ListPrograms, queries.ps)
+    query(requests.Inspect, queries.inspect)
+    query(requests.ResolveTarget, queries.resolve)
+    query(requests.ListFlows, history.flows)
+    query(requests.ListEvents, history.events)
+    query(requests.GetTraffic, traffic.traffic)
+    query(requests.GetApp, apps.application)
+    query(requests.AskHosts, lambda view, table, request: other_hosts.forward(view.run_dir, table, view.asker, request))
+    query(requests.FindHosts, lambda _, table, request: other_hosts.running(table, request.name))
+    return handlers
+
+
+def _read_table(answer: Callable[[View, Table, R], object], view: View, request: R) -> object:
+    priority.be_ordinary()
+    with closing(Table(view.run_dir.table, readonly=True)) as table:  # closing it frees a reader slot
+        return answer(view, table, request)
+
+
+def _send_capabilities(context: Context, client: Client, _: requests.GetCapabilities) -> None:
+    result = {"version": __version__, "capabilities": capabilities.CURRENT}
+    context.control.reply(client, {"ok": True, "result": result})
+
+
+def _trust_status(view: View, memory: str) -> object:
+    from appswitch.switch.router.secure import status  # imported in the query's process, because it loads X.509
+
+    return status.status(view.run_dir, memory, view.cluster)
