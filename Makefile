@@ -172,10 +172,11 @@ differential: dev ## Random programs, natively and under the switch (DIFF_EXAMPL
 	@DIFF_EXAMPLES="$(DIFF_EXAMPLES)" DIFF_SEED="$(DIFF_SEED)" DIFF_PROGRAM='$(DIFF_PROGRAM)' \
 	  $(VENV_PYTHON) -m pytest tests/system/differential/campaign.py -q -s -o timeout=0 $(PYTEST_ARGS)
 
-soak: dev ## A thousand kills under load; as root, planned operations during 100,000 requests; SOAK_ARGS="-k planned --seed 1"
+soak: dev ## A thousand kills and restarts; as root, planned operations during 100,000 requests; SOAK_ARGS="-k planned --seed 1"
 	@tools/debian-packages.sh iproute2 iptables >/dev/null
 	$(VENV_PYTHON) -m pytest -s tests/system/service/test_service_kills.py tests/system/gateway/test_gateway_soak.py \
-	  --kills 1000 --within 1 --requests 100000 $(SOAK_ARGS)
+	  --kills 1000 --within 1 --requests 100000 \
+	  tests/system/switch/test_switch_restarts.py::test_memory_stays_flat_over_restarts --restarts 1000 $(SOAK_ARGS)
 	@$(if $(SOAK_ARGS),,$(MAKE) --no-print-directory test-no-core NO_CORE_TESTS='other_mode or same_without_core')
 
 cli-reference: venv ## Write docs/cli.md from the commands' help

@@ -58,7 +58,7 @@ _QUICK_PACKAGES = {"gcc", "curl", "iproute2", "nftables", "busybox-static", "uti
 quick_only = False
 
 #: The commit of each released version. Today's code must work with all of them.
-RELEASES = {"0.1.0": "32d0972", "0.2.0": "e2056b1"}
+RELEASES = {"0.1.0": "32d0972", "0.2.0": "e2056b1", "0.3.0": "4661bc3"}
 NO_RELEASED = f"the released version (this copy's history lacks {RELEASES['0.1.0']})"
 
 

@@ -56,7 +56,7 @@ class Dropped(Message, op="dropped"):
 
 
 class Upgraded(Message, op="succeeded"):
-    """The new version's keeper runs."""
+    """A new keeper is ready, after an upgrade or a restart."""
 
 
 class UpgradeRefused(Message, op="refused"):

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from appswitch.cli import which_switch
 from appswitch.cli.options import Values
-from appswitch.control import client, paths
+from appswitch.control import client, last_failure, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest
 
@@ -24,6 +24,8 @@ def switch(values: Values, *, own: bool = False) -> client.Connection:
     found = client.connect(home, uid=uid) if own else client.find(option, os.environ, uid)
     if found is None:
         last = f"; the previous switch's log is {home.last_log}" if os.path.exists(home.last_log) else ""
+        if reason := last_failure.read(home):
+            last = f"; the previous switch stopped because {reason}{last}"
         if home == paths.own(os.environ, uid) and (other := which_switch.barred(uid)):
             last += f"; {other}"
         raise SwitchError(

@@ -15,7 +15,7 @@ from appswitch.cli.main import warn
 from appswitch.cli.options import RUN_DIR, Command, Values
 from appswitch.cli.settings.sources import collect
 from appswitch.cli.starting import own_command
-from appswitch.control import client, paths
+from appswitch.control import client, last_failure, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import StopSwitch
@@ -49,6 +49,9 @@ def main(values: Values) -> int:
     threading.Thread(target=_await_end, args=(lock, wake_up), daemon=True).start()
     _notify(manager, f"READY=1\nSTATUS={status}")
     [number] = os.read(signals, 1)
+    if number == _ENDED and (reason := last_failure.read(run_dir)):
+        log = run_dir.log if paths.is_lock(run_dir, lock) else run_dir.last_log
+        raise SwitchError(f"the switch stopped because {reason}: see {log}")
     if number == _ENDED and paths.is_lock(run_dir, lock):
         raise SwitchError(f"the switch was killed: see {run_dir.log}, and restart its programs")
     return 0 if number in (_RESTART, _ENDED) else _call(run_dir, "down", "--force")

@@ -74,6 +74,11 @@ class RunDir:
         return f"{self.path}.log"
 
     @property
+    def last_failure(self) -> str:
+        """Why the previous switch stopped, if it did so by itself (last_failure.py)."""
+        return f"{self.path}.failure"
+
+    @property
     def unserved(self) -> str:
         """Which programs have outlived their switch (unserved_programs.py)."""
         return f"{self.path}.unserved"

@@ -13,14 +13,14 @@ from functools import partial
 
 from appswitch import __version__
 from appswitch.channel import messages
-from appswitch.control import paths
+from appswitch.control import last_failure, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.linux import control_groups, priority
+from appswitch.linux import control_groups, features, priority
 from appswitch.switch import logfile, unserved_programs
 from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.fd_store import Item, Kept, Line
-from appswitch.switch.keeper import Keeper, inherited, tell
+from appswitch.switch.keeper import Keeper, inherited, send
 from appswitch.switch.processes import close_others
 from appswitch.switch.registry import Registry
 from appswitch.switch.settings.effective import Settings
@@ -65,6 +65,7 @@ def occupy(run_dir: RunDir, uid: int) -> int | None:
                 with suppress(OSError):  # it cannot be written down
                     unserved_programs.note(run_dir, crashed=True)
                 paths.wipe(run_dir, keep_log=True)
+                last_failure.clear(run_dir)
                 return fd
         except BlockingIOError:
             os.close(fd)
@@ -81,7 +82,7 @@ def serve(settings: Settings, lock: int, level: int, ready: Callable[[], None]) 
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     kept = {"lock": Item({}, [lock]), "settings": Item(settings.document() | {"level": level})}
-    Keeper(partial(_supervise, settings), kept).begin(ready)
+    Keeper(partial(_supervise, settings), kept).start(ready)
 
 
 def _begin(run_dir: RunDir, level: int) -> None:
@@ -92,8 +93,10 @@ def _begin(run_dir: RunDir, level: int) -> None:
 
 
 def succeed(memory: int) -> None:
-    """Be the keeper in place of another version's (`keeper.inherited`), until the switch goes down."""
+    """Run a keeper that was executed for a restart or an upgrade (`keeper.execute`), until the switch is down."""
     kept, line = inherited(memory)
+    with suppress(ValueError):  # the name of a feature that only another version has
+        features.leave_out(os.environ.get(features.ENVIRONMENT, ""))
     try:
         document = kept["settings"].document
         _begin(RunDir(document["run_dir"]), document["level"])
@@ -101,17 +104,18 @@ def succeed(memory: int) -> None:
         Registry(settings.network).resume(kept)  # whatever cannot be understood is found now
     except Exception as error:
         log.error("cannot read the running switch's state: %r", error)
-        tell(line, messages.UpgradeRefused(f"it cannot read the running switch's state ({error!r})"))
+        send(line, messages.UpgradeRefused(f"it cannot read the running switch's state ({error!r})"))
         return
-    os.chdir(settings.run_dir.path)
-    log.info("version %s takes over", __version__)
+    with suppress(FileNotFoundError):  # a switch outlives its run directory while programs run
+        os.chdir(settings.run_dir.path)
+    log.info("a keeper of version %s takes over", __version__)
     Keeper(partial(_supervise, settings), kept).take_over(line)
 
 
 def _supervise(settings: Settings, kept: Kept, line: Line) -> None:
     """Be the supervisor, in this process."""
     supervise = partial(_supervise, settings)
-    supervisor = Supervisor(settings, kept, line, lambda kept, line: Keeper(supervise, kept).go_on(line))
+    supervisor = Supervisor(settings, kept, line, lambda kept, line: Keeper(supervise, kept).take_over(line))
     if "end" in kept:
         supervisor.finish()
         return

@@ -1,7 +1,8 @@
-"""The keeper: a process that does nothing but hold copies of what must survive the supervisor, and start it again.
+"""The keeper holds copies of the state that must survive the supervisor, and restarts the supervisor.
 
-It is the supervisor's parent, and a supervisor that dies has its successor forked here, which inherits all that is
-kept. When the keeper dies, the supervisor forks another, which then holds the same (`supervisor.keeper_link`).
+It forks each supervisor, which thus inherits the state. If the keeper dies, the supervisor executes a new one
+(`supervisor.keeper_link`). An upgrade executes the new version's keeper in the same way, in the old keeper's process.
+If the supervisor is in a crash loop, the keeper stops the switch.
 """
 
 from __future__ import annotations
@@ -19,63 +20,63 @@ from functools import partial
 
 from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
+from appswitch.control import last_failure
 from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.linux import control_groups
+from appswitch.switch import installation
+from appswitch.switch.backoff import FORK_RETRY, RestartBackoff
 from appswitch.switch.fd_store import Item, Kept, Line, descriptors
-from appswitch.switch.processes import fork, kill, reap, set_process_name
-from appswitch.switch.supervisor.child import AGAIN, Deaths
+from appswitch.switch.processes import Exit, fork, kill, reap, set_process_name
 
 log = logging.getLogger("appswitch.supervisor")
 
 NAME = "appswitch-keep"
-#: What becomes the keeper of the version installed at argv[1].
-_SUCCEED = (
+#: Runs the keeper of the version that is installed at argv[1]. All versions have this entry point.
+_ENTRY_POINT = (
     "import sys; sys.path.insert(0, sys.argv[1]); from appswitch.switch import daemon; daemon.succeed(int(sys.argv[2]))"
 )
 
 
 class Keeper:
-    """`supervise` is the supervisor, to be run in a process of its own. `kept` is what it begins with."""
+    """The keeper's event loop. `supervise` runs a supervisor in a forked process; `kept` is the initial state.
+
+    `start` and `take_over` return when the switch is down. After a crash loop they raise SystemExit.
+    """
 
     def __init__(self, supervise: Callable[[Kept, Line], None], kept: Kept) -> None:
         self._supervise, self._kept = supervise, kept
-        self._ready: Callable[[], None] | None = None
-        self._failure = "the switch exited before it was up: see its log"
-        self._over = False
-        self._deaths = Deaths()
+        self._on_up: Callable[[], None] | None = None
+        self._start_error = "the switch exited before it was up: see its log"
+        self._is_down = self._has_failed = False
+        self._backoff = RestartBackoff()
         self._line: Line | None = None
         self._wake_r, self._wake_w = socket.socketpair()
 
-    def begin(self, ready: Callable[[], None]) -> None:
-        """Start the switch, and serve until it is down. SwitchError when it does not come up; `ready`: it has."""
-        self._ready = ready
-        self._serve()
-
-    def go_on(self, line: Line) -> None:
-        """Serve in a dead keeper's place, until the switch is down."""
-        self._line = line
-        self._serve()
-
-    def take_over(self, line: Line) -> None:
-        """Serve in place of another version's keeper, until the switch is down.
-
-        Its supervisor excuses late answers only until `Upgraded`. If it killed this keeper after that, no process
-        would be left. So everything that it has asked meanwhile is answered first.
-        """
-        self._line = line
+    def start(self, on_up: Callable[[], None]) -> None:
+        """Start a new switch, and call `on_up` when it is ready. Raises SwitchError if it does not come up."""
+        self._on_up = on_up
         self._prepare()
-        self._hear(line)
-        tell(line, messages.Upgraded())
         self._loop()
 
-    def _serve(self) -> None:
+    def take_over(self, line: Line) -> None:
+        """Replace the previous keeper of the supervisor at the other end of `line`.
+
+        The supervisor tolerates late replies only until `Upgraded`. If it killed this keeper after that during an
+        upgrade, no process would be left. So its pending requests are answered first.
+        """
+        self._line = line
+        self._backoff.ready_at = time.monotonic()
         self._prepare()
+        self._receive(line)
+        send(line, messages.Upgraded())
         self._loop()
 
     def _prepare(self) -> None:
         set_process_name(NAME)
+        installation.record()
         gc.collect()
-        gc.freeze()  # what is there now stays: a supervisor is to be forked without delay
+        gc.freeze()  # keeps the collection before each fork short
         for sock in (self._wake_r, self._wake_w):
             sock.setblocking(False)
         signal.set_wakeup_fd(self._wake_w.fileno(), warn_on_full_buffer=False)
@@ -84,55 +85,56 @@ class Keeper:
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
 
     def _loop(self) -> None:
-        while not self._over:
+        while not self._is_down:
             if self._line is None:
-                self._start()
+                self._fork_supervisor()
             else:
-                self._attend(self._line)
+                self._watch(self._line)
         if "settings" in self._kept:
             control_groups.dissolve(self._kept["settings"].document["run_dir"])
+        if self._has_failed:
+            raise SystemExit(1)
 
-    def _start(self) -> None:
-        """Start the supervisor, as soon as a process can be had."""
+    def _fork_supervisor(self) -> None:
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_CLOEXEC)
         own = os.pidfd_open(os.getpid())
         body = partial(self._supervise, self._kept, Line(theirs, os.getpid(), own))
         try:
             with theirs:
-                pid = fork("appswitch-sup", body, [*descriptors(self._kept), theirs.fileno(), own], self._let_go)
+                pid = fork("appswitch-sup", body, [*descriptors(self._kept), theirs.fileno(), own], self._detach)
         except OSError as error:
             ours.close()
             log.error("the supervisor cannot be started: %s", error)
-            time.sleep(AGAIN)
+            time.sleep(FORK_RETRY)
             return
         finally:
             os.close(own)
         self._line = Line(ours, pid, os.pidfd_open(pid))
 
-    def _let_go(self) -> None:
-        """In a forked process: make nothing here close a descriptor, for the numbers will be other files'."""
+    def _detach(self) -> None:
+        """Keep a forked process from closing these descriptors later, when their numbers have been reused."""
         self._wake_r.detach()
         self._wake_w.detach()
 
-    def _attend(self, line: Line) -> None:
-        """Wait for a word of the supervisor's, its end, or a signal."""
+    def _watch(self, line: Line) -> None:
+        """Handle signals and the supervisor's messages until it exits or the switch is down."""
         poll = select.poll()
         for fd in (line.pidfd, line.sock.fileno(), self._wake_r.fileno()):
             poll.register(fd, select.POLLIN)
-        while not self._over and self._line is not None:
+        while not self._is_down and self._line is not None:
             ready = {fd for fd, _ in poll.poll()}
             if self._wake_r.fileno() in ready:
                 self._on_signal(line)
             if line.pidfd in ready:
-                self._hear(line)  # what it said last
-                self._bury(line)
-            elif line.sock.fileno() in ready and not self._hear(line):
-                # It says nothing any more: it is dying; should it not be, it is of no more use.
+                self._receive(line)
+                self._on_exit(line)
+            elif line.sock.fileno() in ready and not self._receive(line):
+                # It is probably exiting. If not, it is useless without its socket.
                 poll.unregister(line.sock)
                 kill(line.pidfd)
 
     def _on_signal(self, line: Line) -> None:
-        """SIGTERM or SIGINT: take the switch down, even if the supervisor has just died."""
+        """Stop the switch on SIGTERM or SIGINT, even if the supervisor has just died."""
         self._kept["end"] = Item()
         try:
             self._wake_r.recv(64)
@@ -140,9 +142,9 @@ class Keeper:
         except (BlockingIOError, ProcessLookupError):
             pass
 
-    def _hear(self, line: Line) -> bool:
-        """Do what it has said; False when it will say nothing more."""
-        while not self._over:
+    def _receive(self, line: Line) -> bool:
+        """Handle the supervisor's pending messages. Returns False if it has closed its socket."""
+        while not self._is_down:
             try:
                 message = codec.receive(line.sock, socket.MSG_DONTWAIT)
             except BlockingIOError:
@@ -152,68 +154,84 @@ class Keeper:
             except codec.InvalidMessage as error:
                 log.error("invalid message from the supervisor: %s", error)
             else:
-                self._obey(line, message)
+                self._handle(line, message)
         return True
 
-    def _obey(self, line: Line, message: Message) -> None:
+    def _handle(self, line: Line, message: Message) -> None:
         match message:
             case messages.Put(key, document, fds):
-                self._close(key)
+                self._drop(key)
                 self._kept[key] = Item(document, fds)
             case messages.Drop(key, answer):
-                self._close(key)
+                self._drop(key)
                 if answer:
-                    tell(line, messages.Dropped(key))
-            case messages.Up() if self._ready is not None:
-                self._ready()
-                self._ready = None
+                    send(line, messages.Dropped(key))
+            case messages.Up():
+                self._backoff.ready_at = time.monotonic()
+                if self._on_up is not None:
+                    self._on_up()
+                    self._on_up = None
             case messages.StartFailed(reason):
-                self._failure = reason
+                self._start_error = reason
             case messages.Upgrade(python, path):
-                self._become(line, python, path)
+                send(line, messages.UpgradeRefused(execute(python, path, self._kept, line)))
             case messages.Down():
-                self._over = True
+                self._is_down = True
 
-    def _become(self, line: Line, python: str, path: str) -> None:
-        """Let the version of AppSwitch that is installed at `path` take this place, with all that is kept."""
-        fds = [*descriptors(self._kept), line.sock.fileno(), line.pidfd]
-        try:
-            memory = os.memfd_create("appswitch-kept", 0)
-            with open(memory, "w", encoding="ascii", closefd=False) as file:
-                document = {key: [item.document, item.fds] for key, item in self._kept.items()}
-                json.dump({"kept": document, "line": [line.sock.fileno(), line.pid, line.pidfd]}, file)
-            for fd in fds:
-                os.set_inheritable(fd, True)
-            os.execv(python, [python, "-P", "-c", _SUCCEED, path, str(memory)])
-        except OSError as error:
-            log.error("%s cannot be executed: %s", python, error)
-            tell(line, messages.UpgradeRefused(f"{python} cannot be executed: {error.strerror}"))
-            for fd in fds:
-                os.set_inheritable(fd, False)
-
-    def _close(self, key: str) -> None:
+    def _drop(self, key: str) -> None:
         for fd in self._kept.pop(key, Item()).fds:
             os.close(fd)
 
-    def _bury(self, line: Line) -> None:
-        """The supervisor has ended: another is to take its place, unless it has never been up."""
-        how = reap(line.pidfd)
+    def _on_exit(self, line: Line) -> None:
+        """Reap the supervisor, and decide whether and when the next one starts."""
+        status = reap(line.pidfd) or Exit(None)
         line.sock.close()
         os.close(line.pidfd)
         self._line = None
-        if self._over:
+        if self._is_down or self._has_failed:
+            self._is_down = True
+        elif self._on_up is not None:
+            raise SwitchError(self._start_error)
+        elif "way" in self._kept and self._backoff.ready_at is not None:
+            self._backoff = RestartBackoff()  # the old version's supervisor has exited for an upgrade
+        else:
+            self._back_off(status)
+
+    def _back_off(self, status: Exit) -> None:
+        now = time.monotonic()
+        delay = self._backoff.on_exit(status, now)
+        if crash_loop := self._backoff.crash_loop(now):
+            log.error("the supervisor %s; stopping the switch", crash_loop)
+            last_failure.save(RunDir(self._kept["settings"].document["run_dir"]), f"its supervisor {crash_loop}")
+            # One last supervisor only cleans up, and leaves the programs to a standby process for the next switch.
+            self._kept["end"], self._has_failed = Item(), True
             return
-        if self._ready is not None:
-            raise SwitchError(self._failure)
-        if "way" in self._kept:
-            return
-        log.error("the supervisor %s; restarting it", how)
-        self._deaths.note()
-        time.sleep(self._deaths.pause())
+        log.error("the supervisor %s; restarting it", status)
+        signals = select.poll()
+        signals.register(self._wake_r, select.POLLIN)
+        signals.poll(delay * 1000)
+
+
+def execute(python: str, path: str, kept: Kept, line: Line) -> str:
+    """Replace this process with the keeper of the AppSwitch at `path`. Returns only on failure, with the reason."""
+    fds = [*descriptors(kept), line.sock.fileno(), line.pidfd]
+    state = {key: [item.document, item.fds] for key, item in kept.items()}
+    try:
+        with open(os.memfd_create("appswitch-kept", 0), "w", encoding="ascii") as file:
+            json.dump({"kept": state, "line": [line.sock.fileno(), line.pid, line.pidfd]}, file)
+            file.flush()
+            for fd in fds:
+                os.set_inheritable(fd, True)
+            os.execv(python, [python, "-P", "-c", _ENTRY_POINT, path, str(file.fileno())])
+    except OSError as error:
+        log.error("%s cannot be executed: %s", python, error)
+        for fd in fds:
+            os.set_inheritable(fd, False)
+        return f"{python} cannot be executed: {error.strerror}"
 
 
 def inherited(memory: int) -> tuple[Kept, Line]:
-    """What a keeper of another version left in this file, whose process this is now."""
+    """Read and close the file in which `execute`, of this or another version, has passed the state."""
     with open(memory, "r+", encoding="ascii") as file:
         file.seek(0)
         found = json.load(file)
@@ -224,8 +242,8 @@ def inherited(memory: int) -> tuple[Kept, Line]:
     return kept, Line(socket.socket(fileno=sock), pid, pidfd)
 
 
-def tell(line: Line, message: Message) -> bool:
-    """Whether it was sent; the other side need not live for it, if somebody will have its descriptors."""
+def send(line: Line, message: Message) -> bool:
+    """Send a message, and return whether that succeeded. It is queued for whichever process has the other end."""
     try:
         codec.send(line.sock, message)
     except OSError:

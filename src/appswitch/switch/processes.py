@@ -6,8 +6,6 @@ import gc
 import logging
 import os
 import signal
-import sys
-import traceback
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
@@ -16,8 +14,6 @@ from appswitch.linux import libc
 log = logging.getLogger("appswitch.supervisor")
 
 _PR_SET_PDEATHSIG, _PR_SET_NAME = 1, 15
-#: Stack frames that a process may add to those that it has inherited.
-_MAX_DEPTH = 1000
 
 
 def set_process_name(name: str) -> None:
@@ -91,8 +87,6 @@ def fork(
             if close_last >= 0:
                 os.close(close_last)
             set_process_name(name)
-            # Keeper and supervisor restart each other by forking, so the stack grows with each restart.
-            sys.setrecursionlimit(_MAX_DEPTH + sum(1 for _ in traceback.walk_stack(None)))
             body()
             code = 0
     except SystemExit as end:

@@ -16,7 +16,7 @@ from appswitch.switch.fd_store import Item, below
 from appswitch.switch.loop import Loop
 from appswitch.switch.program_request import check_request
 from appswitch.switch.registry import Entry, Registry
-from appswitch.switch.supervisor.child import Deaths, receive
+from appswitch.switch.supervisor.child import receive
 from appswitch.switch.supervisor.forks import Forks
 
 RANGE = ipaddress.IPv4Network("100.64.0.0/10")
@@ -70,15 +70,6 @@ def test_a_message_stays_in_the_socket_until_it_has_been_attended_to() -> None:
         theirs.close()
         with pytest.raises(EOFError):
             next(receive(ours, "child"))
-
-
-def test_a_process_that_keeps_dying_is_given_a_pause() -> None:
-    deaths = Deaths()
-    for _ in range(9):
-        deaths.note()
-        assert deaths.pause() == 0
-    deaths.note()
-    assert deaths.pause() == 1
 
 
 @pytest.mark.parametrize(("body", "code"), [(lambda: os._exit(9), 9), (lambda: signal.raise_signal(9), -9)])

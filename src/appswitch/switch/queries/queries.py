@@ -83,7 +83,7 @@ def status(view: View, table: Table) -> Row:
         ],
     }
     found["trust_problems"] = table.records.get(TRUST_PROBLEMS, "") or []
-    return found | {"problems": [*view.cluster_problems, *problems(view, table, rows, found)]}
+    return found | {"problems": [*view.problems, *problems(view, table, rows, found)]}
 
 
 def summed(counts: Iterable[dict[str, int]]) -> dict[str, int]:

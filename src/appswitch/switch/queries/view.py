@@ -35,7 +35,8 @@ class View:
     missing: tuple[tuple[str, str], ...] = ()
     #: The user who asks.
     asker: int = -1
-    cluster_problems: tuple[str, ...] = ()
+    #: Those that only the supervisor knows of.
+    problems: tuple[str, ...] = ()
     #: The last programs that `appswitch stop` was applied to. Their runner must not restart them.
     stopped: tuple[int, ...] = ()
     #: Programs that the compiled launcher has started.

@@ -12,7 +12,6 @@ import os
 import signal
 import socket
 import struct
-import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import NoReturn
@@ -21,6 +20,7 @@ from appswitch.channel import codec
 from appswitch.channel.codec import Message
 from appswitch.linux.fd_passing import send_with_fds, skip
 from appswitch.linux.storage import reserve
+from appswitch.switch.backoff import Throttle
 from appswitch.switch.supervisor.forks import Forks, OnExit
 
 log = logging.getLogger("appswitch.supervisor")
@@ -32,10 +32,6 @@ _RETIRED_PIDS = 512
 
 #: Read at one go before others get their turn.
 _BATCH = 64
-#: Seconds until another try to start a process that cannot be had.
-AGAIN = 1.0
-#: So many deaths within so many seconds, then a pause before the next start, in seconds.
-_DEATHS, _WITHIN, _PAUSE = 10, 10.0, 1.0
 
 
 class PidRing:
@@ -74,22 +70,6 @@ class PidRing:
             self._retired.append(slot)
 
 
-class Deaths:
-    """Of the processes that filled one place, the last few: what keeps dying is not started in a spin."""
-
-    def __init__(self) -> None:
-        self._moments: deque[float] = deque(maxlen=_DEATHS)
-
-    def note(self) -> None:
-        """One has died just now."""
-        self._moments.append(time.monotonic())
-
-    def pause(self) -> float:
-        """Seconds to wait before it is started again: none, unless it keeps dying."""
-        often = len(self._moments) == _DEATHS and time.monotonic() - self._moments[0] < _WITHIN
-        return _PAUSE if often else 0.0
-
-
 class Child:
     """One place for a process (the relay, a worker): who fills it now, and what is still to be sent to it.
 
@@ -116,7 +96,7 @@ class Child:
         #: When it last did, by the monotonic clock.
         self.renewed_at = float("-inf")
         self.control: socket.socket | None = None
-        self.deaths = Deaths()
+        self.throttle = Throttle()
         self._queue: deque[tuple[int, bytes, list[int]]] = deque()
 
     @property
@@ -146,7 +126,6 @@ class Child:
         """After its end: the place is free; returns the descriptors to close."""
         fds = self.hang_up()
         self.pid, self.pidfd, self.killed, self.renewed = 0, -1, False, False
-        self.deaths.note()
         return fds
 
     def kill(self) -> None:

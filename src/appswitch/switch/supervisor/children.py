@@ -10,9 +10,10 @@ from functools import partial
 
 from appswitch.channel.codec import Message
 from appswitch.linux.timers import Timer
+from appswitch.switch.backoff import FORK_RETRY
 from appswitch.switch.loop import Loop
 from appswitch.switch.processes import Exit
-from appswitch.switch.supervisor.child import AGAIN, Child, PidRing, receive_last
+from appswitch.switch.supervisor.child import Child, PidRing, receive_last
 from appswitch.switch.supervisor.forks import Forks
 from appswitch.switch.supervisor.keeper_link import KeeperLink
 
@@ -70,7 +71,7 @@ class Children:
             child.start(self._forks, partial(self._on_exit, child))
         except OSError as error:
             log.error("%s cannot be started: %s", child.role, error)
-            self._restarts[child].start(AGAIN)
+            self._restarts[child].start(FORK_RETRY)
             return
         assert child.control is not None
         if child.role.startswith(("worker", "gateway")):  # before the first message: until then it connects to nobody
@@ -152,7 +153,7 @@ class Children:
             return
         self._keeper.count_restart()
         log.error("%s %s; restarting it", child.role, words)
-        delay = child.deaths.pause()
+        delay = child.throttle.on_exit(time.monotonic())
         if delay:
             self._restarts[child].start(delay)
         else:

@@ -29,6 +29,7 @@ from appswitch.switch.supervisor.policy import PolicyUpdates
 from appswitch.switch.supervisor.programs import Programs
 from appswitch.switch.supervisor.query_processes import QueryProcesses
 from appswitch.switch.supervisor.shutdown import Shutdown
+from appswitch.switch.supervisor.upgrade import Upgrader
 from appswitch.table.store import Table
 
 R = TypeVar("R", bound=ControlRequest)
@@ -78,7 +79,7 @@ def handler_table(
     on(requests.SyncSettings, partial(settings_request.handle, context, cluster))
     on(requests.ServeMetrics, api.add_metrics)
     on(requests.StopSwitch, shutdown.down)
-    on(requests.UpgradeSwitch, shutdown.upgrade)
+    on(requests.UpgradeSwitch, Upgrader(context, shutdown).handle)
     on(requests.JoinCluster, cluster.join)
     on(requests.LeaveCluster, cluster.leave)
     on(requests.GetToken, cluster.send_token)

@@ -1,7 +1,10 @@
-"""The supervisor's side of the line to its keeper: what is put here outlives both, one at a time.
+"""The supervisor's connection to its keeper. State that is stored here survives the death of either one.
 
-What was put is in the kernel's hands when `put` returns, and the keeper's as soon as it looks. A keeper that dies,
-takes nothing for a second or does not answer is replaced by one forked from here, which has inherited all of it.
+When `put` returns, the state is queued in the kernel for the keeper. A keeper that dies, reads nothing for a second or
+does not reply is replaced. The new one is executed, so that it does not inherit the supervisor's stack and heap.
+
+It is only forked if executing it has just failed, or if the installation has changed on disk: a restart must neither
+depend on files that are gone, nor upgrade the switch unasked.
 """
 
 from __future__ import annotations
@@ -11,6 +14,8 @@ import os
 import select
 import socket
 import struct
+import sys
+import time
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
@@ -18,74 +23,79 @@ from typing import Any
 from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
 from appswitch.linux.timers import Timer
-from appswitch.switch import keeper
+from appswitch.switch import installation, keeper
+from appswitch.switch.backoff import FORK_RETRY, RestartBackoff
 from appswitch.switch.fd_store import Item, Kept, Line, descriptors
 from appswitch.switch.loop import Loop
 from appswitch.switch.processes import Exit, kill
-from appswitch.switch.supervisor.child import AGAIN, Deaths
 from appswitch.switch.supervisor.forks import Forks
 
 log = logging.getLogger("appswitch.supervisor")
 
-#: Seconds (and microseconds) that the keeper may take to make room for a message (SO_SNDTIMEO).
-_PATIENCE = struct.pack("@ll", 1, 0)
-#: Bytes of messages that wait for it, if the host allows so many: another version's takes seconds to begin.
-_ROOM = 4 << 20
-#: Seconds for it to close copies when somebody waits for that.
-_ANSWERED = 3.0
-#: Seconds for a keeper of another version to begin: fewer than its client waits (client.TIMEOUT).
-_REPLACED = 15.0
+#: Seconds and microseconds that a send may block (SO_SNDTIMEO).
+_SEND_TIMEOUT = struct.pack("@ll", 1, 0)
+#: Bytes of queued messages, if the host allows so many. An executed keeper can take seconds to start reading.
+_SEND_BUFFER = 4 << 20
+#: Seconds for the keeper to confirm that it has closed its copies.
+_REPLY_TIMEOUT = 3.0
+#: Seconds for an executed keeper to start: fewer than the client of an upgrade waits (client.TIMEOUT).
+_START_TIMEOUT = 15.0
+
+#: Receives None if the keeper was upgraded, or else the reason.
+OnUpgraded = Callable[[str | None], None]
 
 
 class KeeperLink:
-    """`keep` is the keeper's work, in a process of its own."""
+    """Stores state in the keeper, and restarts or upgrades it. `keep` runs a keeper in a forked process."""
 
-    def __init__(
-        self,
-        loop: Loop,
-        kept: Kept,
-        line: Line,
-        keep: Callable[[Kept, Line], None],
-        forks: Forks,
-        succeeded: Callable[[str | None], None],
-    ) -> None:
-        """`succeeded` is told the outcome of `replace`: None, or why not."""
-        self._loop, self._keep, self._forks, self._succeeded = loop, keep, forks, succeeded
+    def __init__(self, loop: Loop, kept: Kept, line: Line, keep: Callable[[Kept, Line], None], forks: Forks) -> None:
+        self._loop, self._keep, self._forks = loop, keep, forks
         self.kept = kept
         self._line: Line | None = None
         self._dropping: dict[str, list[Callable[[], None]]] = {}
-        self._deaths = Deaths()
-        self._replacing = False
-        self._replace_timeout = Timer(loop, self._kill)
-        self._answer_timeout = Timer(loop, self._on_no_answer)
+        self._backoff = RestartBackoff(ready_at=time.monotonic())
+        self._was_executed = False
+        self._upgrade: tuple[messages.Upgrade, OnUpgraded] | None = None
+        self._start_timeout = Timer(loop, self._kill)
+        self._reply_timeout = Timer(loop, self._on_reply_timeout)
         self._adopt(line)
 
     @property
     def pid(self) -> int:
-        """The keeper's; 0 when there is none just now."""
-        return self._line.pid if self._line is not None else 0
+        """The keeper's process ID, or 0 while no keeper is ready."""
+        return self._line.pid if self._line is not None and not self.is_starting else 0
+
+    @property
+    def is_starting(self) -> bool:
+        return self._line is not None and self._backoff.ready_at is None
 
     @property
     def restarts(self) -> int:
-        """How often a process of the switch was started again."""
+        """How often a process of the switch was restarted."""
         item = self.kept.get("restarts")
         return item.document["count"] if item is not None else 0
 
     def count_restart(self) -> None:
         self.put("restarts", {"count": self.restarts + 1})
 
+    def problems(self) -> tuple[str, ...]:
+        """Report a crash loop. Programs are still served without a keeper, so the switch stays up and retries."""
+        crash_loop = self._backoff.crash_loop(time.monotonic())
+        effect = "so the switch would not survive its supervisor: see `appswitch logs`"
+        return (f"the keeper {crash_loop}, {effect}",) if crash_loop else ()
+
     def put(self, key: str, document: dict[str, Any], fds: Iterable[int] = ()) -> None:
-        """Keep copies of these descriptors, which stay the caller's to close: not before `drop`, or another `put`."""
+        """Store a document and copies of descriptors. The caller closes its own, after `drop` or another `put`."""
         item = self.kept[key] = Item(document, list(fds))
         self.tell(messages.Put(key, document, item.fds))
 
     def drop(self, key: str, then: Callable[[], None] | None = None) -> None:
-        """Keep it no more; `then` is called when the copies are closed."""
+        """Remove an item, and call `then` when the keeper's copies are closed."""
         self.kept.pop(key, None)
         if then is not None and self._line is not None:
             self._dropping.setdefault(key, []).append(then)
-            if not self._answer_timeout.pending:
-                self._answer_timeout.start(_ANSWERED)
+            if not self._reply_timeout.pending:
+                self._reply_timeout.start(_REPLY_TIMEOUT)
         elif then is not None:
             then()
         self.tell(messages.Drop(key, answer=then is not None))
@@ -94,46 +104,57 @@ class KeeperLink:
         """Call `then` when the keeper has read all messages so far, or has died and is about to be replaced."""
         self.drop("sync", then)
 
-    def replace(self, python: str, path: str) -> None:
-        """Have the keeper become that of the version of AppSwitch installed at `path`."""
-        self._replacing = True
-        self._replace_timeout.start(_REPLACED)
-        self.tell(messages.Upgrade(python, path))
+    def upgrade(self, python: str, path: str, then: OnUpgraded) -> None:
+        """Have the keeper execute that of the AppSwitch at `path`, and call `then` with the outcome."""
+        self._upgrade = messages.Upgrade(python, path), then
         if self._line is None:
-            self._settle("its keeper has just died: try again")
-
-    def _on_no_answer(self) -> None:
-        if not self._replacing:
-            self._kill()
+            self._finish_upgrade("its keeper has just died: try again")
+        elif not self.is_starting:  # otherwise the two keepers' `Upgraded` could not be told apart
+            self._send_upgrade()
 
     def abandon(self) -> None:
-        """In a forked process: let go of every descriptor without closing it."""
+        """Release the socket without closing it, in a forked process."""
         if self._line is not None:
             self._line.sock.detach()
 
     def tell(self, message: Message) -> None:
-        if self._line is not None and not keeper.tell(self._line, message):
+        """Send a message to the keeper, which is replaced if that fails."""
+        if self._line is not None and not keeper.send(self._line, message):
+            self._kill()
+
+    def _send_upgrade(self) -> None:
+        if self._upgrade is not None:
+            self._start_timeout.start(_START_TIMEOUT)
+            self.tell(self._upgrade[0])
+
+    def _finish_upgrade(self, error: str | None) -> None:
+        if self._upgrade is not None:
+            (_, then), self._upgrade = self._upgrade, None
+            self._start_timeout.cancel()
+            then(error)
+
+    def _on_reply_timeout(self) -> None:
+        if not self._start_timeout.pending:
             self._kill()
 
     def _kill(self) -> None:
-        """It is of no more use; another will take its place."""
         if self._line is not None:
             kill(self._line.pidfd)
 
     def _adopt(self, line: Line) -> None:
         self._line = line
-        line.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _PATIENCE)
-        line.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _ROOM)
-        self._loop.watch(line.sock.fileno(), select.EPOLLIN, partial(self._on_word, line))
-        self._forks.watch(line.pidfd, partial(self._on_death, line))
+        line.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _SEND_TIMEOUT)
+        line.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER)
+        self._loop.watch(line.sock.fileno(), select.EPOLLIN, partial(self._on_readable, line))
+        self._forks.watch(line.pidfd, partial(self._on_exit, line))
 
-    def _on_word(self, line: Line, _: int) -> None:
-        if not self._hear(line):
+    def _on_readable(self, line: Line, _: int) -> None:
+        if not self._receive(line):
             self._loop.forget(line.sock.fileno())
             self._kill()
 
-    def _hear(self, line: Line) -> bool:
-        """Copies have been closed, or another version's keeper has begun or not; False at the end of its words."""
+    def _receive(self, line: Line) -> bool:
+        """Handle the keeper's pending messages. Returns False if it has closed its socket."""
         while True:
             try:
                 message = codec.receive(line.sock, socket.MSG_DONTWAIT)
@@ -143,55 +164,68 @@ class KeeperLink:
                 return False
             match message:
                 case messages.Dropped(key):
-                    self._dropped(key)
+                    self._on_dropped(key)
+                case messages.Upgraded() if self.is_starting:
+                    self._on_ready()
                 case messages.Upgraded():
-                    self._settle(None)
+                    self._finish_upgrade(None)
                 case messages.UpgradeRefused(reason):
-                    self._settle(reason)
+                    self._finish_upgrade(reason)
 
-    def _on_death(self, line: Line, status: Exit) -> None:
-        self._hear(line)  # what it said last
-        log.error("the keeper %s; restarting it", status)
-        self._loop.close_later([line.sock.detach()])
-        self._line = None
-        if self._replacing:
-            self._settle("its keeper did not start: see the switch's log")
-        for key in list(self._dropping):
-            self._dropped(key)
-        self.count_restart()
-        self._deaths.note()
-        delay = self._deaths.pause()
-        if delay:
-            self._loop.call_later(delay, self._start)
-        else:
-            self._start()
+    def _on_ready(self) -> None:
+        if self._was_executed and installation.has_changed():
+            self._kill()  # it may have loaded parts of another version
+            return
+        self._backoff.ready_at = time.monotonic()
+        self._start_timeout.cancel()
+        self._send_upgrade()
 
-    def _dropped(self, key: str) -> None:
-        """No keeper has copies any more."""
+    def _on_dropped(self, key: str) -> None:
         for then in self._dropping.pop(key, ()):
             then()
         if not self._dropping:
-            self._answer_timeout.cancel()
+            self._reply_timeout.cancel()
 
-    def _settle(self, refusal: str | None) -> None:
-        if self._replacing:
-            self._replacing = False
-            self._replace_timeout.cancel()
-            self._succeeded(refusal)
+    def _on_exit(self, line: Line, status: Exit) -> None:
+        self._receive(line)
+        restart = partial(self._start, may_execute=not self.is_starting)
+        self._loop.close_later([line.sock.detach()])
+        self._line = None
+        self._start_timeout.cancel()
+        delay = self._backoff.on_exit(status, time.monotonic())
+        log.error("the keeper %s; restarting it", self._backoff.crash_loop(time.monotonic()) or status)
+        self._finish_upgrade("its keeper did not start: see the switch's log")
+        for key in list(self._dropping):
+            self._on_dropped(key)
+        self.count_restart()
+        if delay:
+            self._loop.call_later(delay, restart)
+        else:
+            restart()
 
-    def _start(self) -> None:
-        """Start another keeper, which inherits what is kept."""
+    def _start(self, *, may_execute: bool) -> None:
+        """Start a new keeper, which inherits the stored state."""
+        if has_changed := installation.has_changed():
+            log.warning("AppSwitch has changed in %s: to load it, run `appswitch up --upgrade`", installation.PATH)
+        # Until the switch is up, the stored settings lack those that only its first start needs.
+        self._was_executed = may_execute and not has_changed and "control" in self.kept
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_CLOEXEC)
         own = os.pidfd_open(os.getpid())
-        body = partial(self._keep, self.kept, Line(theirs, os.getpid(), own))
+        body = partial(self._run_keeper, Line(theirs, os.getpid(), own))
         try:
             with theirs:
                 pid = self._forks.fork(keeper.NAME, body, [*descriptors(self.kept), theirs.fileno(), own])
         except OSError as error:
             ours.close()
             log.error("the keeper cannot be started: %s", error)
-            self._loop.call_later(AGAIN, self._start)
+            self._loop.call_later(FORK_RETRY, partial(self._start, may_execute=may_execute))
             return
         finally:
             os.close(own)
         self._adopt(Line(ours, pid, os.pidfd_open(pid)))
+        self._start_timeout.start(_START_TIMEOUT)
+
+    def _run_keeper(self, line: Line) -> None:
+        if self._was_executed:
+            keeper.execute(sys.executable, installation.PATH, self.kept, line)  # returns only on failure
+        self._keep(self.kept, line)

@@ -1,4 +1,4 @@
-"""How the switch ends: `down`, a signal, the loss of its run directory, or another version that takes over."""
+"""How the switch ends: `down`, a signal, the loss of its run directory, or the last step of `upgrade`."""
 
 from __future__ import annotations
 
@@ -9,11 +9,9 @@ from functools import partial
 
 import lmdb
 
-from appswitch import __version__
 from appswitch.control.errors import SwitchError
-from appswitch.control.requests import StopSwitch, UpgradeSwitch
+from appswitch.control.requests import StopSwitch
 from appswitch.linux.timers import Timer
-from appswitch.switch.fd_store import FORMAT
 from appswitch.switch.supervisor import orphans, run_dir_watch
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
@@ -41,15 +39,17 @@ class Shutdown:
         self._kill_timer = Timer(context.loop, self._kill_remaining)
         #: Their connections end with the switch.
         self._farewell: list[Client] = []
-        #: Who waits for another version's taking over.
-        self._upgrading: Client | None = None
         self._lost = False
 
     @property
     def may_exit(self) -> bool:
-        """During an upgrade a keeper must be known to live: otherwise this process has the only copies."""
+        """Whether the supervisor is done. In an upgrade a keeper must be alive, or this process has the only copies.
+
+        A keeper that is still starting is awaited, because it would hold the switch's ports after `down` returns.
+        """
         has_successor = self._keeper_synced and self._keeper.pid != 0
-        return self.begun and not self._children.alive() and (has_successor or not self.making_way)
+        keeper_is_done = has_successor if self.making_way else not self._keeper.is_starting
+        return self.begun and not self._children.alive() and keeper_is_done
 
     def on_removal(self, fd: int, _: int) -> None:
         """Something of the run directory may have been removed."""
@@ -78,33 +78,8 @@ class Shutdown:
         for client in self._farewell:
             client.sock.detach()
 
-    # another version ------------------------------------------------------------------------------
-
-    def upgrade(self, client: Client, request: UpgradeSwitch) -> None:
-        """Have the version that asks replace this one. SwitchError."""
-        self._check_owner(client, "upgrade it")
-        if FORMAT not in request.formats:
-            raise SwitchError(
-                f"what runs under version {__version__} cannot be taken over by version {request.version}: "
-                "stop the programs, then restart the switch"
-            )
-        if self._upgrading is not None:
-            raise SwitchError("the switch is already being upgraded: try again in a moment")
-        log.info("user %d upgrades the switch to %s", client.uid, request.path)
-        self._control.release(client)  # it may take longer than clients are given
-        self._upgrading = client
-        self._keeper.replace(request.python, request.path)
-
-    def succeeded(self, refusal: str | None) -> None:
-        """Another version's keeper has begun: end with all others, and have it start them again. Or it has not."""
-        client, self._upgrading = self._upgrading, None
-        assert client is not None
-        if refusal is not None or self.begun:
-            reason = f"the new version did not take over ({refusal or 'the switch is going down'})"
-            self._control.reply(client, {"ok": False, "error": f"{reason}; the switch keeps running unchanged"})
-            client.sock.close()
-            return
-        self._control.reply(client, {"ok": True})
+    def hand_over(self, client: Client) -> None:
+        """Stop all children and exit, so that the upgraded keeper starts its own. `client` is notified by EOF."""
         self._farewell.append(client)
         self.begun = self.making_way = True
         self._keeper.put("way", {})
@@ -113,11 +88,9 @@ class Shutdown:
         self._children.orphan_all()
         self._kill_timer.start(FAREWELL)  # a worker that is killed loses the connections that it holds
 
-    # the end --------------------------------------------------------------------------------------
-
     def down(self, client: Client, request: StopSwitch) -> None:
         """A client wants it. SwitchError."""
-        self._check_owner(client, "stop it")
+        self.check_owner(client, "stop it")
         live = self._registry.attached()
         if live and not request.force:
             names = list(dict.fromkeys(entry.identity.label for entry in live))
@@ -133,7 +106,8 @@ class Shutdown:
         self._farewell.append(client)
         self.begin(f"`appswitch down` of user {client.uid}")
 
-    def _check_owner(self, client: Client, what: str) -> None:
+    def check_owner(self, client: Client, what: str) -> None:
+        """Raises SwitchError unless the client is the switch's owner or root."""
         if client.uid not in (0, self._uid):
             raise SwitchError(
                 f"the switch in {self._run_dir} is user {self._uid}'s: only that user and root can {what}"

@@ -75,7 +75,7 @@ class Supervisor:
         self._registry = Registry(settings.network, settings.shared, settings.per_user, settings.egress)
         self._loop = Loop()
         self._forks = Forks(self._loop, self._let_go)
-        self._keeper = KeeperLink(self._loop, kept, line, keep, self._forks, self._keeper_replaced)
+        self._keeper = KeeperLink(self._loop, kept, line, keep, self._forks)
         self._children = Children(self._loop, self._greet, self._heard, self._ended, self._forks, self._keeper)
         self._control = Control(self._loop, self._handle, self._client_late, self._client_gone)
         self._roles = Roles(settings)
@@ -278,9 +278,6 @@ class Supervisor:
             return
         self._shutdown.begin("a signal")
 
-    def _keeper_replaced(self, refusal: str | None) -> None:
-        self._shutdown.succeeded(refusal)
-
     # clients --------------------------------------------------------------------------------------
 
     def _handle(self, client: Client, message: wire.Message) -> None:
@@ -379,7 +376,7 @@ class Supervisor:
             self._cluster.summary(),
             self._settings.network,
             self._settings.missing,
-            cluster_problems=self._cluster.problems(),
+            problems=(*self._keeper.problems(), *self._cluster.problems()),
             stopped=tuple(self._draining.stopped),
             launched=self._programs.launched,
             killed_with_tracer=tuple(self._programs.tracers.killed),

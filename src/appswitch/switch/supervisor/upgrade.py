@@ -1,0 +1,54 @@
+"""`appswitch up --upgrade`: another version replaces the running switch without interrupting programs.
+
+1. The keeper executes the new version's keeper, which inherits the stored state. If that fails, nothing else changes.
+2. This supervisor stops its children and exits (`Shutdown.hand_over`).
+3. The new keeper starts a supervisor, which resumes from the stored state as it would after a crash.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+
+from appswitch import __version__
+from appswitch.control.errors import SwitchError
+from appswitch.control.requests import UpgradeSwitch
+from appswitch.switch.fd_store import FORMAT
+from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.control import Client
+from appswitch.switch.supervisor.shutdown import Shutdown
+
+log = logging.getLogger("appswitch.supervisor")
+
+
+class Upgrader:
+    """Handles `upgrade` requests, one at a time."""
+
+    def __init__(self, context: Context, shutdown: Shutdown) -> None:
+        self._control, self._keeper, self._shutdown = context.control, context.keeper, shutdown
+        self._in_progress = False
+
+    def handle(self, client: Client, request: UpgradeSwitch) -> None:
+        """Start the upgrade to the client's version. Raises SwitchError if it is not allowed or not possible."""
+        self._shutdown.check_owner(client, "upgrade it")
+        if FORMAT not in request.formats:
+            raise SwitchError(
+                f"what runs under version {__version__} cannot be taken over by version {request.version}: "
+                "stop the programs, then restart the switch"
+            )
+        if self._in_progress:
+            raise SwitchError("the switch is already being upgraded: try again in a moment")
+        log.info("user %d upgrades the switch to %s", client.uid, request.path)
+        self._control.release(client)  # the upgrade may take longer than the timeout for clients
+        self._in_progress = True
+        self._keeper.upgrade(request.python, request.path, partial(self._on_keeper_upgraded, client))
+
+    def _on_keeper_upgraded(self, client: Client, error: str | None) -> None:
+        self._in_progress = False
+        if error is not None or self._shutdown.begun:
+            reason = f"the new version did not take over ({error or 'the switch is going down'})"
+            self._control.reply(client, {"ok": False, "error": f"{reason}; the switch keeps running unchanged"})
+            client.sock.close()
+            return
+        self._control.reply(client, {"ok": True})
+        self._shutdown.hand_over(client)
