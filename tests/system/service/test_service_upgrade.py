@@ -49,7 +49,7 @@ def test_a_version_that_does_not_work_leaves_the_switch_as_it_is(switch: Switch,
         before = roles(switch)
         for name, changes, reason in (
             ("import", {"router/router": "import nothing_of_that_name"}, "version 98 does not work here"),
-            ("format", {"kept": "FORMAT += 1"}, "cannot be taken over by version 98"),
+            ("format", {"fd_store": "FORMAT += 1"}, "cannot be taken over by version 98"),
             ("start", {"daemon": "def succeed(memory):\n    raise SystemExit(3)"}, "its keeper did not start"),
             ("state", {"registry": "Registry.resume = None"}, "it cannot read the running switch's state"),
         ):
@@ -81,8 +81,8 @@ def test_a_new_keeper_answers_what_is_pending_before_it_takes_over() -> None:
     """Released supervisors kill a keeper whose answer is overdue as soon as it has taken over."""
     ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
     script = (
-        "import os, socket; from appswitch.switch import keeper, kept; "
-        "keeper.Keeper(print, {}).take_over(kept.Line(socket.socket(fileno=0), 0, os.pidfd_open(os.getppid())))"
+        "import os, socket; from appswitch.switch import fd_store, keeper; "
+        "keeper.Keeper(print, {}).take_over(fd_store.Line(socket.socket(fileno=0), 0, os.pidfd_open(os.getppid())))"
     )
     with ours, theirs:
         codec.send(ours, messages.Drop("port", answer=True))

@@ -1,10 +1,13 @@
 """When the keeper or the supervisor is restarted, and what counts as a crash loop."""
 
+import os
 import signal
 
 import pytest
 
+from appswitch.control import last_failure
 from appswitch.control.client import TIMEOUT
+from appswitch.control.paths import RunDir
 from appswitch.switch.backoff import MAX_CRASHES, STABLE_AFTER, RestartBackoff, Throttle
 from appswitch.switch.processes import Exit
 
@@ -38,3 +41,11 @@ def test_only_early_exits_are_crashes(status: Exit, uptime: float | None, is_cra
         backoff.ready_at = None if uptime is None else -uptime
         assert backoff.on_exit(status, 0) <= 5
     assert (backoff.crash_loop(0) is not None) == is_crash
+
+
+def test_another_users_failure_file_is_ignored(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
+    run_dir, other_user = RunDir(str(tmp_path / "run")), os.geteuid() + 1
+    last_failure.save(run_dir, "reason")
+    assert last_failure.read(run_dir) == "reason"
+    monkeypatch.setattr(os, "geteuid", lambda: other_user)
+    assert last_failure.read(run_dir) is None
