@@ -40,7 +40,7 @@ _CARRIED = ((socket.SO_KEEPALIVE, 4), (socket.SO_LINGER, 8), (socket.SO_RCVTIMEO
 
 
 def _filter() -> bytes:
-    asm = classic.Assembler()
+    asm = classic.FilterAssembler()
     asm.load_nr()
     for name in ("connect", "accept"):
         asm.jump_equal(NUMBERS[name], yes="trap")

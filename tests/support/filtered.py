@@ -6,7 +6,7 @@ import os
 import sys
 
 from appswitch.linux import arch, libc
-from appswitch.linux.bpf.classic import ALLOW, Assembler
+from appswitch.linux.bpf.classic import ALLOW, FilterAssembler
 
 NUMBERS = arch.NUMBERS | {"unshare": 272 if arch.MACHINE == "x86_64" else 97}
 _SET_MODE_FILTER, _PR_SET_NO_NEW_PRIVS, _KILL_PROCESS = 1, 38, 0x80000000
@@ -18,7 +18,7 @@ class _Program(ctypes.Structure):
 
 def install(action: str, calls: list[str]) -> None:
     """For good: these calls fail by EPERM, as by containers' engines, or end who makes them."""
-    asm = Assembler()
+    asm = FilterAssembler()
     asm.load_nr()
     for name in calls:
         asm.jump_equal(NUMBERS[name], yes="refuse")

@@ -10,7 +10,7 @@ import errno
 from typing import Any
 
 from appswitch.linux.arch import MACHINE, NUMBERS
-from appswitch.linux.bpf.classic import Assembler
+from appswitch.linux.bpf.classic import FilterAssembler
 
 MARK, _ARGUMENT = 0x61707377, 5
 _CALLS = {
@@ -45,7 +45,7 @@ def _when(name: str, comparison: str) -> dict[str, Any]:
 
 def closing() -> bytes:
     """The instructions that go before a program's filter."""
-    asm = Assembler()
+    asm = FilterAssembler()
     asm.load_nr()
     for number in _CALLS.values():
         asm.jump_equal(number, yes="opened")

@@ -18,7 +18,7 @@ from appswitch.kernel import layout, routes
 from appswitch.kernel.directory import Backend, Instance
 from appswitch.kernel.hooks import Hooks
 from appswitch.kernel.layout import U32
-from appswitch.linux.bpf import maps
+from appswitch.linux.bpf.maps import BpfMap
 from appswitch.linux.routes import routed
 from appswitch.model import app_tags
 from appswitch.model.address import is_loopback, pack
@@ -43,7 +43,7 @@ class Client:
     #: Its health command's `curl localhost` must reach this instance, and no other.
     has_health_command: bool = False
     inputs: object = None
-    map: maps.SharedMap | None = None
+    map: BpfMap | None = None
     written: dict[bytes, routes.Routes] = field(default_factory=dict)
     overflowed: bool = False
 
@@ -135,7 +135,7 @@ class Clients:
         is_remote = not self._table.own_claims(vip)
         return routes.of_address(client.identity, vip, rows, decide, direct, claimed=claimed, is_remote=is_remote)
 
-    def _write(self, client: Client, map_: maps.SharedMap, vip: bytes, wanted: routes.Routes) -> None:
+    def _write(self, client: Client, map_: BpfMap, vip: bytes, wanted: routes.Routes) -> None:
         """New entries come first, so that a service's address never looks like one outside."""
         before = client.written.pop(vip, {})
         for key, route in wanted.items():
@@ -147,7 +147,7 @@ class Clients:
             client.written[vip] = wanted
 
     def _replace(self, number: int, client: Client, instances: Callable[[bytes], list[Service]]) -> None:
-        new = maps.SharedMap(maps.create("as_routes", layout.ROUTES), layout.ROUTES)
+        new = BpfMap.create("as_routes", layout.ROUTES)
         if client.map is not None:
             os.close(client.map.fd)
         client.map, client.written = new, {}

@@ -53,8 +53,8 @@ class Compiler:
         first = codec.receive(control)
         assert isinstance(first, messages.StartCompiler)
         self._hooks, self._node = Hooks(first.hooks), first.node
-        self._ends = maps.id_of(self._hooks.ends.fd)
-        self._bell = maps.Bell(self._hooks.bell.fd)
+        self._ends = maps.map_id(self._hooks.ends.fd)
+        self._bell = maps.Doorbell(self._hooks.bell.fd)
         self._probes = Probes(self._loop, self._hooks, self._compile_soon)
         self._directory = Directory(table, self._hooks, self._probes)
         self._clients = Clients(table, self._hooks, virtual_range, self._keep_lease)

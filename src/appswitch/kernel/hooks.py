@@ -14,7 +14,7 @@ from pathlib import Path
 from appswitch.kernel import layout
 from appswitch.kernel.layout import U32, U64, Gate, SocketState
 from appswitch.linux.bpf import loader
-from appswitch.linux.bpf import maps as bpf_maps
+from appswitch.linux.bpf.maps import BpfMap
 from appswitch.linux.ports import bind_in
 from appswitch.linux.sockopt import NO_DEVICE, SO_BINDTOIFINDEX, SO_NETNS_COOKIE
 from appswitch.model.identity import Identity
@@ -54,16 +54,18 @@ def load() -> list[int]:
             on_failure.callback(os.close, fd)
             return fd
 
-        routes = bpf_maps.create("as_routes", layout.ROUTES._replace(entries=1))
+        routes = BpfMap.create("as_routes", layout.ROUTES._replace(max_entries=1)).fd
         try:
             maps = {
-                name: opened(bpf_maps.create(f"as_{name}", shape, routes if name == "programs" else 0))
-                for name, shape in layout.MAPS.items()
+                name: opened(BpfMap.create(f"as_{name}", spec, routes if name == "programs" else 0).fd)
+                for name, spec in layout.MAPS.items()
             }
         finally:
             os.close(routes)
-        code = {name: text for elf in objects for name, text in loader.programs(elf, maps).items()}
-        programs = [opened(loader.load(f"as_{name}", code[name], *types)) for name, types in _PROGRAMS.items()]
+        code = {name: text for elf in objects for name, text in loader.read_object(elf, maps).items()}
+        programs = [
+            opened(loader.load(f"as_{name}", code[name], *types, explain=True)) for name, types in _PROGRAMS.items()
+        ]
         on_failure.pop_all()
     return [*maps.values(), *programs]
 
@@ -73,7 +75,7 @@ class Hooks:
 
     def __init__(self, fds: Sequence[int]) -> None:
         self.fds = fds
-        maps = {name: bpf_maps.SharedMap(fd, layout.MAPS[name]) for name, fd in zip(layout.MAPS, fds, strict=False)}
+        maps = {name: BpfMap(fd, layout.MAPS[name]) for name, fd in zip(layout.MAPS, fds, strict=False)}
         self.settings, self.programs, self.backends = maps["settings"], maps["programs"], maps["backends"]
         self.ends, self.arrivals, self.flows, self.bell = maps["ends"], maps["arrivals"], maps["flows"], maps["bell"]
         self._identities, self._gates = maps["identities"], maps["gates"]
@@ -86,7 +88,7 @@ class Hooks:
         """
         for name, (_, where) in _PROGRAMS.items():
             if name != "gate":
-                loader.attach(self._code[name], cgroup, where)
+                loader.attach(self._code[name], cgroup, where, loader.ALLOW_MULTI)
         gate = Gate(0, kind=layout.FALLBACK_GATE, program=number)
         port = self.listen(fallback, SocketState(), gate, socket.SOMAXCONN, "127.0.0.1")
         namespace = U64.unpack(fallback.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8))[0]
@@ -95,7 +97,7 @@ class Hooks:
 
     def attach_for_probes(self, cgroup: int) -> None:
         """Sockets that are made in this group can send the option."""
-        loader.attach(self._code["sockops"], cgroup, _PROGRAMS["sockops"][1])
+        loader.attach(self._code["sockops"], cgroup, _PROGRAMS["sockops"][1], loader.ALLOW_MULTI)
 
     def state(self, sock: _socket.socket) -> SocketState:
         return SocketState.of(self.ends.get(U32.pack(sock.fileno())))

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from appswitch.linux.bpf import maps
-from appswitch.linux.bpf.maps import NO_PREALLOC, Shape
+from appswitch.linux.bpf.maps import NO_PREALLOC, MapSpec
 from appswitch.model.address import ANY
 
 MAX_BACKENDS, MAX_RANGES, MAX_KEYS = 32, 256, 4
@@ -39,19 +39,19 @@ _END = struct.Struct("=16sI16sIQqIH6B4x")
 _GATE = struct.Struct("=QQII16s16s")
 _ROUTE = struct.Struct(f"=HHHBBII{12 * MAX_BACKENDS}s")
 
-ROUTES = Shape(maps.HASH, ROUTE_KEY.size, _ROUTE.size, MAX_ROUTES, NO_PREALLOC)
+ROUTES = MapSpec(maps.HASH, ROUTE_KEY.size, _ROUTE.size, MAX_ROUTES, NO_PREALLOC)
 MAPS = {
-    "identities": Shape(maps.CGROUP_STORAGE, U64.size, IDENTITY.size),
-    "settings": Shape(maps.ARRAY, U32.size, SETTINGS.size, 1),
-    "ends": Shape(maps.SOCKET_STORAGE, U32.size, _END.size, 0, NO_PREALLOC | maps.CLONE),
-    "programs": Shape(maps.HASH_OF_MAPS, U32.size, U32.size, 4096, NO_PREALLOC),
-    "turns": Shape(maps.LRU_HASH, 20, U32.size, 8192),
-    "backends": Shape(maps.HASH, U64.size, BACKEND.size, 1 << 16, NO_PREALLOC),
-    "gates": Shape(maps.HASH, U32.size, _GATE.size, 1 << 16, NO_PREALLOC),
-    "arrivals": Shape(maps.LRU_HASH, CALLER.size, ARRIVAL.size, 1 << 15),
-    "used_macs": Shape(maps.LRU_HASH, U64.size, 1, 1 << 18),
-    "flows": Shape(maps.HASH, FLOW.size, U64.size, 1 << 14, NO_PREALLOC),
-    "bell": Shape(maps.RING, 0, 0, mmap.PAGESIZE),
+    "identities": MapSpec(maps.CGROUP_STORAGE, U64.size, IDENTITY.size),
+    "settings": MapSpec(maps.ARRAY, U32.size, SETTINGS.size, 1),
+    "ends": MapSpec(maps.SOCKET_STORAGE, U32.size, _END.size, 0, NO_PREALLOC | maps.CLONE),
+    "programs": MapSpec(maps.HASH_OF_MAPS, U32.size, U32.size, 4096, NO_PREALLOC),
+    "turns": MapSpec(maps.LRU_HASH, 20, U32.size, 8192),
+    "backends": MapSpec(maps.HASH, U64.size, BACKEND.size, 1 << 16, NO_PREALLOC),
+    "gates": MapSpec(maps.HASH, U32.size, _GATE.size, 1 << 16, NO_PREALLOC),
+    "arrivals": MapSpec(maps.LRU_HASH, CALLER.size, ARRIVAL.size, 1 << 15),
+    "used_macs": MapSpec(maps.LRU_HASH, U64.size, 1, 1 << 18),
+    "flows": MapSpec(maps.HASH, FLOW.size, U64.size, 1 << 14, NO_PREALLOC),
+    "bell": MapSpec(maps.RING, 0, 0, mmap.PAGESIZE),
 }
 
 

@@ -57,7 +57,7 @@ def _sockets(table_directory: str) -> Iterator[tuple[sock_diag.Stored, SocketSta
     if (progress := compiled.read(table_directory)) is None:
         return
     try:
-        storage = maps.open_by_id(progress.ends)
+        storage = maps.open_map(progress.ends)
     except FileNotFoundError:  # the last such program has just exited
         return
     try:

@@ -11,7 +11,7 @@ import socket
 from collections.abc import Mapping
 
 from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
-from appswitch.linux.bpf.classic import ALLOW, NOTIFY, Assembler
+from appswitch.linux.bpf.classic import ALLOW, NOTIFY, FilterAssembler
 from appswitch.linux.sockopt import (
     IP_PKTINFO,
     IP_RECVERR,
@@ -137,7 +137,7 @@ def build(trap: int = NOTIFY, exceptions: Mapping[str, int] | None = None) -> by
     `trap` is the verdict for a trapped call, unless `exceptions` has another under the call's name.
     """
     verdicts = {name: (exceptions or {}).get(name, trap) for name in (*TRAPPED, "setsockopt", "getsockopt", "ioctl")}
-    asm = Assembler()
+    asm = FilterAssembler()
     asm.load_arch()
     asm.jump_equal(AUDIT_ARCH, yes="native")
     asm.fail(errno.ENOSYS)  # i386 and other call tables
@@ -165,7 +165,7 @@ def build(trap: int = NOTIFY, exceptions: Mapping[str, int] | None = None) -> by
     return asm.assemble()
 
 
-def add_guards(asm: Assembler, trap: int) -> None:
+def add_guards(asm: FilterAssembler, trap: int) -> None:
     """The labels `ioctl`, `sendto`, `sendmsg`, `sendmmsg` and `setns`."""
     asm.label("ioctl")
     asm.load_arg(1)
@@ -190,7 +190,7 @@ def add_guards(asm: Assembler, trap: int) -> None:
     asm.fail(errno.EPERM)
 
 
-def add_socket(asm: Assembler, others: int = ALLOW) -> None:
+def add_socket(asm: FilterAssembler, others: int = ALLOW) -> None:
     """TCP and UDP only, Unix, netlink and crypto sockets; no raw, packet or host-wide families (AF_VSOCK …).
 
     `others`: the action for the sockets that are allowed, except TCP.
@@ -236,7 +236,7 @@ def add_socket(asm: Assembler, others: int = ALLOW) -> None:
     asm.ret(ALLOW)
 
 
-def _options(asm: Assembler, name: str, at_socket_level: tuple[int, ...], trap: int) -> None:
+def _options(asm: FilterAssembler, name: str, at_socket_level: tuple[int, ...], trap: int) -> None:
     asm.label(name)
     asm.load_arg(1)
     asm.jump_equal(socket.SOL_SOCKET, yes=f"{name}-socket")

@@ -16,7 +16,7 @@ from appswitch.launch.confine import Handover, LaunchError
 from appswitch.launch.namespace_setup import Plan
 from appswitch.linux import libc, namespace, procfs, program_cgroup, seccomp, sock_diag
 from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
-from appswitch.linux.bpf.classic import ALLOW, NOTIFY, Assembler
+from appswitch.linux.bpf.classic import ALLOW, NOTIFY, FilterAssembler
 
 #: glibc asks the host's resolvers through sockets here, and they do not know our names. connect() is not trapped.
 _RESOLVERS = ("/var/run/nscd", "/run/systemd/resolve")
@@ -76,7 +76,7 @@ def _pin_namespace(aside: str) -> None:
 
 def build_filter() -> bytes:
     """Traps bind(), listen(), interface ioctls, and socket() for all but TCP. It refuses what `filter.build` does."""
-    asm = Assembler()
+    asm = FilterAssembler()
     asm.load_arch()
     asm.jump_equal(AUDIT_ARCH, no="refuse")
     asm.load_nr()

@@ -54,7 +54,7 @@ def find() -> frozenset[str] | None:
 
 
 def _exists() -> bool:
-    asm = classic.Assembler()
+    asm = classic.FilterAssembler()
     asm.ret(classic.ALLOW)
     try:
         seccomp.install(asm.assemble())
@@ -77,7 +77,7 @@ def _taken() -> list[str]:
 
 
 def _give_verdict(action: int) -> None:
-    asm = classic.Assembler()
+    asm = classic.FilterAssembler()
     asm.load_nr()
     for name in _CALLS:
         asm.jump_equal(NUMBERS[name], yes="ours")

@@ -27,7 +27,7 @@ _SET_MODE_FILTER = 1
 
 def build(outranked: Collection[str]) -> bytes:
     """`outranked`: the names of the calls that an outer listener takes."""
-    asm = classic.Assembler()
+    asm = classic.FilterAssembler()
     asm.load_arch()
     asm.jump_equal(AUDIT_ARCH, no="usual")
     asm.load_nr()

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from appswitch.linux import access, device, features, landlock, libc, namespace, pidfd, privileges, seccomp
-from appswitch.linux.bpf import objects
-from appswitch.linux.bpf.classic import ALLOW, Assembler
+from appswitch.linux.bpf import tcx
+from appswitch.linux.bpf.classic import ALLOW, FilterAssembler
 from appswitch.linux.features import FEATURES, left_out
 from appswitch.linux.sockopt import SO_PASSRIGHTS
 
@@ -55,7 +55,7 @@ def _try_all() -> dict[str, str]:
         features.SYNC_WAKE_UP: sync,
         features.PIDFD_THREAD: pidfd.threads_can_be_named(),
         features.TUN: _works(device.try_tun),
-        features.UDP_OFFLOAD: _works(objects.try_all),
+        features.UDP_OFFLOAD: _works(tcx.check_support),
     }
     found = {name: FEATURES[name].without for name in FEATURES if left_out(name) or not there.get(name, True)}
     if calls:
@@ -76,7 +76,7 @@ def _works(trial: Callable[[], object]) -> bool:
 
 def _seccomp() -> tuple[bool, bool, bool]:
     """Notification, handing over with an answer, and SYNC_WAKE_UP."""
-    asm = Assembler()
+    asm = FilterAssembler()
     asm.ret(ALLOW)
     try:
         listener = seccomp.install(asm.assemble())

@@ -191,8 +191,8 @@ def test_other_seccomp_supervisors_are_named_too(switch: Switch, python: str) ->
     """The kernel says EBUSY."""
     script = (
         "import os, sys\nfrom appswitch.linux import seccomp\n"
-        "from appswitch.linux.bpf.classic import ALLOW, Assembler\n"
-        "asm = Assembler()\nasm.ret(ALLOW)\n"
+        "from appswitch.linux.bpf.classic import ALLOW, FilterAssembler\n"
+        "asm = FilterAssembler()\nasm.ret(ALLOW)\n"
         "os.set_inheritable(seccomp.install(asm.assemble()), True)\nos.execv(sys.argv[1], sys.argv[1:])"
     )
     command = switch.command_line(["true"], options=["--generator", "seccomp"])

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from appswitch.linux import device, features, libc, netlink
-from appswitch.linux.bpf import objects
-from appswitch.linux.bpf.objects import Map
+from appswitch.linux.bpf import loader, tcx
+from appswitch.linux.bpf.maps import HASH, NO_PREALLOC, BpfMap, MapSpec
 from appswitch.relay import packets
 from appswitch.relay.offload import code
 from appswitch.relay.offload.hub import Door, Hub
@@ -96,7 +96,7 @@ class Pair:
     """Two places, and a map."""
 
     def __init__(self, kind: str) -> None:
-        self.map = Map("test", code.KEY.size, code.VALUE.size, 4)
+        self.map = BpfMap.create("test", MapSpec(HASH, code.KEY.size, code.VALUE.size, 4, NO_PREALLOC))
         self.opened: list[Door] = []
         self.hub = self.new_hub()
         self.places = (Place("1", kind, "10.1.1.1", "fd00::1"), Place("2", kind, "10.1.1.2", "fd00::2"))
@@ -271,7 +271,7 @@ def test_a_door_that_is_shut_leaves_nothing(kind: str) -> None:
     def work() -> None:
         opened: list[object] = []
         poller = Poller()
-        ways = Map("test", code.KEY.size, code.VALUE.size, 4)
+        ways = BpfMap.create("test", MapSpec(HASH, code.KEY.size, code.VALUE.size, 4, NO_PREALLOC))
         hub = Hub(poller, ways, lambda _, door: opened.append(door))
         place = Place("1", kind, "10.1.1.1", "fd00::1")
         before = len(os.listdir("/proc/self/fd"))
@@ -287,7 +287,7 @@ def test_a_door_that_is_shut_leaves_nothing(kind: str) -> None:
 
 
 def test_a_map_has_bounds() -> None:
-    table = Map("test", 4, 4, 2)
+    table = BpfMap.create("test", MapSpec(HASH, 4, 4, 2, NO_PREALLOC))
     for number in range(2):
         table.put(bytes([number] * 4), b"abcd")
     with pytest.raises(OSError, match="Argument list too long"):
@@ -300,12 +300,15 @@ def test_a_map_has_bounds() -> None:
 
 
 def test_a_program_that_does_as_it_likes_is_refused() -> None:
+    bad = struct.pack("=BBhi", 0x95, 0, 0, 0)  # R0 was never set
     with pytest.raises(OSError, match="Permission denied"):
-        objects.load("bad", struct.pack("=BBhi", 0x95, 0, 0, 0))  # R0 was never set
-    table = Map("test", code.KEY.size, code.VALUE.size, 2)
-    good = objects.load("good", code.crosses(table.fd))
+        loader.load("bad", bad, tcx.PROGRAM_TYPE)
+    with pytest.raises(OSError, match=r"bad: .*R0 !read_ok"):
+        loader.load("bad", bad, tcx.PROGRAM_TYPE, explain=True)
+    table = BpfMap.create("test", MapSpec(HASH, code.KEY.size, code.VALUE.size, 2, NO_PREALLOC))
+    good = loader.load("good", code.crosses(table.fd), tcx.PROGRAM_TYPE)
     with pytest.raises(OSError, match="No such device"):
-        objects.attach(good, 0x7FFFFFFF, objects.INGRESS)
+        tcx.attach(good, 0x7FFFFFFF, tcx.INGRESS)
     os.close(good)
     os.close(table.fd)
-    objects.try_all()
+    tcx.check_support()

@@ -163,11 +163,11 @@ def test_what_another_user_finds_in_the_run_directory(shared: Switch, python: st
 _OTHER_FILTER = f"""
 import sys
 from appswitch.cli.main import main
-from appswitch.linux.bpf.classic import ALLOW, NOTIFY, Assembler
+from appswitch.linux.bpf.classic import ALLOW, NOTIFY, FilterAssembler
 from appswitch.launch import filter
 
 def build():
-    asm = Assembler()
+    asm = FilterAssembler()
     asm.load_nr()
     asm.jump_equal({NUMBERS["kcmp"]}, yes="trap")
     asm.ret(ALLOW)

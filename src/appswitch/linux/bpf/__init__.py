@@ -1,1 +1,6 @@
-"""BPF."""
+"""BPF without libbpf: maps, a loader, and two small assemblers.
+
+eBPF programs come from two sources. clang compiles the kernel generator's hooks into object files, which `loader` reads
+and attaches to cgroups. UDP offload builds its programs at run time with `assembler`, so it needs no compiler, and
+`tcx` attaches them to network devices. Both use `maps`. `classic` assembles seccomp filters, which are not eBPF.
+"""

@@ -20,7 +20,7 @@ _NR, _ARCH, _ARGS = 0, 4, 16
 _LOW = 0 if sys.byteorder == "little" else 4
 
 
-class Assembler:
+class FilterAssembler:
     """Instructions in order; a jump target is a label placed later. At most 255 instructions between them."""
 
     def __init__(self) -> None:

@@ -1,7 +1,4 @@
-"""Loads the programs of an object file that clang has compiled, and attaches them to control groups.
-
-Each program is a section whose only relocations are maps, so neither libbpf nor the kernel's BTF is needed.
-"""
+"""Loads eBPF programs into the kernel and attaches them. The code comes from clang or from `assembler`."""
 
 from __future__ import annotations
 
@@ -9,56 +6,67 @@ import ctypes
 import struct
 from collections.abc import Mapping
 
-from appswitch.linux.bpf.objects import LICENSE, bpf
+from appswitch.linux.bpf.syscall import Buffer, bpf, to_buffer
+
+#: Flags of `attach`: run beside the programs that are already attached, or replace one of them.
+ALLOW_MULTI, REPLACE = 2, 4
 
 _PROG_LOAD, _PROG_ATTACH = 5, 8
-_ALLOW_MULTI = 2
 _PSEUDO_MAP_FD = 1 << 4
-_PREFIX = "hook/"
+_LICENSE = b"Apache-2.0\0"
+_SECTION_PREFIX = "hook/"
 _LOG_SIZE = 1 << 24
 
 
-def programs(elf: bytes, maps: Mapping[str, int]) -> dict[str, bytes]:
-    """The code of each section `hook/NAME`, with the descriptors of `maps` for their symbols. Raises KeyError."""
-    start, count, names_at = struct.unpack_from("<40xQ12xHH", elf)
+def read_object(elf: bytes, maps: Mapping[str, int]) -> dict[str, bytes]:
+    """Return the code of each section `hook/NAME` of an object file, linked to the descriptors in `maps`.
+
+    Maps are the only relocations, so neither libbpf nor the kernel's BTF is needed. Raises KeyError if one is missing.
+    """
+    start, count, names_index = struct.unpack_from("<40xQ12xHH", elf)
     headers = list(struct.iter_unpack("<I20xQQ24x", elf[start : start + 64 * count]))
 
     def string(offset: int) -> str:
-        begin = headers[names_at][1] + offset
-        return elf[begin : elf.index(b"\0", begin)].decode()
+        position = headers[names_index][1] + offset
+        return elf[position : elf.index(b"\0", position)].decode()
 
     sections = {string(name): elf[offset : offset + size] for name, offset, size in headers}
     symbols = [string(name) for (name,) in struct.iter_unpack("<I20x", sections[".symtab"])]
-    found = {}
-    for name in (name for name in sections if name.startswith(_PREFIX)):
+    programs = {}
+    for name in (name for name in sections if name.startswith(_SECTION_PREFIX)):
         code = bytearray(sections[name])
         for offset, symbol in struct.iter_unpack("<Q4xI", sections.get(f".rel{name}", b"")):
             code[offset + 1] |= _PSEUDO_MAP_FD
             struct.pack_into("<i", code, offset + 4, maps[symbols[symbol]])
-        found[name.removeprefix(_PREFIX)] = bytes(code)
-    return found
+        programs[name.removeprefix(_SECTION_PREFIX)] = bytes(code)
+    return programs
 
 
-def load(name: str, code: bytes, kind: int, attach_type: int) -> int:
-    """Returns the program's descriptor. Raises OSError, with the verifier's last lines if it has refused."""
-    held, license_ = ctypes.create_string_buffer(code, len(code)), ctypes.create_string_buffer(LICENSE)
+def load(name: str, code: bytes, kind: int, attach_type: int = 0, *, explain: bool = False) -> int:
+    """Load a program and return its descriptor. Raises OSError.
 
-    def attempt(log: ctypes.Array[ctypes.c_char] | None) -> int:
-        head = struct.pack("=IIQQ", kind, len(code) // 8, ctypes.addressof(held), ctypes.addressof(license_))
+    With `explain`, a failed load is repeated with a 16 MiB log, and the error quotes the verifier's last lines.
+    """
+    instructions, license_ = to_buffer(code), to_buffer(_LICENSE)
+
+    def attempt(log: Buffer | None) -> int:
+        head = struct.pack("=IIQQ", kind, len(code) // 8, ctypes.addressof(instructions), ctypes.addressof(license_))
         logging = struct.pack("=IIQ", 1, len(log), ctypes.addressof(log)) if log else bytes(16)
         return bpf(_PROG_LOAD, head + logging + struct.pack("=8x15sx4xI", name.encode(), attach_type))
 
     try:
         return attempt(None)
     except OSError:
-        log = ctypes.create_string_buffer(_LOG_SIZE)
-        try:
-            return attempt(log)
-        except OSError as error:
-            reason = " ".join(log.value.decode(errors="replace").splitlines()[-3:-1]) or error.strerror
-            raise OSError(error.errno, f"{name}: {reason}") from None
+        if not explain:
+            raise
+    log = ctypes.create_string_buffer(_LOG_SIZE)
+    try:
+        return attempt(log)
+    except OSError as error:
+        reason = " ".join(log.value.decode(errors="replace").splitlines()[-3:-1]) or error.strerror
+        raise OSError(error.errno, f"{name}: {reason}") from None
 
 
-def attach(program: int, cgroup: int, attach_type: int) -> None:
-    """Beside the programs that others have attached, and for as long as the group exists. Raises OSError."""
-    bpf(_PROG_ATTACH, struct.pack("=IIII", cgroup, program, attach_type, _ALLOW_MULTI))
+def attach(program: int, target: int, attach_type: int, flags: int, replaced: int = 0) -> None:
+    """Attach a program to a cgroup (a descriptor) or a device (an index), for its lifetime. Raises OSError."""
+    bpf(_PROG_ATTACH, struct.pack("=5I", target, program, attach_type, flags, replaced))

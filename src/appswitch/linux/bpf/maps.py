@@ -1,4 +1,4 @@
-"""BPF maps of several kinds, shared between processes by their descriptors."""
+"""BPF maps. Processes share a map by passing its descriptor."""
 
 from __future__ import annotations
 
@@ -7,58 +7,70 @@ import mmap
 import os
 import struct
 from contextlib import suppress
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
-from appswitch.linux.bpf.objects import bpf
+from appswitch.linux.bpf.syscall import Buffer, bpf, object_info, to_buffer
 
-HASH, ARRAY, LRU_HASH, HASH_OF_MAPS, CGROUP_STORAGE, SOCKET_STORAGE, RING = 1, 2, 9, 13, 19, 24, 27
+HASH, ARRAY, PROG_ARRAY, LRU_HASH, HASH_OF_MAPS, CGROUP_STORAGE, SOCKET_STORAGE, RING = 1, 2, 3, 9, 13, 19, 24, 27
 NO_PREALLOC, CLONE = 1, 1 << 9
 
 _CREATE, _LOOKUP, _UPDATE, _DELETE, _NEXT_KEY = range(5)
-_FD_BY_ID, _INFO, _BTF_LOAD, _TAKE = 14, 15, 18, 21
+_GET_FD_BY_ID, _BTF_LOAD, _LOOKUP_AND_DELETE = 14, 18, 21
 
 
-class Shape(NamedTuple):
-    """Sizes are in bytes."""
+class MapSpec(NamedTuple):
+    """The definition of a map. Sizes are in bytes."""
 
     kind: int
-    key: int
-    value: int
-    entries: int = 0
+    key_size: int
+    value_size: int
+    max_entries: int = 0
     flags: int = 0
 
 
-class SharedMap:
-    """Does not own `fd`."""
+class BpfMap:
+    """A map with keys and values of fixed sizes. It never closes `fd`: that is up to the caller."""
 
-    def __init__(self, fd: int, shape: Shape) -> None:
-        self.fd, self._shape = fd, shape
+    def __init__(self, fd: int, spec: MapSpec) -> None:
+        self.fd, self._spec = fd, spec
+
+    @classmethod
+    def create(cls, name: str, spec: MapSpec, inner: int = 0) -> Self:
+        """Create an empty map. A map of maps needs `inner`, the descriptor of a template. Raises OSError."""
+        attributes = struct.pack("=6I4x15sx4x", *spec, inner, name.encode())
+        if spec.kind != SOCKET_STORAGE:
+            return cls(bpf(_CREATE, attributes), spec)
+        btf = _load_btf(spec.value_size // 4)
+        try:
+            return cls(bpf(_CREATE, attributes + struct.pack("=III", btf, 1, 2)), spec)
+        finally:
+            os.close(btf)
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Raises OSError: E2BIG or ENOMEM if there is no room."""
-        assert len(value) == self._shape.value
-        self._call(_UPDATE, key, ctypes.create_string_buffer(value, len(value)))
+        """Add or replace an entry. Raises OSError, with E2BIG or ENOMEM if the map is full."""
+        assert len(value) == self._spec.value_size
+        self._call(_UPDATE, key, to_buffer(value))
 
     def get(self, key: bytes) -> bytes | None:
-        return self._read(_LOOKUP, key, self._shape.value)
+        return self._read(_LOOKUP, key, self._spec.value_size)
 
     def take(self, key: bytes) -> bytes | None:
-        """Delete an entry, and return its value."""
-        return self._read(_TAKE, key, self._shape.value)
+        """Delete an entry and return its value, or None if there was none."""
+        return self._read(_LOOKUP_AND_DELETE, key, self._spec.value_size)
 
     def delete(self, key: bytes) -> None:
         with suppress(FileNotFoundError):
             self._call(_DELETE, key, None)
 
     def keys(self) -> list[bytes]:
-        """The kernel starts over when the current key is deleted, so the walk is bounded."""
-        found: dict[bytes, None] = {}
+        """List the keys. The walk is bounded, because the kernel starts over whenever the current key is deleted."""
+        keys: dict[bytes, None] = {}
         key = None
-        for _ in range(4 * self._shape.entries):
-            if (key := self._read(_NEXT_KEY, key, self._shape.key)) is None:
+        for _ in range(4 * self._spec.max_entries):
+            if (key := self._read(_NEXT_KEY, key, self._spec.key_size)) is None:
                 break
-            found[key] = None
-        return list(found)
+            keys[key] = None
+        return list(keys)
 
     def _read(self, command: int, key: bytes | None, size: int) -> bytes | None:
         result = ctypes.create_string_buffer(size)
@@ -68,15 +80,15 @@ class SharedMap:
             return None
         return result.raw
 
-    def _call(self, command: int, key: bytes | None, value: ctypes.Array[ctypes.c_char] | None) -> None:
-        assert key is None or len(key) == self._shape.key
-        held = None if key is None else ctypes.create_string_buffer(key, len(key))
-        pointers = (0 if each is None else ctypes.addressof(each) for each in (held, value))
+    def _call(self, command: int, key: bytes | None, value: Buffer | None) -> None:
+        assert key is None or len(key) == self._spec.key_size
+        key_buffer = None if key is None else to_buffer(key)
+        pointers = (0 if buffer is None else ctypes.addressof(buffer) for buffer in (key_buffer, value))
         bpf(command, struct.pack("=I4xQQ", self.fd, *pointers))
 
 
-class Bell:
-    """A ring buffer whose records mean nothing: `fd` is readable from the first one until `clear`."""
+class Doorbell:
+    """A ring buffer that only wakes its reader: `fd` is readable from the first record until `clear` is called."""
 
     def __init__(self, fd: int) -> None:
         self.fd = fd
@@ -87,33 +99,19 @@ class Bell:
         self._consumed[0] = self._produced[0]
 
 
-def create(name: str, shape: Shape, inner: int = 0) -> int:
-    """Returns its descriptor. `inner`: a map like those that it is to hold. Raises OSError."""
-    head = struct.pack("=6I4x15sx4x", *shape, inner, name.encode())
-    if shape.kind != SOCKET_STORAGE:
-        return bpf(_CREATE, head)
-    types = _describe_words(shape.value // 4)
-    try:
-        return bpf(_CREATE, head + struct.pack("=III", types, 1, 2))
-    finally:
-        os.close(types)
-
-
-def _describe_words(count: int) -> int:
-    """Socket storage needs type information (BTF). Type 1 is an int, and type 2 an array of `count` of them."""
+def _load_btf(count: int) -> int:
+    """Load the type information that socket storage needs. Type 1 is an int, and type 2 an array of `count` ints."""
     integer, array = struct.pack("=4I", 1, 1 << 24, 4, 32), struct.pack("=6I", 0, 3 << 24, 0, 1, 1, count)
     types, names = integer + array, b"\0int\0"
-    data = struct.pack("=HBB5I", 0xEB9F, 1, 0, 24, 0, len(types), len(types), len(names)) + types + names
-    held = ctypes.create_string_buffer(data, len(data))
-    return bpf(_BTF_LOAD, struct.pack("=Q8xI", ctypes.addressof(held), len(data)))
+    data = to_buffer(struct.pack("=HBB5I", 0xEB9F, 1, 0, 24, 0, len(types), len(types), len(names)) + types + names)
+    return bpf(_BTF_LOAD, struct.pack("=Q8xI", ctypes.addressof(data), len(data)))
 
 
-def id_of(fd: int) -> int:
-    info = ctypes.create_string_buffer(8)
-    bpf(_INFO, struct.pack("=IIQ", fd, len(info), ctypes.addressof(info)))
-    return int.from_bytes(info.raw[4:], "little")
+def map_id(fd: int) -> int:
+    """Return the system-wide ID of a map."""
+    return int.from_bytes(object_info(fd, 8)[4:], "little")
 
 
-def open_by_id(id_: int) -> int:
-    """Raises OSError."""
-    return bpf(_FD_BY_ID, struct.pack("=I", id_))
+def open_map(id_: int) -> int:
+    """Return a new descriptor for the map with this ID. Raises OSError."""
+    return bpf(_GET_FD_BY_ID, struct.pack("=I", id_))

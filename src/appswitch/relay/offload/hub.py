@@ -21,7 +21,8 @@ from queue import SimpleQueue
 from typing import NamedTuple
 
 from appswitch.linux import libc, netlink
-from appswitch.linux.bpf import objects
+from appswitch.linux.bpf import loader, tcx
+from appswitch.linux.bpf.maps import BpfMap
 from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.device import LINK, MTU
 from appswitch.linux.event_loop import EventLoop
@@ -44,10 +45,10 @@ class Door(NamedTuple):
 class Hub:
     """`opened` is given each program with its door, or None when it can have none."""
 
-    def __init__(self, loop: EventLoop, ways: objects.Map, opened: Callable[[Program, Door | None], None]) -> None:
+    def __init__(self, loop: EventLoop, ways: BpfMap, opened: Callable[[Program, Door | None], None]) -> None:
         """OSError when this process can have no programs of eBPF, or no eventfd."""
         self._loop, self._ways, self._opened = loop, ways, opened
-        self._crosses = objects.load("crosses", code.crosses(ways.fd))
+        self._crosses = loader.load("crosses", code.crosses(ways.fd), tcx.PROGRAM_TYPE)
         self._jobs: SimpleQueue[Callable[[], None]] = SimpleQueue()
         self._done: SimpleQueue[tuple[Program, Door | None]] = SimpleQueue()
         self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
@@ -119,7 +120,7 @@ class Hub:
                 route.ask(pair)
             end = socket.if_nametoindex(name)
             try:
-                objects.attach(self._crosses, end, objects.INGRESS)
+                tcx.attach(self._crosses, end, tcx.INGRESS)
                 route.ask(netlink.link_message(end, up=True, arp=False, multicast=False))
                 with self._in(there):
                     return Door(end, self._within(end, ethernet))
@@ -144,20 +145,16 @@ class Hub:
     def _within(self, end: int, ethernet: bool) -> int:
         """Here is the program's namespace."""
         device, door = socket.if_nametoindex(_DEVICE), socket.if_nametoindex(_DOOR)
-        arrives = objects.load("arrives", code.arrives(device))
-        try:
-            objects.attach(arrives, door, objects.INGRESS)
-        finally:
-            os.close(arrives)
+        tcx.load_and_attach("arrives", code.arrives(device), door, tcx.INGRESS)
         with netlink.Route() as route:
             with suppress(OSError):  # no IPv6 here
                 route.ask(netlink.no_link_local_message(door))
             route.ask(netlink.link_message(door, up=True, arp=False, multicast=False))
             with suppress(OSError):
                 route.ask(netlink.no_multicast_message(door))
-        sends = objects.load("sends", code.sends(self._ways.fd, end, door, ethernet=ethernet))
+        sends = loader.load("sends", code.sends(self._ways.fd, end, door, ethernet=ethernet), tcx.PROGRAM_TYPE)
         try:
-            return objects.attach_while_held(sends, device, objects.EGRESS, "appswitch_door")
+            return tcx.attach_while_open(sends, device, tcx.EGRESS, "appswitch_door")
         finally:
             os.close(sends)
 

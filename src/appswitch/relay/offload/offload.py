@@ -13,7 +13,7 @@ import time
 
 from appswitch.dns.forward import Stats
 from appswitch.linux import features
-from appswitch.linux.bpf.objects import Map
+from appswitch.linux.bpf.maps import HASH, NO_PREALLOC, BpfMap, MapSpec
 from appswitch.linux.event_loop import EventLoop
 from appswitch.relay.conntrack import Flow, Owner
 from appswitch.relay.offload.code import KEY, VALUE
@@ -45,7 +45,7 @@ class Offload:
         if os.geteuid() != 0 or features.left_out(features.UDP_OFFLOAD):
             return
         try:
-            self._ways = Map("appswitch_udp", KEY.size, VALUE.size, _MOST)
+            self._ways = BpfMap.create("appswitch_udp", MapSpec(HASH, KEY.size, VALUE.size, _MOST, NO_PREALLOC))
             self._hub = Hub(loop, self._ways, self._opened)
         except OSError as error:
             log.info("all datagrams go through the relay: %s", error)

@@ -1,0 +1,95 @@
+"""Attaches eBPF programs to network devices, where they see every packet (tcx, Linux 6.6)."""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import os
+import struct
+
+from appswitch.linux.bpf import loader
+from appswitch.linux.bpf.assembler import R0, R2, R3, Assembler
+from appswitch.linux.bpf.maps import PROG_ARRAY, BpfMap, MapSpec
+from appswitch.linux.bpf.syscall import bpf, object_info, to_buffer
+
+#: The type of these programs, BPF_PROG_TYPE_SCHED_CLS.
+PROGRAM_TYPE = 3
+#: A program sees packets before the network stack receives them, or before the device sends them.
+INGRESS, EGRESS = 46, 47
+
+_PROG_GET_FD_BY_ID, _PROG_QUERY = 13, 16
+_TAIL_CALL, _TCX_NEXT = 12, -1
+_NAME_OFFSET, _NAME_SIZE = 64, 16  # in struct bpf_prog_info
+_NO_DEVICE = 0x7FFFFFFF
+_MAX_ATTACHED = 64  # BPF_MPROG_MAX
+
+
+def attach(program: int, ifindex: int, direction: int) -> None:
+    """Attach a program to a device of the current network namespace, replacing any program of the same name.
+
+    This takes about 10 ms (synchronize_rcu). Raises OSError, with ENODEV if there is no such device.
+    """
+    for other in _attached(ifindex, direction):
+        try:
+            if _name(other) == _name(program):
+                loader.attach(program, ifindex, direction, loader.REPLACE, other)
+                return
+        finally:
+            os.close(other)
+    loader.attach(program, ifindex, direction, 0)
+
+
+def attach_while_open(program: int, ifindex: int, direction: int, name: str) -> int:
+    """Attach a program until every copy of the returned descriptor is closed. Closing does not block.
+
+    A BPF link would do the same, but each link delays its process's exit by 10 ms. Instead, a stub called `name` stays
+    on the device and tail-calls the program through a map, which the kernel empties when its last descriptor closes.
+    """
+    table = BpfMap.create(name, MapSpec(PROG_ARRAY, 4, 4, 1))
+    try:
+        table.put(bytes(4), struct.pack("=I", program))
+        asm = Assembler()
+        asm.map(R2, table.fd)
+        asm.mov(R3, 0)
+        asm.call(_TAIL_CALL)
+        asm.mov(R0, _TCX_NEXT)
+        asm.exit()
+        load_and_attach(name, asm.assemble(), ifindex, direction)
+    except OSError:
+        os.close(table.fd)
+        raise
+    return table.fd
+
+
+def load_and_attach(name: str, code: bytes, ifindex: int, direction: int) -> None:
+    """Load a program that only this device uses. Raises OSError."""
+    program = loader.load(name, code, PROGRAM_TYPE)
+    try:
+        attach(program, ifindex, direction)
+    finally:
+        os.close(program)
+
+
+def check_support() -> None:
+    """Raises OSError if the kernel lacks tcx, or this process may not use it."""
+    asm = Assembler()
+    asm.mov(R0, 0)
+    asm.exit()
+    try:
+        load_and_attach("probe", asm.assemble(), _NO_DEVICE, INGRESS)
+    except OSError as error:
+        if error.errno != errno.ENODEV:
+            raise
+
+
+def _attached(ifindex: int, direction: int) -> list[int]:
+    """Return new descriptors for the programs that are attached to a device."""
+    ids = ctypes.create_string_buffer(4 * _MAX_ATTACHED)
+    query = to_buffer(struct.pack("=II8xQI36x", ifindex, direction, ctypes.addressof(ids), _MAX_ATTACHED))
+    bpf(_PROG_QUERY, query)
+    (count,) = struct.unpack_from("=I", query, 24)
+    return [bpf(_PROG_GET_FD_BY_ID, struct.pack("=I8x", id_)) for id_ in struct.unpack_from(f"={count}I", ids)]
+
+
+def _name(program: int) -> bytes:
+    return object_info(program, _NAME_OFFSET + _NAME_SIZE)[_NAME_OFFSET:].rstrip(b"\0")
