@@ -87,7 +87,7 @@ def test_memory_stays_flat_over_restarts(switch: Switch, python: str, pytestconf
         supervisor.append(footprint(roles(switch)["supervisor"]))
     for role, samples in (("keeper", keeper), ("supervisor", supervisor)):
         print(f"{role} (KiB, descriptors): first {samples[0]}, last {samples[-1]}, peak {max(samples)}")
-        assert samples[-1][0] - samples[0][0] < 512, samples
+        assert samples[-1][0] - samples[0][0] < 256, samples  # forking instead adds about 65 KiB in each round
         assert samples[-1][1] - samples[0][1] < 8, samples  # a few belong to queries in progress
     assert (status(switch)["restarts"], status(switch)["problems"]) == (count, [])
     assert_served(switch)
