@@ -322,7 +322,7 @@ def test_starting_a_program_imports_no_library() -> None:
     heavy = {"lmdb", "msgpack", "dnslib", "argparse", "dataclasses", "asyncio", "logging", "subprocess", "shutil"}
     assert not loaded & heavy
     assert not loaded & {"random", "appswitch.trap", "appswitch.table"}
-    light = {"program_spec", "capabilities", "command_line", "run_arguments", "diagnostics"}
+    light = {"program_spec", "capabilities", "run_arguments"}
     assert {name.split(".")[2] for name in loaded if name.startswith("appswitch.model.")} == light
 
 

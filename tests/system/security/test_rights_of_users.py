@@ -73,6 +73,7 @@ def test_root_runs_nothing_under_a_users_switch(new_switch: Callable[[], Switch]
     for words in ([], ["--user", "daemon"]):
         refused = switch.check(["true"], options=words, user=MYSELF, status=125)
         assert f"runs as user {ORDINARY.uid}, who cannot serve a program of user" in refused.stderr
+    false.wait_output(r"(asked for \d+ bytes\n){2}")
     false.stop()
     shutil.rmtree(switch.run_dir)
     assert false.output() == "ready\nasked for 0 bytes\nasked for 0 bytes\n"
