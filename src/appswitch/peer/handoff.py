@@ -158,6 +158,8 @@ class Receiver:
         self._peers, self._postpone = peers, postpone
         self._buffers = buffers
         self._counters = counters
+        #: The carriers that `postpone` is waiting on, each with the path of its listener.
+        self.late_carriers: dict[int, str] = {}
 
     def receive(self, fd: int) -> tuple[int, Note] | None:
         """The end that has arrived by a carrier accepted as `fd`, which is closed unless it is the end itself.

@@ -33,6 +33,8 @@ class AcceptedSockets:
         self._directory, self._supervisor = directory, supervisor
         self._epolls: dict[int, int] = {}
         self._exited: set[int] = set()
+        #: Cookies of sockets that an older version accepted without tracking. They always count as open.
+        self.untracked: set[int] = set()
 
     def add(self, program: Program, fd: int, cookie: int) -> None:
         """Track a socket. If resources are short it stays untracked, and may lose its record (`lost_ends`)."""

@@ -68,7 +68,7 @@ def _undelivered(
         if note.kind != UNIX:  # the end of a pair that is still connecting needs its client's state, too
             fields = [each.hex() if isinstance(each, bytes) else each for each in note]
             yield listeners.get(row.cookie), fd, [_ROOM, *fields]
-    for fd, path in worker.late_carriers.items():
+    for fd, path in worker.receiver.late_carriers.items():
         yield listeners.at_path(path), fd, [_NOTE]
 
 

@@ -38,7 +38,7 @@ class IdleReport:
     def _check(self) -> None:
         worker = self._worker
         # Connections outlive their programs: in a wait for room in a queue, or passed on to another program.
-        if worker.backlog_waiters or worker.late_carriers or worker.accepted.tracks_exited():
+        if worker.backlog_waiters or worker.receiver.late_carriers or worker.accepted.tracks_exited():
             self._timer.start(IDLE_AFTER)
         else:
             turns = [(vip.hex(), port, turn) for (vip, port), turn in worker.balancer.turns.items()]

@@ -7,6 +7,7 @@ kept, or it would outlive its program's close; but a call that waits holds it op
 from __future__ import annotations
 
 import errno
+import itertools
 import logging
 import os
 import socket
@@ -22,7 +23,7 @@ from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.view import View
 from appswitch.model.address import MAPPED, unpack
 from appswitch.model.routing import balance
-from appswitch.model.service import TCP, Service
+from appswitch.model.service import TCP, Service, instance_number
 from appswitch.model.states import DOWN, UP
 from appswitch.peer.hosts import Hosts
 from appswitch.table.store import Table
@@ -82,6 +83,7 @@ class Listeners:
         self._of_user: Counter[int] = Counter()
         self._told: dict[int, float] = {}
         self._table = table
+        self._instances = itertools.count(time.monotonic_ns() & 0xFFFFFF)
         self._events = events
         self.reserved_ports = ReservedPorts(events, pending, supervisor)
         self.alone = alone
@@ -182,6 +184,10 @@ class Listeners:
             self._told[uid] = now
             log.warning("user %d has %d listeners, which is the limit (--per-user)", uid, self._of_user[uid])
         raise Failure(errno.ENOBUFS)
+
+    def new_instance(self, program: Program) -> int:
+        """Return the instance number for a new listener of the program."""
+        return instance_number(program.number, next(self._instances))
 
     def add(self, listener: Listener) -> None:
         """A program's new one; its row is not in the table yet."""

@@ -253,13 +253,13 @@ class Loop:
         if fds := kept.pop(accepted_sockets.key_of(program.number), None):
             worker.accepted.resume(program, *fds)
         else:
-            worker.untracked.update(self._accepted_before.get(program.number, ()))
+            worker.accepted.untracked.update(self._accepted_before.get(program.number, ()))
         self._accepted_before.pop(program.number, None)
         if fds := kept.pop(inheritance.key_of(program.number), None):
             ends, threads = inheritance.read(*fds)
             for end in ends:
                 if end.server and end.kind == TCP and program.accepted < 0:
-                    worker.untracked.add(end.cookie)
+                    worker.accepted.untracked.add(end.cookie)
                 if worker.ends.get(end.cookie) is None:
                     worker.ends.add(end)
                     worker.ends.note_closed(end.cookie, end.closed)

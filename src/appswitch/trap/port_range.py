@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import fcntl
 import os
+import random
 import threading
 from collections.abc import Iterator
-from random import Random
 from socket import IPPROTO_IP
 
 from appswitch.linux import libc
@@ -53,7 +53,7 @@ def ports(file: int, sock: View, asked: bool) -> tuple[int, int]:
     return first, last
 
 
-def some(random: Random, first: int, last: int) -> Iterator[int]:
+def some(first: int, last: int) -> Iterator[int]:
     """Ports to try, by chance; of a few each once."""
     if last - first < TRIES:
         yield from random.sample(range(first, last + 1), last + 1 - first)

@@ -194,6 +194,8 @@ class Binding:
         with open(path, "r+b") as file:
             self._slots = memoryview(mmap.mmap(file.fileno(), _BINDINGS * 8)).cast("Q")
         self._last = 0
+        #: The ephemeral ports that were bound recently, with their virtual IPs, oldest first. Not kept in the file.
+        self.recent_ports: dict[tuple[bytes, int], None] = {}
 
     def begin(self, cookie: int) -> None:
         free = (slot for slot in range(_BINDINGS) if not self._slots[slot])

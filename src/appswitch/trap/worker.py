@@ -7,10 +7,8 @@ from __future__ import annotations
 
 import _socket
 import errno
-import itertools
 import logging
 import os
-import random
 import resource
 import socket
 import time
@@ -24,25 +22,24 @@ from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.routes import is_routed
 from appswitch.linux.seccomp import Call
 from appswitch.model.routing.egress import Virtual
-from appswitch.model.service import Service, instance_number
+from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.peer.header_reader import Callback
 from appswitch.peer.hosts import Hosts
 from appswitch.peer.open_connections import OpenConnections
 from appswitch.table.counters import Counters
-from appswitch.table.ends import OF_HOST, TCP, UNIX, End, Ends
+from appswitch.table.ends import End, Ends
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
-from appswitch.trap import engine_network
 from appswitch.trap.accepted_sockets import AcceptedSockets
 from appswitch.trap.backlog_waiters import BacklogWaiters
 from appswitch.trap.compiled_maps import CompiledMaps
 from appswitch.trap.decisions import Decisions
-from appswitch.trap.end_sweep import EndSweep
 from appswitch.trap.events import Events
 from appswitch.trap.handshakes import Handshake, Handshakes
 from appswitch.trap.listeners import Listeners
+from appswitch.trap.live_ends import LiveEnds
 from appswitch.trap.memory import GivingBack
 from appswitch.trap.namespaces import NestedNamespace, is_nested
 from appswitch.trap.option_oracle import OptionOracle
@@ -62,8 +59,8 @@ log = logging.getLogger("appswitch.worker")
 #: The table's descriptors of ours come after this number.
 _TABLE_ABOVE = 1000
 _TCP_CLOSE, _TCP_LISTEN = 7, 10
-#: Seconds that must have been well before another shortage is told.
-_SHORT_TOLD_EVERY = 60.0
+#: Seconds without a failure before the next one of its kind is logged.
+_QUIET_PERIOD = 60.0
 
 Handler = Callable[["Worker", Program, Call], None]
 
@@ -118,19 +115,15 @@ class Worker:
         self.events: Final = Events(self.counters)
         self.pending: Final = Pending(settings.pending, self.events)
         self.binding = Binding(settings.pending + ".bind")
-        self.park = self.pending.park
         self.compiled_maps = CompiledMaps(self.table, self.pending)
         self.diag = sock_diag.open_socket()
         self.programs: dict[int, Program] = {}
         self.hosts: Final = Hosts()
         self.egress_gateways = EgressGateways(self.table)
-        self._end_sweep = EndSweep()
-        self.ends: Final = Ends(settings.ends, self._live_ends)
         self.accepted: Final = AcceptedSockets(f"{settings.run_dir}/state", supervisor)
-        #: Ends that a version without `accepted` has accepted. Nothing shows when they close, so no sweep takes them.
-        self.untracked: set[int] = set()
-        self._others = settings.others_ends
-        self.alone = not self._others
+        live_ends = LiveEnds(self.table, self.diag, self.programs, self.accepted)
+        self.ends: Final[Ends] = Ends(settings.ends, lambda: live_ends.cookies(self.ends))
+        self.alone = not settings.others_ends
         self.relay = RelayClient(self.events)
         self.listeners: Final = Listeners(
             self.table,
@@ -147,8 +140,6 @@ class Worker:
         )
         self.listeners.at_rest = GivingBack(self.events, self.ends, supervisor).look
         self.backlog_waiters: Final = BacklogWaiters(self.events)
-        #: Carriers whose note has not come yet, with the path of their listener.
-        self.late_carriers: Final[dict[int, str]] = {}
         self.table_waiters: Final = TableWaiters(self.events, self.table)
         #: Connections that wait for room in a listener's queue, by the cookie of the client's end.
         self.connecting: Final[dict[int, Connecting]] = {}
@@ -160,29 +151,27 @@ class Worker:
         self.background: Final[dict[int, Background]] = {}
         #: The queue of `messages.Splice` to the gateway process, once the supervisor has sent it.
         self.splices: SupervisorLink | None = None
-        self.random = random.Random()
         self.decisions: Final = Decisions(self.table)
         self.decide = self.decisions.decide
-        connections = OpenConnections(self.diag, self.accepted.all_cookies, lambda: [settings.ends, *self._others])
+        connections = OpenConnections(
+            self.diag, self.accepted.all_cookies, lambda: [settings.ends, *self.settings.others_ends]
+        )
         self.balancer: Final = ProgramBalancer(self.hosts, connections)
         self.source_ports = SourcePorts(settings.index, settings.workers)
-        #: Ephemeral ports that were bound to lately, by virtual IP, in order.
-        self.ephemeral: dict[tuple[bytes, int], None] = {}
         self.last_reference: Final = epoll.LastReference()
         self.option_oracle: Final = OptionOracle()
         self.peers = handoff.Peers(f"{settings.run_dir}/state/pids")
         self.buffers: Final = handoff.Buffers.probe()
         self.receiver = handoff.Receiver(self.peers, self.buffers, self.counters, partial(reactions.note_late, self))
-        self._instances = itertools.count(time.monotonic_ns() & 0xFFFFFF)
-        self._short_at = self._table_failed_at = -_SHORT_TOLD_EVERY
+        #: When each kind of persistent failure last occurred.
+        self._failed_at: dict[str, float] = {}
         self.virtual = Virtual(settings.virtual_range, is_routed)
 
     def know_others(self, workers: int) -> None:
         """There are more workers now."""
         self.settings = replace(self.settings, workers=workers)
-        self._others = self.settings.others_ends
         self.source_ports = SourcePorts(self.settings.index, workers)
-        self.alone = self.listeners.alone = not self._others
+        self.alone = self.listeners.alone = not self.settings.others_ends
 
     def handle(self, handler: Handler, program: Program, call: Call) -> None:
         """Have a call answered; whatever goes wrong, it is answered."""
@@ -214,19 +203,21 @@ class Worker:
             return False
         for program in self.programs.values():
             program.forget_threads()
-        now = time.monotonic()
-        if now - self._short_at > _SHORT_TOLD_EVERY:
+        if self._is_new_failure("descriptors"):
             log.error("out of file descriptors (%s): calls fail until some are closed", error.strerror)
-        self._short_at = now
         return True
 
     def table_failed(self, error: Exception) -> None:
         """Say that nothing can be written, if that was not said lately."""
         self.counters.add("faults")
-        now = time.monotonic()
-        if now - self._table_failed_at > _SHORT_TOLD_EVERY:
+        if self._is_new_failure("table"):
             log.error("the service table cannot be written (%s): listen() fails until something is deleted", error)
-        self._table_failed_at = now
+
+    def _is_new_failure(self, kind: str) -> bool:
+        """Record a failure, and return whether it follows a quiet period and should be logged."""
+        now, previous = time.monotonic(), self._failed_at.get(kind)
+        self._failed_at[kind] = now
+        return previous is None or now - previous > _QUIET_PERIOD
 
     def wait(self, sock: _socket.socket, events: int, ready: Callback, timeout: float, expired: Callback) -> Callback:
         """Watch a socket, with a timeout in seconds. Returns the function that stops both."""
@@ -242,9 +233,6 @@ class Worker:
     def gateways_for(self, program: Program, destination: bytes) -> list[Service]:
         """The egress gateways, in the order in which this connect tries them."""
         return self.egress_gateways.order(program.number, program.identity.vip, destination, self.hosts.silent())
-
-    def new_instance(self, program: Program) -> int:
-        return instance_number(program.number, next(self._instances))
 
     def forget_program(self, program: Program) -> None:
         """Its last process has ended. Its ends are left to the sweep: it may have passed them to other programs."""
@@ -262,8 +250,8 @@ class Worker:
     def end_of(self, cookie: int, sock: Borrowed) -> End | None:
         """The end that this socket is, also when another worker's program passed it on. NestedNamespace."""
         end = self.ends.get(cookie)
-        if end is None and self._others and self._is_an_end(sock):
-            end = self.ends.find(cookie, self._others)
+        if end is None and not self.alone and self._is_an_end(sock):
+            end = self.ends.find(cookie, self.settings.others_ends)
         if end is None and is_nested(sock):
             raise NestedNamespace
         return end
@@ -276,38 +264,6 @@ class Worker:
             return bool(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] not in (_TCP_CLOSE, _TCP_LISTEN))
         except OSError:
             return False  # not TCP
-
-    def _live_ends(self) -> set[int]:
-        """The cookies of the ends that may still be open."""
-        owners = {(end.kind, end.program) for end in self.ends}
-        kinds = {kind for kind, _ in owners}
-        live = set(self.untracked)
-        # Not attached yet after a restart, or moved to another worker.
-        unsure = {number for kind, number in owners if kind != UNIX} - self.programs.keys()
-        unsure = {number for number in unsure if self.table.program(number) is not None}
-        if UNIX in kinds:
-            live |= sock_diag.unix_cookies(self.diag)
-        by_program: dict[int, set[int]] = {number: set() for kind, number in owners if kind == TCP}
-        for end in self.ends if by_program else ():
-            if end.kind == TCP:
-                by_program[end.program].add(end.cookie)
-        chosen = self._end_sweep.choose({number: its for number, its in by_program.items() if number in self.programs})
-        for number, its in by_program.items():
-            if number in self.programs and number not in chosen:
-                live |= its
-                continue
-            live |= self.accepted.cookies(number)
-            if number in chosen:
-                cookies = self.programs[number].tcp_cookies()
-                if cookies is None:
-                    unsure.add(number)
-                else:
-                    live |= cookies
-        if unsure:
-            live |= self.ends.newest(unsure)
-        if kinds.intersection(OF_HOST):
-            live |= sock_diag.tcp_cookies(self.diag) | engine_network.tcp_cookies()
-        return live
 
 
 _OF_THE_CALLER = (errno.ESRCH, errno.ENOENT, errno.EFAULT, errno.EBADF, errno.ENOTSOCK)

@@ -242,11 +242,11 @@ def resume(worker: Worker, listener: Listener) -> None:
 
 def announced_late(worker: Worker, carrier: int) -> None:
     """The worker that made this connection is held up before it said what it is: nobody waits for that."""
-    path = worker.late_carriers[carrier] = view(carrier).getsockname()
+    path = worker.receiver.late_carriers[carrier] = view(carrier).getsockname()
 
     def announced(_: int) -> None:
         worker.events.unwatch(view(carrier), handle)
-        del worker.late_carriers[carrier]
+        del worker.receiver.late_carriers[carrier]
         taken = worker.receiver.receive(carrier)
         if taken is None:
             return

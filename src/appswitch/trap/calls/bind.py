@@ -145,7 +145,7 @@ def _is_shared(vip: bytes) -> bool:
 
 def _announce(worker: Worker, program: Program, call: Call, cookie: int, port: int) -> None:
     """Hold the call until the relay has led the others' datagrams to this port."""
-    waiting = worker.park(program, call)
+    waiting = worker.pending.park(program, call)
 
     def go_on() -> None:
         if len(program.announced) >= _KEPT:  # of sockets that were replaced meanwhile
@@ -202,22 +202,22 @@ def bind_ephemeral(worker: Worker, program: Program, sock: Borrowed, raw: bytes)
     Not to the kernel's choice: a socket cannot give that back.
     """
     fd = sock.fileno()
-    vip = program.identity.vip
+    vip, recent = program.identity.vip, worker.binding.recent_ports
     asked = bool(program.touched) and port_range.LOCAL_PORT_RANGE in program.touched.get(cookie_of(sock), ())
     first, last = port_range.ports(program.port_range(), sock, asked)
     many = last - first >= port_range.TRIES
     code = errno.EADDRINUSE
-    for port in port_range.some(worker.random, first, last):
-        if (many and (vip, port) in worker.ephemeral) or worker.table.lookup(vip, port)[0]:
+    for port in port_range.some(first, last):
+        if (many and (vip, port) in recent) or worker.table.lookup(vip, port)[0]:
             continue
         code = raw_bind(fd, raw[:2] + port.to_bytes(2, "big") + raw[4:])
         if code != errno.EADDRINUSE:
             break
     if code:
         raise Failure(code)
-    if len(worker.ephemeral) >= _LATELY:
-        del worker.ephemeral[next(iter(worker.ephemeral))]
-    worker.ephemeral[vip, port] = None
+    if len(recent) >= _LATELY:
+        del recent[next(iter(recent))]
+    recent[vip, port] = None
 
 
 def raw_bind(fd: int, address: bytes) -> int:

@@ -133,7 +133,7 @@ def _begin(
         worker.listeners.reserved_ports.when_free(program, port, call, lambda: worker.handle(listen, program, call))
         return
     flags = program.status_flags(call, number)
-    instance = worker.new_instance(program)
+    instance = worker.listeners.new_instance(program)
     stand_in = _socket.socket(socket.AF_UNIX, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)
     native = -1
     try:

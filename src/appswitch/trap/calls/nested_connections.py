@@ -155,7 +155,7 @@ def _wait(
         thread = pidfd.open_thread(call.tid)
         made.callback(os.close, thread)
         ready.register(thread, select.EPOLLIN)
-        waiting = worker.park(program, call)
+        waiting = worker.pending.park(program, call)
         waiting.at_end(made.pop_all().close)
     waiting.until(deadline, until.late)
     waiting.watch(ready.fileno(), lambda: waiting.resume(again))

@@ -56,7 +56,7 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, again: Han
     latest = deadline_of(attempt.sock, SO_SNDTIMEO)
     if latest < deadline:
         deadline, code = latest, errno.EINPROGRESS  # socket(7), SO_SNDTIMEO
-    waiting = worker.park(program, call)
+    waiting = worker.pending.park(program, call)
     cookie = attempt.cookie
 
     def look() -> bool:

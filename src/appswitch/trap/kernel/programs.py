@@ -189,7 +189,7 @@ class KernelPrograms:
 
     def _open(self, program: Program, sock: Borrowed, hooks: Hooks, twin: _socket.socket, backlog: int) -> None:
         """The row is that of a Unix listener, as for any program, but the worker accepts there."""
-        worker, who, instance = self._worker, program.identity, self._worker.new_instance(program)
+        worker, who, instance = self._worker, program.identity, self._worker.listeners.new_instance(program)
         address, port = listen.name_of(twin)
         state = hooks.state(sock)._replace(local=address, local_port=port, bound=True, program=program.number)
         gate = Gate(new_id(), instance, layout.SERVICE_GATE, program.number, who.source4, who.source6)

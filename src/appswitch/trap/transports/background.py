@@ -232,7 +232,7 @@ class BackgroundConnect(DetachedConnect):
         return end
 
     def _park(self, program: Program, call: Call, deadline: float) -> None:
-        waiting = self.worker.park(program, call)
+        waiting = self.worker.pending.park(program, call)
         waiting.until(deadline, errno.EINPROGRESS)
         waiting.at_end(lambda: self._waiting.remove(waiting))
         self._waiting.append(waiting)

@@ -83,7 +83,7 @@ def wait_established(
 ) -> None:
     """Park a blocking connect() until the host's socket `fd` (ours to close) is connected or has failed."""
     sock = socket.socket(fileno=fd)
-    waiting = worker.park(program, call)
+    waiting = worker.pending.park(program, call)
     waiting.at_end(sock.close)
     outcome = errno.ETIMEDOUT  # if the program stops waiting
 

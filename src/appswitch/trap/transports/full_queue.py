@@ -59,7 +59,7 @@ def wait(attempt: Attempt, row: Service, note: Note, again: Callable[[], None]) 
 
 
 def _begin_again(attempt: Attempt, row: Service, again: Callable[[], None]) -> None:
-    waiting = attempt.worker.park(attempt.program, attempt.call)
+    waiting = attempt.worker.pending.park(attempt.program, attempt.call)
     waiting.until(deadline_of(attempt.sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)
     attempt.worker.backlog_waiters.when(row.cookie, lambda: waiting.resume(again))
 
@@ -102,7 +102,7 @@ class InProgress:
 
     def park(self, program: Program, call: Call, sock: Borrowed) -> None:
         """Have a blocking connect() on this socket wait for the outcome."""
-        waiting = self._worker.park(program, call)
+        waiting = self._worker.pending.park(program, call)
         waiting.until(deadline_of(sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)
         waiting.at_end(lambda: self._waiting.remove(waiting))
         self._waiting.append(waiting)

@@ -246,7 +246,7 @@ def _wait(
     of the socket. When the call is interrupted, the outcome is for whoever asks next.
     """
     ours = _copy(trial, sock)
-    waiting = trial.waiting = worker.park(program, call)
+    waiting = trial.waiting = worker.pending.park(program, call)
     outcome: int | None = None
 
     def look() -> None:
