@@ -12,9 +12,10 @@ from appswitch.model.gateway import GatewaySettings
 from appswitch.switch.membership import Membership, SavedOption
 from appswitch.switch.settings.spec import SWITCH_SETTINGS, SwitchSpec
 
-#: The state has no key of their own for these. Later supervisors inherit the sockets, the level and "gateway".
-_STORED_ELSEWHERE = {"socket_mode", "socket_gid", "metrics", "log_level", "egress_gateway"}
-_STORED_ELSEWHERE |= {"ingress", "publishers", "balancers", "connections"}
+#: These have no key of their own in the keeper's state. The gateway's settings are nested under "gateway", the log
+#: level is "level", and later supervisors inherit the control and metrics sockets themselves.
+_STORED_ELSEWHERE = {"egress_gateway", "ingress", "publishers", "balancers", "connections"}
+_STORED_ELSEWHERE |= {"log_level", "socket_mode", "socket_gid", "metrics"}
 
 
 @dataclass(frozen=True)

@@ -128,6 +128,7 @@ class SwitchSpec(Spec):
         PER_USER,
         usage_error=True,
     )
+    #: Its default depends on the host, so read it only from a switch's `Settings`.
     workers = Setting(
         "--workers K",
         "trap workers (default: started on demand, up to one for each CPU, at most 8)",
