@@ -16,6 +16,7 @@ from scene import (
     listening,
     main,
     named,
+    own_port,
     pair,
     poll,
     raw,
@@ -36,7 +37,7 @@ def packed(host: str, port: int, size: int = 16, family: int = socket.AF_INET) -
 
 def nobody() -> tuple[str, int]:
     """An address at which nothing listens any more."""
-    with listening() as server:
+    with listening(port=own_port()) as server:
         name: tuple[str, int] = server.getsockname()
     return name
 

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from scene import HOST, LIMIT, Child, listening, reported, told
+from scene import HOST, LIMIT, Child, listening, own_port, reported, told
 
 WAYS: dict[str, Callable[[], Any]] = {}
 
@@ -191,7 +191,7 @@ def low_water_mark() -> Any:
 @way
 def after_a_refusal() -> Any:
     client = socket.socket()
-    with listening() as server:
+    with listening(port=own_port()) as server:
         name = server.getsockname()
     assert told(client.connect, name) == "ECONNREFUSED"
     return connected(client)

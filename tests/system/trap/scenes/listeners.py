@@ -16,6 +16,7 @@ from scene import (
     listening,
     main,
     named,
+    own_port,
     pair,
     poll,
     raw,
@@ -373,13 +374,12 @@ def the_nearer_of_two_on_one_port() -> object:
         (v6_loopback, v4, v4_loopback),
     ):
         for places in ((one, other), (other, one)):
-            servers, port = [], 0
+            servers, port = [], own_port()
             for family, address in places:
                 servers.append(socket.socket(family))
                 servers[-1].setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
                 servers[-1].bind((address, port))
                 servers[-1].listen()
-                port = servers[-1].getsockname()[1]
             clients = [socket.create_connection((client[1], port)) for _ in range(4)]
             found.append([poll(server) for server in servers])
             for sock in (*servers, *clients):
@@ -392,7 +392,7 @@ def the_farther_one_when_the_nearer_has_closed() -> object:
     servers = [socket.socket(), socket.socket()]
     for server in servers:
         server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-    servers[0].bind(("127.0.0.1", 0))
+    servers[0].bind(("127.0.0.1", own_port()))
     servers[1].bind(("", servers[0].getsockname()[1]))
     for server in servers:
         server.listen()
@@ -670,7 +670,7 @@ def a_number_used_again() -> object:
 
 @scene
 def closed_listener_refuses() -> object:
-    server = listening()
+    server = listening(port=own_port())
     name = server.getsockname()
     waiting = connect(server)
     waiting.sendall(b"never read")
@@ -682,7 +682,7 @@ def closed_listener_refuses() -> object:
 @scene
 def closed_port_is_free_again() -> object:
     found = []
-    server = listening()
+    server = listening(port=own_port())
     name = server.getsockname()
     for _ in range(3):
         server.close()
@@ -700,7 +700,7 @@ def closed_port_is_free_again() -> object:
 def shut_down_listener() -> object:
     found = {}
     for how in (socket.SHUT_RD, socket.SHUT_RDWR):
-        server = listening()
+        server = listening(port=own_port())
         name = server.getsockname()
         with thread(server.accept) as answer:
             select.select([], [], [], 0.05)

@@ -18,6 +18,7 @@ from scene import (
     listening,
     main,
     named,
+    own_port,
     receive_fds,
     scene,
     send_fds,
@@ -432,7 +433,7 @@ def refused_then_connected() -> object:
     epoll, client, server = select.epoll(), socket.socket(), listening()
     client.setblocking(False)
     add(epoll, client.fileno(), OUT | ET)
-    with listening() as closed:
+    with listening(port=own_port()) as closed:
         name = closed.getsockname()
     found: list[object] = [told(client.connect, name)]
     client.setblocking(True)

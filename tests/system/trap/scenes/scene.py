@@ -28,6 +28,8 @@ JOBS = int(os.environ.get("SCENE_JOBS", "4"))
 """Scenes that play at the same time."""
 
 SCENES: dict[str, Callable[[], Any]] = {}
+_FIRST_OWN_PORT, _PORTS_PER_SCENE = 10000, 32
+_own_ports: Iterator[int] = iter(())
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -55,9 +57,18 @@ def raw(name: str, *args: Any) -> int | str:
     return errno.errorcode.get(code, str(code)) if value == -1 else value
 
 
-def listening(backlog: int = 16, family: int = socket.AF_INET, host: str = HOST) -> socket.socket:
+def own_port() -> int:
+    """Return a port below the ephemeral range that no other scene uses.
+
+    Scenes share a network namespace. A port that the kernel chose is free only at that address and until it is closed,
+    so a scene that binds it at a second address, or relies on it afterwards, needs one of these.
+    """
+    return next(_own_ports)
+
+
+def listening(backlog: int = 16, family: int = socket.AF_INET, host: str = HOST, port: int = 0) -> socket.socket:
     sock = socket.socket(family, socket.SOCK_STREAM)
-    sock.bind((host, 0))
+    sock.bind((host, port))
     sock.listen(backlog)
     return sock
 
@@ -210,6 +221,9 @@ class _Play:
         self.reader, writer = os.pipe()
         self.pid = os.fork()
         if self.pid == 0:
+            global _own_ports
+            first = _FIRST_OWN_PORT + list(SCENES).index(name) * _PORTS_PER_SCENE
+            _own_ports = iter(range(first, first + _PORTS_PER_SCENE))
             os.setpgid(0, 0)
             os.closerange(3, writer)
             _finish(SCENES[name], writer)
