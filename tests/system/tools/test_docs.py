@@ -1,6 +1,7 @@
-"""Every link leads somewhere, every page is in the index, and the command reference is current."""
+"""Every link resolves, every page is in the index, and the command reference and `make help` are current."""
 
 import re
+import subprocess
 from pathlib import Path
 
 import cli_reference
@@ -51,3 +52,12 @@ def test_the_index_has_every_page() -> None:
 
 def test_the_command_reference_is_current() -> None:
     assert cli_reference.PAGE.read_text() == cli_reference.text(), "run `make cli-reference`"
+
+
+def test_make_help_fits_one_screen_and_every_named_target_exists() -> None:
+    text = subprocess.check_output(["make", "--no-print-directory", "help"], cwd=ROOT, text=True)
+    assert len(text.splitlines()) < 24
+    named = {name for names in re.findall(r" make ([a-z-]+(?: \| [a-z-]+)*)", text) for name in names.split(" | ")}
+    for page in [*ROOT.glob("*.md"), *DOCS]:
+        named.update(re.findall(r"(?m)(?:`|^ {4})make ([a-z][a-z-]*)", page.read_text()))
+    assert named - set(re.findall(r"(?m)^([a-z-]+):", (ROOT / "Makefile").read_text())) == set()
