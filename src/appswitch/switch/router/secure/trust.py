@@ -60,6 +60,10 @@ class Trust:
     def enforced(self) -> SecureMember | None:
         return self.member if self.stage == ledger.ENFORCED else None
 
+    def removal_error(self) -> str | None:
+        """Return the error for its requests if this host was removed from the cluster."""
+        return removed(self.member.identity) if self.member and not self.member.identity.is_member else None
+
     async def obtain(self, *, starting: bool) -> Ring | None:
         """Load or get this host's certificate, if it is to have one. Returns the keys that an admin has sent.
 
