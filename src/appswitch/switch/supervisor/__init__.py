@@ -1,8 +1,9 @@
-"""The supervisor: serves the control socket and starts the worker, the relay and the router again when they die.
+"""The supervisor: serves the control socket, writes programs into the table, and restarts the other processes.
 
-`supervisor` puts the parts together and passes events between them; `context` is what they share. `programs` follows
-each program from its request to its end, `control` talks to clients, `children` and `child` to processes, `cluster` to
-the router, `keeper_link` to the keeper. `worker_pool` gives programs their workers. `shutdown` has `down` and
-`up --upgrade`. It writes programs into the table. It must never wait: what may be slow happens in processes of
-their own.
+`supervisor` builds the components, starts them from one list, and routes events between them; `context` is what they
+share. `control` talks to clients, and `handlers` maps each request to its handler. `programs` follows each program from
+registration to exit, and `worker_pool` assigns its worker. `children` and `child` manage processes, `cluster` talks to
+the router, and `keeper_link` to the keeper. `shutdown` implements `down`, and `upgrade` implements `up --upgrade`.
+
+The supervisor must never block: anything that may be slow runs in a process of its own.
 """

@@ -1,14 +1,13 @@
-"""The supervisor: owns the control socket, holds a duplicate of every program's descriptors, starts the others again.
+"""The supervisor: serves the control socket, holds a copy of every program's descriptors, and restarts its children.
 
-One thread, one epoll loop, no timer while nothing is pending: an idle switch never wakes up. What might be slow
-(queries) happens in processes of its own; a client that is slow waits by itself.
+It has one thread and one epoll loop, and sets no timer while nothing is pending, so an idle switch never wakes up.
+Work that may be slow, such as a query, runs in a process of its own, and a slow client delays only itself.
 
-When it dies its children do. The keeper starts another supervisor, which starts them again from what was kept.
+Its children exit when it does. The keeper then starts another supervisor, which restarts them from the fd store.
 """
 
 from __future__ import annotations
 
-import fcntl
 import logging
 import os
 import select
@@ -16,14 +15,13 @@ import signal
 import socket
 from collections.abc import Callable
 from functools import partial
+from typing import NamedTuple
 
 from appswitch import __version__
 from appswitch.channel import messages
 from appswitch.channel.codec import Message
-from appswitch.control import paths, validation, wire
+from appswitch.control import validation, wire
 from appswitch.control.errors import SwitchError
-from appswitch.model.identity import DOMAIN
-from appswitch.relay.resolver_file import ResolverFile
 from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.fd_store import Kept, Line
 from appswitch.switch.loop import Loop
@@ -33,7 +31,7 @@ from appswitch.switch.settings.effective import Settings
 from appswitch.switch.supervisor import (
     adoption,
     control,
-    run_dir_watch,
+    run_dir_setup,
 )
 from appswitch.switch.supervisor.api_sockets import ApiSockets
 from appswitch.switch.supervisor.child import Child
@@ -56,40 +54,37 @@ from appswitch.switch.supervisor.roles import Roles
 from appswitch.switch.supervisor.shutdown import Shutdown
 from appswitch.switch.supervisor.watchdog import Watchdog
 from appswitch.switch.supervisor.worker_pool import WorkerPool
-from appswitch.table import store
-from appswitch.table.counters import Counters
-from appswitch.trap import loop as trap_loop
 
 log = logging.getLogger("appswitch.supervisor")
 
 
+class Component(NamedTuple):
+    """One step of the start. A new switch calls `create`, and a takeover calls `resume`; both then call `start`."""
+
+    create: Callable[[], object] | None = None
+    resume: Callable[[], object] | None = None
+    start: Callable[[], object] | None = None
+
+
 class Supervisor:
-    """`kept`: what the keeper at the other end of `line` gave it, the switch of a supervisor that died or not much
-    more than the lock. `keep` is the keeper's work, in a process of its own.
+    """Builds the components, starts them in order, and routes events between them.
+
+    `kept` is the fd store from the keeper at the other end of `line`: the previous supervisor's state, or in a new
+    switch little more than the lock. `keep` runs a replacement keeper in a forked process.
     """
 
     def __init__(self, settings: Settings, kept: Kept, line: Line, keep: Callable[[Kept, Line], None]) -> None:
         self._settings = settings
-        self._run_dir = settings.run_dir
-        self._lock = kept["lock"].fds[0]
-        self._registry = Registry(settings.network, settings.shared, settings.per_user, settings.egress)
-        self._loop = Loop()
-        self._forks = Forks(self._loop, self._let_go)
-        self._keeper = KeeperLink(self._loop, kept, line, keep, self._forks)
-        self._children = Children(self._loop, self._greet, self._heard, self._ended, self._forks, self._keeper)
-        self._control = Control(self._loop, self._handle, self._client_late, self._client_gone)
-        self._roles = Roles(settings)
-        self._relay, self._workers = self._roles.relay, self._roles.workers
-        context = Context(
-            self._run_dir,
-            self._registry,
-            self._loop,
-            self._forks,
-            self._keeper,
-            self._children,
-            self._roles,
-            self._control,
+        registry = Registry(settings.network, settings.shared, settings.per_user, settings.egress)
+        loop = Loop()
+        forks = Forks(loop, self._detach_after_fork)
+        self._keeper = KeeperLink(loop, kept, line, keep, forks)
+        self._children = Children(
+            loop, self._on_child_start, self._on_child_message, self._on_child_exit, forks, self._keeper
         )
+        self._roles = Roles(settings)
+        clients = Control(loop, self._on_request, self._on_client_timeout, self._on_client_close)
+        context = Context(settings.run_dir, registry, loop, forks, self._keeper, self._children, self._roles, clients)
         self._context = context
         self._shutdown = Shutdown(context)
         self._api = ApiSockets(context)
@@ -97,12 +92,11 @@ class Supervisor:
         self._cluster = Cluster(context, memory)
         self._policy = PolicyUpdates(context, self._cluster, self._view, memory)
         self._gateway = GatewayLink(context)
-        self._isolation = Isolation(self._workers, self._add_worker, self._registry, self._children)
-        self._pool = WorkerPool(context, settings)
-        self._programs = Programs(context, self._cluster, self._pool, self._isolation, self._shutdown)
+        self._isolation = Isolation(self._roles.workers, self._add_worker, registry, self._children)
+        pool = WorkerPool(context, settings)
+        self._programs = Programs(context, self._cluster, pool, self._isolation, self._shutdown)
         self._node_agent = NodeAgent(context, self._programs.sandboxes.set_pods)
-        self._watchdog = Watchdog(self._loop, self._children, self._pending_of, self._programs.held_up)
-        self._host_files = HostFiles(self._run_dir, self._registry, self._loop, self._forks)
+        self._watchdog = Watchdog(loop, self._children, self._pending_path, self._programs.held_up)
         self._draining = Draining(context, self._view, self._cluster.save_host_state)
         self._handlers = handler_table(
             context,
@@ -116,188 +110,169 @@ class Supervisor:
             shutdown=self._shutdown,
             memory=memory,
         )
-        self._wake_r, self._wake_w = socket.socketpair()
-        for sock in (self._wake_r, self._wake_w):
-            sock.setblocking(False)
+        #: A signal makes the first socket readable.
+        self._signal_pair = socket.socketpair(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
 
-    # the beginning --------------------------------------------------------------------------------
+    # Starting and stopping
+
+    def _components(self) -> list[Component]:
+        """Return the components in the order in which they start."""
+        context, settings, programs = self._context, self._settings, self._programs
+        return [
+            Component(start=self._handle_signals),
+            Component(create=partial(self._api.bind_metrics, settings.metrics)),
+            Component(create=partial(run_dir_setup.create_files, context)),
+            Component(start=partial(run_dir_setup.write_pid, context)),
+            Component(start=partial(self._children.open, context.run_dir.pids)),
+            Component(resume=self._count_restart),
+            Component(resume=programs.resume),
+            Component(resume=self._isolation.resume),
+            Component(resume=self._gateway.resume),
+            Component(resume=self._await_orphans),
+            Component(create=self._policy.restore, start=self._policy.open),
+            Component(start=programs.ownership.open),
+            # Before the workers: one that knows its host from the start can keep its real ports.
+            Component(resume=self._cluster.resume),
+            Component(start=partial(self._children.start, self._roles.relay)),
+            Component(start=programs.pool.start_wanted),
+            # Before the control socket: no client may reach a switch that then fails to join.
+            Component(create=self._join_cluster),
+            Component(create=self._create_control_socket, start=self._accept_clients),
+            # Before the programs' rows, or pods would leave their network for a moment.
+            Component(resume=self._node_agent.resume),
+            Component(create=self._adopt_programs, resume=programs.enter_all),
+            Component(start=programs.kernel.start_if_wanted),
+            Component(start=partial(self._gateway.start, has_roles=settings.gateway.wanted)),
+            Component(start=self._draining.attend),
+            Component(start=self._api.open),
+            Component(start=partial(run_dir_setup.protect, context, self._shutdown.on_removal)),
+            Component(start=HostFiles(context.run_dir, context.registry, context.loop, context.forks).open),
+        ]
 
     def open(self) -> None:
-        """Make everything, or take it over, and start the others. SwitchError when something cannot be had."""
+        """Start a new switch, or take over from the previous supervisor. Raises SwitchError if it cannot start."""
+        run_dir, is_takeover = self._context.run_dir, "control" in self._keeper.kept
         os.umask(0o077)
-        os.chdir(self._run_dir.path)
-        # As a program should find them, whatever the caller had ignored or blocked.
+        os.chdir(run_dir.path)
+        try:
+            for create, resume, start in self._components():
+                for step in filter(None, (resume if is_takeover else create, start)):
+                    step()
+        except OSError as error:
+            if "control" in self._keeper.kept:
+                raise  # the switch exists by now, so the keeper starts another supervisor
+            raise SwitchError(
+                f"cannot set up the run directory {run_dir} ({error.strerror or error}): free a few MiB "
+                "there, or choose another with --run-dir"
+            ) from None
+        if is_takeover:
+            log.info(
+                "the switch has resumed: version %s, %d programs", __version__, len(self._context.registry.entries)
+            )
+        else:
+            log.info("the switch is up: %d workers, names in %s", self._programs.pool.count(), self._settings.network)
+
+    def _handle_signals(self) -> None:
+        # Undo whatever the caller had ignored or blocked.
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-        signal.set_wakeup_fd(self._wake_w.fileno(), warn_on_full_buffer=False)
+        signal.set_wakeup_fd(self._signal_pair[1].fileno(), warn_on_full_buffer=False)
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: None)
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
-        self._loop.watch(self._wake_r.fileno(), select.EPOLLIN, self._on_signal)
-        if "control" in self._keeper.kept:
-            self._resume()
-        else:
-            self._begin()
-        self._api.open()
-        self._guard_directory()
-        self._host_files.open()
+        self._context.loop.watch(self._signal_pair[0].fileno(), select.EPOLLIN, self._on_signal)
 
-    def _begin(self) -> None:
-        self._api.bind_metrics(self._settings.metrics)
-        try:
-            self._furnish()
-            self._policy.restore()
-            self._policy.open()
-            self._programs.ownership.open()
-        except OSError as error:
-            raise SwitchError(
-                f"cannot set up the run directory {self._run_dir} ({error.strerror or error}): free a few MiB "
-                "there, or choose another with --run-dir"
-            ) from None
-        self._children.start(self._relay)
-        self._pool.start_wanted()
-        self._join_first()
-        listener = control.listen(self._run_dir.control, self._settings.socket_mode, self._settings.socket_gid)
-        self._keeper.put("control", {}, [listener.fileno()])
-        self._control.open(listener)
-        adoption.adopt_programs(self._context, self._programs, self._settings)
-        if self._registry.entries:
-            self._policy.programs_adopted()
-        self._programs.kernel.start_if_wanted()
-        self._start_gateway()
-        self._draining.attend()
-        log.info("the switch is up: %d workers, names in %s", self._pool.count(), self._settings.network)
-
-    def _resume(self) -> None:
-        """Take over from a supervisor that died."""
-        kept = self._keeper.kept
-        self._sign()
-        self._children.open(self._run_dir.pids)
-        if "way" in kept:
+    def _count_restart(self) -> None:
+        if "way" in self._keeper.kept:  # an upgrade, not a crash
             self._keeper.drop("way")
         else:
             self._keeper.count_restart()
-        self._programs.resume()
-        self._isolation.resume()
-        self._gateway.resume()
-        await_orphans(self._keeper, self._workers, self._programs.heard)
-        self._policy.open()
-        self._programs.ownership.open()
-        self._cluster.resume()  # first: a worker that is told of its host at once can go on with the real ports
-        self._pool.start_wanted()
-        self._children.start(self._relay)
-        self._node_agent.resume()  # first, or pods would leave their network for a moment
-        self._programs.enter_all()
-        self._programs.kernel.start_if_wanted()
-        self._start_gateway()
-        self._draining.attend()
-        self._control.open(socket.socket(fileno=kept["control"].fds[0]))
-        log.info("the switch has resumed: version %s, %d programs", __version__, len(self._registry.entries))
 
-    def _start_gateway(self) -> None:
-        self._gateway.start(has_roles=self._settings.gateway.wanted)
+    def _await_orphans(self) -> None:
+        await_orphans(self._keeper, self._roles.workers, self._programs.heard)
 
-    def finish(self) -> None:
-        """Take the switch down in place of a supervisor that died over it."""
-        await_orphans(self._keeper, self._workers, self._programs.heard)
-        self._remove()
-
-    def _remove(self) -> None:
-        self._policy.close()
-        self._gateway.end_former()
-        self._cluster.remove_tunnel()
-        self._loop.call(partial(adoption.leave_programs, self._context))
-        log.info("the switch is down")
-        self._api.close()
-        remove_run_dir(self._run_dir, self._lock)
-        self._keeper.tell(messages.Down())
-
-    def _sign(self) -> None:
-        """Write our number into the lock file, for people."""
-        os.ftruncate(self._lock, 0)
-        os.pwrite(self._lock, f"{os.getpid()}\n".encode(), 0)
-
-    def _furnish(self) -> None:
-        """Make what is in the run directory, with all the room that a switch must have to live on a full disk."""
-        paths.furnish(self._run_dir)
-        self._sign()
-        store.make(self._run_dir.table)
-        for role in ("relay", "router"):
-            Counters(f"{self._run_dir.stats}/{role}")
-        for index in range(len(self._workers)):
-            trap_loop.reserve_files(self._roles.worker_settings(index))
-        self._write_resolv_conf()
-        self._children.open(self._run_dir.pids)
-
-    def _join_first(self) -> None:
-        """Become a member of a cluster before anybody can reach the switch. SwitchError when that fails."""
-        wanted = self._settings.cluster
-        if wanted is None:
+    def _join_cluster(self) -> None:
+        """Run the loop until the configured cluster is joined. Raises SwitchError if that fails."""
+        settings, loop = self._settings, self._context.loop
+        if settings.cluster is None:
             return
-        self._cluster.begin(wanted, must_join=self._settings.must_join, rejoining=self._settings.rejoining)
+        self._cluster.begin(settings.cluster, must_join=settings.must_join, rejoining=settings.rejoining)
         while self._cluster.pending and not self._shutdown.begun:
-            self._loop.turn()
+            loop.turn()
         failure = self._cluster.failure
         if failure is not None or self._shutdown.begun:
             self._shutdown.begin("it could not join the cluster")
             while self._children.alive():
-                self._loop.turn()
+                loop.turn()
             self._cluster.remove_tunnel()
             raise SwitchError(failure or "the switch was stopped before it was up")
 
-    def _guard_directory(self) -> None:
-        """Keep cleaners of /tmp away (tmpfiles.d(5): they respect a lock), and notice others' removals."""
-        try:
-            fcntl.flock(os.open(self._run_dir.path, os.O_RDONLY | os.O_CLOEXEC), fcntl.LOCK_EX | fcntl.LOCK_NB)
-            watch = run_dir_watch.watch(self._run_dir)
-        except OSError as error:
-            log.warning("the run directory cannot be watched: %s", error)
-            return
-        self._loop.watch(watch, select.EPOLLIN, partial(self._shutdown.on_removal, watch))
+    def _create_control_socket(self) -> None:
+        listener = control.listen(self._context.run_dir.control, self._settings.socket_mode, self._settings.socket_gid)
+        self._keeper.put("control", {}, [listener.detach()])
 
-    def _write_resolv_conf(self) -> None:
-        ResolverFile(self._run_dir.path, DOMAIN, str(self._settings.network)).follow()
+    def _accept_clients(self) -> None:
+        self._context.control.open(socket.socket(fileno=self._keeper.kept["control"].fds[0]))
+
+    def _adopt_programs(self) -> None:
+        adoption.adopt_programs(self._context, self._programs, self._settings)
+        if self._context.registry.entries:
+            self._policy.programs_adopted()
 
     def fail(self, reason: str) -> None:
-        """It cannot come up: have whoever started it told why."""
+        """Report to the command that started the switch why it cannot come up."""
         self._keeper.tell(messages.StartFailed(reason))
 
     def run(self) -> None:
-        """Serve until told to end; everything of the run directory is gone then."""
+        """Serve until shutdown, then remove the run directory unless another version takes over."""
         self._keeper.tell(messages.Up())
         while not self._shutdown.may_exit:
-            self._loop.turn()
-        if self._shutdown.making_way:
-            return
-        self._remove()
+            self._context.loop.turn()
+        if not self._shutdown.making_way:
+            self._tear_down()
+
+    def finish(self) -> None:
+        """Complete the shutdown during which the previous supervisor died."""
+        self._await_orphans()
+        self._tear_down()
+
+    def _tear_down(self) -> None:
+        self._policy.close()
+        self._gateway.end_former()
+        self._cluster.remove_tunnel()
+        self._context.loop.call(partial(adoption.leave_programs, self._context))
+        log.info("the switch is down")
+        self._api.close()
+        remove_run_dir(self._context.run_dir, self._keeper.kept["lock"].fds[0])
+        self._keeper.tell(messages.Down())
 
     def _on_signal(self, _: int) -> None:
         try:
-            self._wake_r.recv(64)
+            self._signal_pair[0].recv(64)
         except BlockingIOError:
             return
         self._shutdown.begin("a signal")
 
-    # clients --------------------------------------------------------------------------------------
+    # Clients
 
-    def _handle(self, client: Client, message: wire.Message) -> None:
+    def _on_request(self, client: Client, message: wire.Message) -> None:
         request = validation.parse(message)
         self._handlers[type(request)](client, request)
 
-    def _client_late(self, client: Client) -> None:
+    def _on_client_timeout(self, client: Client) -> None:
         self._programs.late(client)
 
-    def _client_gone(self, client: Client) -> None:
+    def _on_client_close(self, client: Client) -> None:
         self._programs.gone(client)
 
-    # children -------------------------------------------------------------------------------------
+    # Children
 
-    def _greet(self, child: Child) -> None:
-        """A child has been started: tell it what is its concern."""
-        if child is self._relay:
+    def _on_child_start(self, child: Child) -> None:
+        """Send a new child the state that its role needs."""
+        if child is self._roles.relay:
             self._cluster.greet_worker(child)
             self._programs.greet_relay()
-        elif child is self._cluster.router:
+        elif child is self._roles.router:
             self._cluster.introduce()
         elif child is self._roles.compiler:
             self._programs.kernel.greet(self._cluster.node)
@@ -309,9 +284,9 @@ class Supervisor:
             self._gateway.greet_worker(child)
             self._programs.greet_worker(child)
 
-    def _heard(self, child: Child, message: Message) -> None:
+    def _on_child_message(self, child: Child, message: Message) -> None:
         match message:
-            case _ if child is self._cluster.router:
+            case _ if child is self._roles.router:
                 self._cluster.heard(message)
             case messages.Tagged(request):
                 self._programs.tagging.confirmed(request)
@@ -322,57 +297,56 @@ class Supervisor:
             case messages.Renew():
                 self._children.renew(child)
             case messages.Idle():
-                self._pool.retire(child)
+                self._programs.pool.retire(child)
             case messages.Keep() | messages.Forget() if child is self._roles.gateway:
                 self._gateway.heard(message)
             case _:
                 self._programs.heard(child, message)
 
-    def _ended(self, child: Child) -> bool:
-        """Whether it is to be started again."""
+    def _on_child_exit(self, child: Child) -> bool:
+        """Return whether to restart the child."""
+        roles = self._roles
         self._watchdog.forget(child)
-        if child in (*self._workers, self._relay, self._roles.gateway, self._roles.compiler):
+        if child in (*roles.workers, roles.relay, roles.gateway, roles.compiler):
             self._cluster.worker_ended(child)
         if self._shutdown.begun:
             return False
-        if child in self._workers:
-            return self._pool.wanted(child)
-        if child is self._roles.compiler:
+        if child in roles.workers:
+            return self._programs.pool.wanted(child)
+        if child is roles.compiler:
             return self._programs.kernel.compiler_ended()
-        return child is not self._cluster.router or self._cluster.ended()
+        return child is not roles.router or self._cluster.ended()
 
     def _add_worker(self) -> None:
-        """One more, of which the others must know: programs pass each other their sockets."""
+        """Add a worker and notify the others, because programs pass sockets to each other."""
         self._roles.add_worker()
-        for child in self._workers:
-            self._children.tell(child, 0, messages.SetWorkerCount(len(self._workers)))
+        for child in self._roles.workers:
+            self._children.tell(child, 0, messages.SetWorkerCount(len(self._roles.workers)))
 
-    def _pending_of(self, child: Child) -> str:
-        return self._roles.worker_settings(self._workers.index(child)).pending
+    def _pending_path(self, child: Child) -> str:
+        return self._roles.worker_settings(self._roles.workers.index(child)).pending
 
-    def _let_go(self) -> None:
-        """In a forked process: make nothing here close a descriptor, for the numbers will be other files'."""
-        self._keeper.abandon()
-        self._children.abandon()
-        self._cluster.abandon()
-        self._control.abandon()
-        self._shutdown.abandon()
-        self._wake_r.detach()
-        self._wake_w.detach()
-        self._loop.close()  # our copy: the epoll goes on for the parent
+    def _detach_after_fork(self) -> None:
+        """In a forked process, keep these objects from closing descriptors whose numbers will be reused."""
+        for owner in (self._keeper, self._children, self._cluster, self._context.control, self._shutdown):
+            owner.abandon()
+        for sock in self._signal_pair:
+            sock.detach()
+        self._context.loop.close()  # only this copy: the parent's epoll is unaffected
 
     def _view(self) -> View:
+        """Return a snapshot of the supervisor's state, for a query."""
         others = [(child.role, child.pid) for child in self._children.alive()]
         others += [("former gateway", pid) for pid in self._gateway.former()]
         if self._keeper.pid:
             others.append(("keeper", self._keeper.pid))
         return View(
-            self._run_dir,
+            self._context.run_dir,
             self._children.started,
             [("supervisor", os.getpid()), *others, *self._api.processes()],
             self._keeper.restarts,
-            self._pool.count(),
-            self._registry.attached(),
+            self._programs.pool.count(),
+            self._context.registry.attached(),
             self._cluster.summary(),
             self._settings.network,
             self._settings.missing,

@@ -35,10 +35,10 @@ def open_with_socket(self):
     def tell(_):
         global node
         node = json.loads(sock.recv(65536))
-        for worker in self._workers:
+        for worker in self._roles.workers:
             worker.tell(0, messages.SetNode(Node.of(node)))
 
-    self._loop.watch(sock.fileno(), select.EPOLLIN, tell)
+    self._context.loop.watch(sock.fileno(), select.EPOLLIN, tell)
 
 
 Child.start = start
