@@ -1,16 +1,16 @@
-/* accept(2) and accept4(2) on this worker's own listeners, as in trap/calls/accept.py. */
+/* Handles accept(2) and accept4(2) on this worker's own listeners, as trap/calls/accept.py does. */
 #include "core.h"
 
-/* More options than this are Python's to pass on. */
-enum { MOST_INHERITED = 16 };
+/* Python copies the options of a listener that has more than this many. */
+enum { MAX_INHERITED = 16 };
 
 static int flags_of(const struct call *call) { return call->raw.data.nr == SYS_accept4 ? INT_ARGUMENT(call, 3) : 0; }
 
-/* Give an end its listener's options. Returns those to be remembered with it, or NULL. */
+/* Copy a listener's options to an accepted socket. Return the emulated options to store with it, or NULL. */
 static Object inherit(Object listener, int end, enum kind kind)
 {
     Object inherited = GET(listener, inherited), options = GET(listener, options);
-    if (length(inherited) > MOST_INHERITED || (kind != UNIX && length(options)))
+    if (length(inherited) > MAX_INHERITED || (kind != UNIX && length(options)))
         return PYTHON(inherit, listener, integer(end), integer(kind));
     if (kind == TCP || kind == INGRESS)
         reset_at_close(end, false);
@@ -27,7 +27,7 @@ static Object inherit(Object listener, int end, enum kind kind)
     return options;
 }
 
-/* As AcceptedSockets.add(), which creates the program's epoll. */
+/* Watch an accepted TCP socket, as AcceptedSockets.add() does. Python creates the program's epoll on first use. */
 static void track(Object program, int end, Object cookie)
 {
     int epoll = (int)GET_INT(program, accepted);
@@ -37,8 +37,10 @@ static void track(Object program, int end, Object cookie)
         epoll_ctl(epoll, EPOLL_CTL_ADD, end, &(struct epoll_event){EPOLLONESHOT, {.u64 = as_unsigned(cookie)}});
 }
 
-/* Answer the call with the end; `waiter`: the call was parked. False when the end is still to be accepted. */
-static bool give(const struct call *call, Object waiter, Object listener, int end, const struct note *note)
+/* Answer accept() with the socket `end`. `waiter` is set if the call was parked. Return false if the connection still
+ * has to be accepted.
+ */
+static bool answer_accept(const struct call *call, Object waiter, Object listener, int end, const struct note *note)
 {
     int flags = flags_of(call), family = (int)GET_INT(listener, family);
     Object cookie = cookie_of(end);
@@ -48,14 +50,14 @@ static bool give(const struct call *call, Object waiter, Object listener, int en
     if (waiter)
         waiter_leave(listener, waiter);
     int error = ARGUMENT(call, 1) ? caller_write_name(call, family, note->client) : 0;
-    bool lost = error && !is_cancelled(error); /* as the kernel loses it */
+    bool dropped = error && !is_cancelled(error); /* the kernel drops the connection too */
     if (!error) {
         if (flags & SOCK_NONBLOCK)
             fcntl(end, F_SETFL, O_NONBLOCK);
         error = call_hand_over(call, end, flags & SOCK_CLOEXEC);
     }
     if (error && !is_cancelled(error))
-        call_answer(call, lost ? error : EMFILE);
+        call_answer(call, dropped ? error : EMFILE);
     if (waiter)
         waiter_answered(waiter);
     if (error) {
@@ -65,49 +67,53 @@ static bool give(const struct call *call, Object waiter, Object listener, int en
         count(ACCEPTED);
         SET(listener, accepts, integer(GET_INT(listener, accepts) + 1));
     }
-    return !error || lost;
+    return !error || dropped;
 }
 
-/* `waiter` is what waiter_first() gave. When it has gone since, the end goes to the next one, or into the queue. */
+/* Answer the call that waiter_first() returned. If it was cancelled since, the socket goes to the next call or into the
+ * queue.
+ */
 void give_to_waiter(Object listener, Object waiter, int end, const struct note *note)
 {
     struct call call = call_from(GET(waiter, program), GET(waiter, call));
     bool ours = (Object)Py_TYPE(GET(call.program, generator)) == SUPPORT(SeccompGenerator);
-    if (!ours || IS(waiter, done) || GET(waiter, _timer) != Py_None || !give(&call, waiter, listener, end, note))
+    if (!ours || IS(waiter, done) || GET(waiter, _timer) != Py_None ||
+        !answer_accept(&call, waiter, listener, end, note))
         PYTHON(to_waiting_call, core.worker, listener, integer(end), note_object(note));
 }
 
-/* The end at the head of the listener's queue; -1 when nothing good is there. */
-static int take(int sock, struct note *note)
+/* Return the socket at the head of the listener's queue, or -1 if there is no valid one. */
+static int dequeue(int sock, struct note *note)
 {
     int carrier = accept4(sock, NULL, NULL, SOCK_CLOEXEC);
     return carrier < 0 ? -1 : carrier_receive(own(carrier), note);
 }
 
-static void announce_room(Object listener)
+/* Wake the connects that wait for space in this listener's queue. */
+static void wake_backlog_waiters(Object listener)
 {
     Object backlog_waiters = FINAL(GET(core.worker, backlog_waiters));
     if (length(FINAL(GET(backlog_waiters, _waiting))))
         METHOD(backlog_waiters, made, GET(listener, cookie));
 }
 
-/* Another worker may empty the queue before us: then accept() must not wait for longer than a tick. */
-static bool may_take(int sock) { return IS(core.worker, alone) || is_untimed(sock); }
+/* Return whether accept() cannot block for more than a tick. Another worker may empty the queue before we do. */
+static bool can_dequeue(int sock) { return IS(core.worker, alone) || is_untimed(sock); }
 
-/* False when the queue had nothing good at its head. */
-static bool give_from_queue(const struct call *call, Object listener, int sock)
+/* Answer accept() from the queue. Return false if there was no valid connection at its head. */
+static bool accept_from_queue(const struct call *call, Object listener, int sock)
 {
     struct note note;
-    int end = take(sock, &note);
+    int end = dequeue(sock, &note);
     if (end < 0)
         return false;
-    if (!give(call, NULL, listener, end, &note))
+    if (!answer_accept(call, NULL, listener, end, &note))
         PYTHON(put_back, core.worker, listener, integer(disown(end)), note_object(&note));
-    announce_room(listener);
+    wake_backlog_waiters(listener);
     return true;
 }
 
-/* The listener's watch has fired: serve one call that waits. False leaves the event to resume() in Python. */
+/* Serve one waiting accept() after the listener became readable. Return false to leave the event to Python. */
 bool wake_waiter(Object listener)
 {
     SET(listener, armed, Py_False);
@@ -117,11 +123,11 @@ bool wake_waiter(Object listener)
     int sock = (int)GET_INT(listener, number), events = poll_readable(sock, 0);
     if (events) {
         struct note note;
-        int end = events == POLLIN && may_take(sock) ? take(sock, &note) : -1;
+        int end = events == POLLIN && can_dequeue(sock) ? dequeue(sock, &note) : -1;
         if (end < 0)
             return false;
         give_to_waiter(listener, waiter, end, &note);
-        announce_room(listener);
+        wake_backlog_waiters(listener);
     }
     if (IS(listener, waiting))
         listener_arm(listener);
@@ -134,18 +140,18 @@ bool handle_accept(struct call *call)
     Object listener = lookup(core.listeners_by_cookie, cookie_of(sock));
     if (!listener || flags & ~(SOCK_NONBLOCK | SOCK_CLOEXEC))
         return false;
-    Object thread = caller_thread(call), place = lookup(GET(listener, accepted_by), thread);
-    if (!place || as_unsigned(place) != call->raw.data.instruction_pointer)
+    Object thread = caller_thread(call), call_site = lookup(GET(listener, accepted_by), thread);
+    if (!call_site || as_unsigned(call_site) != call->raw.data.instruction_pointer)
         PYTHON(at_accept, core.worker, call->program, call_object(call), listener, integer(flags));
     if (contains(GET(listener, waiting), thread)) {
         METHOD(core.accepting, forget_waiter, listener, thread);
-        listener_let_go(listener);
+        listener_release(listener);
     }
     int events = poll_readable(sock, 0);
     if (events & (POLLHUP | POLLRDHUP))
         return false;
     if (events)
-        return may_take(sock) && give_from_queue(call, listener, sock);
+        return can_dequeue(sock) && accept_from_queue(call, listener, sock);
     if (checked(fcntl(sock, F_GETFL)) & O_NONBLOCK) {
         close_now(sock);
         call_answer(call, EAGAIN);

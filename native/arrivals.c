@@ -1,4 +1,6 @@
-/* A connection at a listener's real port whose whole header is there. trap/inbound/arrivals.py takes all others, unread. */
+/* Accepts a connection from another host at a listener's real port, if its whole header has already arrived. All other
+ * connections go, unread, to trap/inbound/arrivals.py.
+ */
 #include "core.h"
 
 #include <arpa/inet.h>
@@ -11,14 +13,14 @@ static Object address_object(const union address *address)
     return TUPLE(keep(PyUnicode_FromString(text)), integer(ntohs(address->v4.sin_port)));
 }
 
-/* In a secure cluster a real port is IPv4, mapped or not. */
-static uint32_t last_word(const union address *address)
+/* Return the low 32 bits of an address. In a secure cluster a real port is always IPv4, mapped or not. */
+static uint32_t ipv4_of(const union address *address)
 {
     return ntohl(address->any.sa_family == AF_INET ? address->v4.sin_addr.s_addr : address->v6.sin6_addr.s6_addr32[3]);
 }
 
-/* One at a time: the loop comes back while more are there. */
-void take_arrival(Object arrivals, Object listener)
+/* Accept one connection. The level-triggered loop calls again while more are queued. */
+void accept_arrival(Object arrivals, Object listener)
 {
     union address from;
     int sock = -1;
@@ -28,20 +30,20 @@ void take_arrival(Object arrivals, Object listener)
         METHOD(arrivals, take, core.worker, listener);
         return;
     }
-    uint8_t data[HEADER_LARGEST];
+    uint8_t data[MAX_HEADER_SIZE];
     struct note note;
-    ssize_t there = recv(own(sock), data, sizeof data, MSG_PEEK | MSG_DONTWAIT);
-    size_t size = there > 0 ? header_check(data, (size_t)there, listener, last_word(&from), &note) : 0;
+    ssize_t available = recv(own(sock), data, sizeof data, MSG_PEEK | MSG_DONTWAIT);
+    size_t size = available > 0 ? header_check(data, (size_t)available, listener, ipv4_of(&from), &note) : 0;
     if (!size) {
         METHOD(arrivals, admit, core.worker, listener, PYTHON(arrival, integer(disown(sock))), address_object(&from));
         return;
     }
     if (recv(sock, data, size, MSG_DONTWAIT) != (ssize_t)size)
-        return; /* reset since */
+        return; /* the peer has reset the connection */
     Object row = GET(listener, row), waiter = waiter_first(listener);
     uid_t uid = (uid_t)GET_INT(row, uid);
     if (uid != core.uid)
-        checked(fchown(sock, uid, (gid_t)-1)); /* for rules that go by a socket's user */
+        checked(fchown(sock, uid, (gid_t)-1)); /* for firewall rules that match a socket's owner */
     count(ARRIVED_BY_CORE);
     int carrier;
     if (waiter) {

@@ -1,9 +1,9 @@
-/* What all transports need to put another socket in the place of the caller's. */
+/* The steps that all transports share when they replace the caller's socket with another one. */
 #include "core.h"
 
 #define FIELD(name) offsetof(struct carried, name), sizeof((struct carried){0}.name)
 
-/* Setting these is not trapped, so each connect() asks for them. */
+/* The options that are copied to the replacement. Setting them is not trapped, so each connect() reads them. */
 static const struct {
     int name;
     size_t at;
@@ -16,7 +16,7 @@ static const struct {
 };
 enum { CARRIED_COUNT = sizeof CARRIED / sizeof *CARRIED };
 
-/* Learn the flags and options of the caller's socket. */
+/* Read the flags and options of the caller's socket. */
 void attempt_describe(struct attempt *attempt)
 {
     caller_describe(attempt->call, attempt->number, attempt->description, sizeof attempt->description);
@@ -30,8 +30,8 @@ void attempt_describe(struct attempt *attempt)
     }
 }
 
-/* Give them to its replacement. */
-void attempt_dress(const struct attempt *attempt, int ours)
+/* Apply those flags and options to the replacement socket. */
+void attempt_copy_options(const struct attempt *attempt, int ours)
 {
     static const struct carried unset;
     for (int n = 0; n < CARRIED_COUNT; n++) {
@@ -43,8 +43,8 @@ void attempt_dress(const struct attempt *attempt, int ours)
         checked(fcntl(ours, F_SETFL, O_NONBLOCK));
 }
 
-/* Fill in the note: the addresses that both sides will see. */
-void attempt_name_ends(struct attempt *attempt, enum kind kind)
+/* Fill in the virtual addresses that the client and the server will see. */
+void attempt_set_addresses(struct attempt *attempt, enum kind kind)
 {
     Object source = GET(attempt->reach, source), source_ports = GET(core.worker, source_ports);
     Object ports = lookup(GET(source_ports, _of), source);
@@ -54,7 +54,7 @@ void attempt_name_ends(struct attempt *attempt, enum kind kind)
     copy_bytes(note->server.address, sizeof note->server.address, GET(attempt->reach, destination));
 }
 
-/* Close our copy of the caller's old socket; true if nobody else has it. As linux.epoll.LastReference. */
+/* Close our copy of the caller's old socket, and return whether it was the last one (see linux.epoll.LastReference). */
 bool attempt_close_last(struct attempt *attempt)
 {
     Object last_reference = FINAL(GET(core.worker, last_reference));

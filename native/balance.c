@@ -1,5 +1,5 @@
-/* The order in which a connect() tries several instances. trap/program_balancer.py decides it; where it depends on the
- * turn alone, Python's earlier answers are used again.
+/* Orders the instances that a connect() tries. trap/program_balancer.py decides the order. Where it depends only on the
+ * round-robin position, the core reuses Python's earlier results.
  */
 #include "core.h"
 
@@ -11,7 +11,7 @@ static long turn_of(Object rotation)
     return turn ? as_int(turn) : 0;
 }
 
-/* Sets the attempt's rows, and its rotation if they came from one. */
+/* Set the attempt's rows, and its rotation if a cached one supplied them. */
 void attempt_order(struct attempt *attempt)
 {
     Object program = attempt->call->program;
@@ -28,7 +28,7 @@ void attempt_order(struct attempt *attempt)
         attempt->rotation = rotation;
 }
 
-/* From here on the call is not declined: Python would give it to the next instance. */
+/* Advance the round-robin position. The call must not be declined after this, or Python would skip an instance. */
 void attempt_count_turn(const struct attempt *attempt)
 {
     Object rotation = attempt->rotation;

@@ -1,4 +1,4 @@
-/* The caller's memory and descriptors, as in trap/program.py. Every pointer and length of a call may be a lie. */
+/* Accesses the caller's memory and descriptors, as trap/program.py does. No pointer or length of a call is trusted. */
 #include "core.h"
 
 #include <sys/uio.h>
@@ -13,16 +13,16 @@ Object call_object(const struct call *call)
         [Call_flags] = integer(call->raw.flags),    [Call_nr] = integer(data->nr),
         [Call_arch] = integer(data->arch),          [Call_ip] = unsigned_integer(data->instruction_pointer),
     };
-    for (int at = Call_a0; at < FIELDS; at++)
-        fields[at] = unsigned_integer(data->args[at - Call_a0]);
+    for (int index = Call_a0; index < FIELDS; index++)
+        fields[index] = unsigned_integer(data->args[index - Call_a0]);
     return named_tuple(SUPPORT(Call), fields, FIELDS);
 }
 
 struct call call_from(Object program, Object object)
 {
     uint64_t fields[FIELDS];
-    for (int at = 0; at < FIELDS; at++)
-        fields[at] = as_unsigned(item(object, at));
+    for (int index = 0; index < FIELDS; index++)
+        fields[index] = as_unsigned(item(object, index));
     struct call call = {
         .program = program,
         .listener = (int)GET_INT(GET(program, generator), fd),
@@ -43,7 +43,7 @@ Object caller_process(const struct call *call)
     return known ? known : METHOD(call->program, group, thread);
 }
 
-/* Our own descriptor for one of the caller's. Python opens the thread at its first call, and raises the errors. */
+/* Duplicate one of the caller's descriptors. Python opens the pidfd at a thread's first call, and raises any error. */
 int caller_copy(const struct call *call, int number)
 {
     Object pidfd = lookup(GET(call->program, _pidfds), caller_thread(call));
@@ -51,15 +51,15 @@ int caller_copy(const struct call *call, int number)
     return own(copy >= 0 ? copy : as_int(METHOD(call->program, copy, call_object(call), integer(number))));
 }
 
-/* What /proc tells of one of the caller's descriptors, as a string; returns its length. */
-size_t caller_describe(const struct call *call, int number, char *text, size_t room)
+/* Read /proc's fdinfo for one of the caller's descriptors into a string, and return its length. */
+size_t caller_describe(const struct call *call, int number, char *text, size_t capacity)
 {
     Object files = GET(call->program, _fdinfo), key = TUPLE(caller_thread(call), integer(number));
     Object file = lookup(files, key);
-    ssize_t size = file ? pread((int)as_int(file), text, room - 1, 0) : -1;
+    ssize_t size = file ? pread((int)as_int(file), text, capacity - 1, 0) : -1;
     if (size < 0) {
         METHOD(call->program, description, call_object(call), integer(number)); /* opens the file */
-        size = checked(pread((int)as_int(keep(PyObject_GetItem(files, key))), text, room - 1, 0));
+        size = checked(pread((int)as_int(keep(PyObject_GetItem(files, key))), text, capacity - 1, 0));
     }
     text[size] = 0;
     return (size_t)size;
@@ -71,38 +71,41 @@ static bool read_memory(const struct call *call, uint64_t address, void *to, siz
     return process_vm_readv((pid_t)call->raw.pid, &ours, 1, &theirs, 1, 0) == (ssize_t)size;
 }
 
-/* An interrupted thread uses that memory for something else: so the call must still be made afterwards. */
+/* Read the caller's memory, then check that the call is still pending: an interrupted thread reuses that memory. */
 bool caller_read(const struct call *call, uint64_t address, void *to, size_t size)
 {
-    return read_memory(call, address, to, size) && call_is_made(call);
+    return read_memory(call, address, to, size) && call_is_pending(call);
 }
 
-/* Into the buffer of argument `at`, whose size the next argument points to. `whole`: the true size is written back
- * even when the buffer is too short. Returns the errno: ENOENT when the call is gone.
+/* Write a value into the buffer of argument `index`, whose size the next argument points to. With `report_full_size`,
+ * the value's true size is written back even if the buffer is too short. Return an errno, ENOENT if the call was
+ * cancelled.
  */
-static int write_sized(const struct call *call, int at, const void *data, size_t size, bool whole)
+static int write_sized(const struct call *call, int index, const void *data, size_t size, bool report_full_size)
 {
-    int room;
-    if (!read_memory(call, ARGUMENT(call, at + 1), &room, sizeof room))
-        return call_is_made(call) ? EFAULT : ENOENT;
-    if (!call_is_made(call))
+    int capacity;
+    if (!read_memory(call, ARGUMENT(call, index + 1), &capacity, sizeof capacity))
+        return call_is_pending(call) ? EFAULT : ENOENT;
+    if (!call_is_pending(call))
         return ENOENT;
-    if (room < 0)
+    if (capacity < 0)
         return EINVAL;
-    size_t part = size < (size_t)room ? size : (size_t)room;
-    int told = (int)(whole ? size : part);
-    struct iovec ours[] = {{(void *)data, part}, {&told, sizeof told}};
-    struct iovec theirs[] = {{(void *)ARGUMENT(call, at), part}, {(void *)ARGUMENT(call, at + 1), sizeof told}};
-    return process_vm_writev((pid_t)call->raw.pid, ours, 2, theirs, 2, 0) == (ssize_t)(part + sizeof told) ? 0 : EFAULT;
+    size_t part = size < (size_t)capacity ? size : (size_t)capacity;
+    int reported = (int)(report_full_size ? size : part);
+    struct iovec ours[] = {{(void *)data, part}, {&reported, sizeof reported}};
+    struct iovec theirs[] = {{(void *)ARGUMENT(call, index), part},
+                             {(void *)ARGUMENT(call, index + 1), sizeof reported}};
+    return process_vm_writev((pid_t)call->raw.pid, ours, 2, theirs, 2, 0) == (ssize_t)(part + sizeof reported) ? 0
+                                                                                                               : EFAULT;
 }
 
-/* As getsockopt() returns one. */
+/* Write an option's value as getsockopt() does. */
 int caller_write_value(const struct call *call, const void *value, size_t size)
 {
     return write_sized(call, 3, value, size, false);
 }
 
-/* As accept(), getsockname() and getpeername() return one. */
+/* Write an address as accept(), getsockname() and getpeername() do. */
 int caller_write_name(const struct call *call, int family, struct name name)
 {
     union address address;

@@ -1,4 +1,5 @@
-/* connect(2) of a new, unbound TCP socket to a service that lets it in. trap/calls/connect.py has all other cases. */
+/* Handles connect(2) of a new, unbound TCP socket to a service that admits it. trap/calls/connect.py handles the rest.
+ */
 #include "core.h"
 
 enum { DNS_PORT = 53 };
@@ -9,7 +10,7 @@ bool memory_is_short(void)
     return now() < as_float(GET(memory, _until)) ? IS(memory, _short) : is_true(UPKEEP(memory, short));
 }
 
-/* The only time that the address is read. */
+/* Read the destination. It is read only once, so the caller cannot change it after the decision. */
 static bool read_address(const struct call *call, union address *address)
 {
     size_t size = (size_t)INT_ARGUMENT(call, 2);
@@ -33,7 +34,7 @@ static bool is_new_socket(const struct attempt *attempt)
            !contains(FINAL(GET(GET(core.worker, table_waiters), held)), attempt->cookie);
 }
 
-/* Python's decision, if the table has not been written since; else Python decides now. */
+/* Return Python's cached route if the table has not changed since, and otherwise ask Python. */
 static Object decide(Object program, struct name to)
 {
     Object destination = item(name_object(to), 0), port = integer(ntohs(to.port));
@@ -50,7 +51,7 @@ static Object decide(Object program, struct name to)
     return METHOD(core.worker, decide, program, destination, port);
 }
 
-/* A second connect() on a Unix end that was in progress gets 0, once. */
+/* Answer a second connect() on a Unix pair that reported EINPROGRESS. It succeeds once, as for TCP. */
 static bool confirm(const struct attempt *attempt, Object end)
 {
     if (GET_INT(end, kind) != UNIX || IS(end, closed) || !IS(end, in_progress) ||
@@ -72,7 +73,7 @@ bool handle_connect(struct call *call)
         .family = address.any.sa_family,
         .note.server = name_decode(&address),
         .epoll = -1,
-        .began = since_boot(),
+        .started_at = since_boot(),
     };
     attempt.sock = caller_copy(call, attempt.number);
     attempt.cookie = cookie_of(attempt.sock);

@@ -1,8 +1,8 @@
-/* The compiled core: the worker's loop, and the commonest cases of its calls.
+/* The compiled core runs the worker's event loop, and handles the most common trapped calls.
  *
- * It has no state of its own. It works on the objects of the worker in Python (names.h), and takes all decisions from
- * there. A handler returns false when it declines a call: it has changed nothing then, and Python answers from the
- * start. What turns out rare halfway goes to a function of trap/core_support.py.
+ * It has no state of its own: it reads and writes the worker's Python objects (names.h), and Python makes all
+ * decisions. A handler returns false to decline a call. It has then changed nothing, and Python handles the call from
+ * the start. A rare case that appears halfway through a call is passed to a function of trap/core_support.py.
  */
 #pragma once
 
@@ -19,9 +19,9 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-/* As in table/ends.py. */
+/* The kinds of connection end, as in table/ends.py. */
 enum kind { UNIX = 1, TCP, EGRESS, REMOTE, INGRESS };
-/* In the order of core_support.COUNTERS. */
+/* The worker's counters, in the order of core_support.COUNTERS. */
 enum counter {
     TRAPS,
     BY_CORE,
@@ -36,14 +36,14 @@ enum counter {
     COUNTER_COUNT
 };
 
-/* module.c: the parts of the worker that stay the same for its life. */
+/* module.c: the worker's components and settings that never change while it runs. */
 extern struct core {
     Object worker, support, events, ends, ends_by_cookie, listeners, listeners_by_cookie, accepting, pending, hosts;
     Object handshakes;
     uint64_t *counters[COUNTER_COUNT], *pending_slots;
-    struct timeval shortest;
-    int buffer_option, buffer_size, nothing, epoll, handshakes_epoll;
-    bool pass_rights, roomy;
+    struct timeval min_timeout;
+    int buffer_option, buffer_size, placeholder_fd, epoll, handshakes_epoll;
+    bool pass_rights, buffers_suffice;
     pid_t pid;
     uid_t uid;
 } core;
@@ -63,13 +63,13 @@ struct call {
 #define ARGUMENT(call, index) ((call)->raw.data.args[index])
 #define INT_ARGUMENT(call, index) ((int)ARGUMENT(call, index))
 
-/* An address as the table keeps it, and a port in network order. */
+/* A 16-byte address as the service table stores it, and a port in network byte order. */
 struct __attribute__((packed)) name {
     uint8_t address[16];
     uint16_t port;
 };
 
-/* As peer/handoff.py sends it. */
+/* The addresses that travel with a server's socket to its listener, in the format of peer/handoff.py. */
 struct __attribute__((packed)) note {
     uint8_t kind;
     struct name client, server;
@@ -80,25 +80,25 @@ union address {
     struct sockaddr any;
     struct sockaddr_in v4;
     struct sockaddr_in6 v6;
-    struct sockaddr_storage room;
+    struct sockaddr_storage storage;
 };
 
-/* notify.c: the kernel's side of a call. False, or an errno, when it fails. */
+/* notify.c: receives and answers trapped calls. Each function returns false, or an errno, on failure. */
 bool call_receive(struct call *);
-bool call_is_made(const struct call *);
+bool call_is_pending(const struct call *);
 bool call_answer(const struct call *, int error);
 void call_continue(const struct call *);
 int call_replace(const struct call *, int ours, int number, bool cloexec);
 int call_hand_over(const struct call *, int ours, bool cloexec);
 static inline bool is_cancelled(int error) { return error == ENOENT || error == ESRCH || error == EINPROGRESS; }
 
-/* caller.c: its memory and descriptors. */
+/* caller.c: accesses the calling thread's memory and descriptors. */
 Object call_object(const struct call *);
 struct call call_from(Object program, Object object);
 Object caller_thread(const struct call *);
 Object caller_process(const struct call *);
 int caller_copy(const struct call *, int number);
-size_t caller_describe(const struct call *, int number, char *text, size_t room);
+size_t caller_describe(const struct call *, int number, char *text, size_t capacity);
 bool caller_read(const struct call *, uint64_t address, void *to, size_t size);
 int caller_write_value(const struct call *, const void *value, size_t size);
 int caller_write_name(const struct call *, int family, struct name);
@@ -137,24 +137,24 @@ Object waiter_first(Object listener);
 void waiter_leave(Object listener, Object waiter);
 void waiter_answered(Object waiter);
 void listener_arm(Object listener);
-void listener_let_go(Object listener);
+void listener_release(Object listener);
 
 /* accept.c */
 bool handle_accept(struct call *);
 bool wake_waiter(Object listener);
 void give_to_waiter(Object listener, Object waiter, int end, const struct note *);
 
-/* One connect() on its way, as in trap/transports/attempt.py. */
+/* One connect() in progress, as in trap/transports/attempt.py. */
 struct attempt {
     const struct call *call;
     int sock, number, family;
     Object cookie, touched, reach, rotation, rows, row;
-    uint64_t began;
+    uint64_t started_at;
     struct note note;
-    /* On this host the server's end goes to a call that waits, or else by a carrier. */
+    /* On this host, the server's socket goes to a waiting accept(), or else into the listener's queue by a carrier. */
     Object listener, waiter;
     int carrier;
-    /* After attempt_describe(). */
+    /* Set by attempt_describe(). */
     char description[256];
     bool nonblocking, cloexec;
     struct carried {
@@ -162,15 +162,15 @@ struct attempt {
         struct linger linger;
         struct timeval receive_timeout, send_timeout;
     } carried;
-    /* After epoll_find(): our copy of the epoll that has the socket, or -1. */
+    /* Set by epoll_find(): our copy of the epoll in which the socket is registered, or -1. */
     int epoll;
     struct epoll_event registration;
 };
 
 /* attempt.c */
 void attempt_describe(struct attempt *);
-void attempt_name_ends(struct attempt *, enum kind);
-void attempt_dress(const struct attempt *, int ours);
+void attempt_set_addresses(struct attempt *, enum kind);
+void attempt_copy_options(const struct attempt *, int ours);
 bool attempt_close_last(struct attempt *);
 
 /* balance.c */
@@ -201,12 +201,12 @@ bool handshake_connect_again(const struct attempt *, Object end);
 void handshakes_serve(void);
 
 /* header.c */
-enum { HEADER_LARGEST = 2048 };
-size_t header_write(uint8_t header[HEADER_LARGEST], const struct attempt *);
+enum { MAX_HEADER_SIZE = 2048 };
+size_t header_write(uint8_t header[MAX_HEADER_SIZE], const struct attempt *);
 size_t header_check(const uint8_t *data, size_t size, Object listener, uint32_t source, struct note *);
 
 /* arrivals.c, options.c, socket_names.c, pass_through.c, loop.c */
-void take_arrival(Object arrivals, Object listener);
+void accept_arrival(Object arrivals, Object listener);
 bool handle_getsockopt(struct call *);
 bool handle_setsockopt(struct call *);
 bool handle_getsockname(struct call *);

@@ -1,4 +1,4 @@
-/* New ends of connections, for Ends of table/ends.py and for its file that outlives the worker. */
+/* Registers new connection ends in Ends of table/ends.py, and in its mapped file, which outlives the worker. */
 #include "core.h"
 
 enum { SERVER = 1, CLOSED = 2 };
@@ -12,7 +12,7 @@ struct record {
 };
 _Static_assert(sizeof(struct record) == 64, "as ends._RECORD");
 
-/* Good until Python runs again, which may map the file anew. */
+/* Return a record of the file. The pointer is valid until Python runs again, because Python may remap the file. */
 static struct record *record_at(long slot)
 {
     Py_buffer file;
@@ -25,7 +25,8 @@ static struct record *record_at(long slot)
     return records + slot;
 }
 
-/* A client's Unix end is in progress, and the next worker takes it for closed, until end_connected(). */
+/* Register an end. A client's Unix end is in progress until end_connected(), and a new worker would treat it as closed.
+ */
 Object end_add(Object program, Object cookie, int family, bool server, const struct note *note, Object options)
 {
     bool connected = server || note->kind != UNIX;
@@ -41,10 +42,10 @@ Object end_add(Object program, Object cookie, int family, bool server, const str
     SET(end, in_progress, boolean(!connected));
     SET(end, closed, Py_False);
     SET(end, options, options ? options : keep(PyDict_New()));
-    SET(end, to, integer(0)); /* for traces, which are Python's */
+    SET(end, to, integer(0)); /* only Python's traces use it */
     if (!length(free)) {
         SET(end, slot, integer(-1));
-        METHOD(core.ends, add, end, boolean(connected)); /* makes room */
+        METHOD(core.ends, add, end, boolean(connected)); /* grows the file */
         return end;
     }
     struct record record = {

@@ -1,11 +1,13 @@
-/* A socket that is in an epoll before connect(), as in nginx: in one epoll of its own process, under its own number.
- * trap/epolls.py finds the epolls, and takes all other cases.
+/* Moves the epoll registration of a socket that was registered before connect(), as nginx does. It must be in one epoll
+ * of its own process, under its own number. trap/epolls.py finds the epolls, and handles all other cases.
  */
 #include "core.h"
 
 #include <linux/kcmp.h>
 
-/* 1: the epoll has the socket. 0: it has not. -1: it is no epoll any more, or has another file under that number. */
+/* Return 1 if the epoll has the socket, 0 if not, and -1 if it is no longer an epoll or has another file at that
+ * number.
+ */
 static int has_socket(const struct attempt *attempt, int epoll)
 {
     struct kcmp_epoll_slot slot = {.efd = (uint32_t)epoll, .tfd = (uint32_t)attempt->number};
@@ -13,7 +15,7 @@ static int has_socket(const struct attempt *attempt, int epoll)
     return order == 0 ? 1 : order < 0 && errno == ENOENT ? 0 : -1;
 }
 
-/* Find the socket's one line in the epoll's list (proc_pid_fdinfo(5)). */
+/* Parse the socket's only line in the epoll's fdinfo (proc_pid_fdinfo(5)). Return false if there is not exactly one. */
 static bool read_registration(struct attempt *attempt, int epoll)
 {
     static char list[1 << 15];
@@ -34,10 +36,10 @@ static bool read_registration(struct attempt *attempt, int epoll)
     if (!line || sscanf(line, " tfd: %d events: %x data: %lx", &number, &events, &data) != 3)
         return false;
     attempt->registration = (struct epoll_event){.events = events, .data.u64 = data};
-    return number == attempt->number && events & EPOLLHUP; /* else an EPOLLONESHOT that has fired */
+    return number == attempt->number && events & EPOLLHUP; /* a fired EPOLLONESHOT lacks EPOLLHUP */
 }
 
-/* After attempt_describe(). A socket that is in no epoll is MOVABLE, too. */
+/* Find the epoll that has the socket. Call attempt_describe() first. A socket that is in no epoll is MOVABLE too. */
 enum registered epoll_find(struct attempt *attempt)
 {
     Object epolls = GET(attempt->call->program, epolls), holder = NULL;
@@ -47,16 +49,17 @@ enum registered epoll_find(struct attempt *attempt)
     Object process = caller_process(attempt->call), known = lookup(GET(epolls, _known), process);
     if (!known || as_int(item(known, 0)) != round)
         return UNKNOWN;
-    Object places = item(known, 1);
-    if (length(places) > as_int(SUPPORT(EPOLLS_SEARCHED)))
+    Object candidates = item(known, 1);
+    if (length(candidates) > as_int(SUPPORT(EPOLLS_SEARCHED)))
         return IMMOVABLE;
-    for (Py_ssize_t at = 0; at < length(places); at++) {
-        Object place = item(places, at);
-        int has = as_int(item(place, 0)) == as_int(process) ? has_socket(attempt, (int)as_int(item(place, 1))) : -1;
+    for (Py_ssize_t at = 0; at < length(candidates); at++) {
+        Object candidate = item(candidates, at);
+        int has =
+            as_int(item(candidate, 0)) == as_int(process) ? has_socket(attempt, (int)as_int(item(candidate, 1))) : -1;
         if (has < 0 || (has && holder))
             return UNKNOWN;
         if (has)
-            holder = place;
+            holder = candidate;
     }
     if (!holder)
         return MOVABLE;
@@ -71,8 +74,8 @@ enum registered epoll_find(struct attempt *attempt)
     return MOVABLE;
 }
 
-/* Add a file of ours to that epoll, or delete it. An epoll knows an item by file and number, so for a moment our own
- * table has the file at the caller's number.
+/* Add one of our files to that epoll, or delete it. An epoll identifies an item by file and descriptor number, so the
+ * file is briefly placed at the caller's number in our own descriptor table.
  */
 void epoll_change(const struct attempt *attempt, int operation, int fd)
 {

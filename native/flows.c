@@ -1,13 +1,13 @@
-/* Records a connection that was made, as Recorder.reached of table/flows.py does. */
+/* Records an established connection in the flow log, as the Recorder of table/flows.py does. */
 #include "core.h"
 
 #include <time.h>
 
-/* As in table/history.py. */
-enum { COUNT = 0, FIRST = 3, VALUE_MOST = (1 << 28) - 1 };
+/* The layout of the ring, as in table/history.py. */
+enum { COUNT = 0, FIRST = 3, MAX_VALUE = (1 << 28) - 1 };
 enum { CACHE_BITS = 10 };
 
-/* A copy of one of the recorder's entries. It holds both objects, so no others can have their addresses. */
+/* A cached entry of the recorder. It holds references to both objects, so their addresses cannot be reused. */
 static struct entry {
     Object reach, row;
     uint64_t kind, generation, reference, *total;
@@ -55,20 +55,20 @@ static const struct entry *entry_of(const struct attempt *attempt)
     return entry;
 }
 
-/* `error`: the answer that the program gets. Call it before that answer: the program may take our processor. */
+/* Record a connect() that returns `error`. Call this before answering, because the woken program may preempt us. */
 void flow_record(const struct attempt *attempt, int error)
 {
     if (error && error != EINPROGRESS) {
         METHOD(GET(core.worker, flows), ended, GET(attempt->call->program, number), attempt->reach,
-               transport_of(attempt), unsigned_integer(attempt->began), attempt->row, integer(error));
+               transport_of(attempt), unsigned_integer(attempt->started_at), attempt->row, integer(error));
         return;
     }
-    uint64_t moment = since_boot(), microseconds = (moment - attempt->began) / 1000 + 1;
-    if (microseconds > VALUE_MOST)
-        microseconds = VALUE_MOST;
+    uint64_t timestamp = since_boot(), microseconds = (timestamp - attempt->started_at) / 1000 + 1;
+    if (microseconds > MAX_VALUE)
+        microseconds = MAX_VALUE;
     const struct entry *entry = entry_of(attempt);
     uint64_t written = recorder.ring[COUNT], *record = recorder.ring + FIRST + written % recorder.records * 2;
-    record[0] = moment;
+    record[0] = timestamp;
     record[1] = entry->reference | microseconds;
     __atomic_store_n(&recorder.ring[COUNT], written + 1, __ATOMIC_RELEASE);
     entry->total[0] += microseconds;

@@ -1,11 +1,13 @@
-/* Carriers, which bring the server's end into a listener's queue. peer/handoff.py has the reasons. */
+/* Sends and receives carriers: Unix connections that bring the server's socket into a listener's accept queue.
+ * peer/handoff.py explains the design.
+ */
 #include "core.h"
 
 #include <sys/un.h>
 
 union one_descriptor {
     struct cmsghdr head;
-    char room[CMSG_SPACE(sizeof(int))];
+    char buffer[CMSG_SPACE(sizeof(int))];
 };
 
 Object note_object(const struct note *note)
@@ -14,7 +16,7 @@ Object note_object(const struct note *note)
     return PYTHON(Note, integer(note->kind), item(client, 0), item(client, 1), item(server, 0), item(server, 1));
 }
 
-/* A place in the queue of a row's listener; -1 when that is full or closed. */
+/* Connect a carrier to a row's listener. Return -1 if its queue is full or it is closed. */
 int carrier_open(Object row)
 {
     struct sockaddr_un address = {.sun_family = AF_UNIX};
@@ -25,16 +27,16 @@ int carrier_open(Object row)
     return carrier;
 }
 
-/* False when the listener was closed in this very moment. */
+/* Send the server's socket over a carrier. Return false if the listener was closed meanwhile. */
 bool carrier_send(int carrier, int end, const struct note *note)
 {
     if (note->kind == TCP)
-        reset_at_close(end, true); /* until it is accepted, closing its listener resets it */
-    union one_descriptor control = {.room = {0}};
+        reset_at_close(end, true); /* closing the listener resets a connection that is not accepted yet */
+    union one_descriptor control = {.buffer = {0}};
     control.head.cmsg_len = CMSG_LEN(sizeof end);
     control.head.cmsg_level = SOL_SOCKET;
     control.head.cmsg_type = SCM_RIGHTS;
-    memcpy(control.room + CMSG_LEN(0), &end, sizeof end);
+    memcpy(control.buffer + CMSG_LEN(0), &end, sizeof end);
     struct iovec data = {(void *)note, sizeof *note};
     struct msghdr message = {
         .msg_iov = &data, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};
@@ -43,7 +45,7 @@ bool carrier_send(int carrier, int end, const struct note *note)
     return sent;
 }
 
-static bool is_of_switch(int carrier)
+static bool is_from_switch(int carrier)
 {
     struct ucred peer;
     checked(getsockopt(carrier, SOL_SOCKET, SO_PEERCRED, &peer, &(socklen_t){sizeof peer}));
@@ -56,26 +58,26 @@ static int receive_in_python(int carrier, struct note *note)
     Object taken = METHOD(GET(core.worker, receiver), receive, integer(disown(carrier)));
     if (taken == Py_None)
         return -1;
-    Object told = item(taken, 1);
+    Object received_note = item(taken, 1);
     *note = (struct note){
-        .kind = (uint8_t)as_int(item(told, Note_kind)),
-        .client = name_from(item(told, Note_client), item(told, Note_client_port)),
-        .server = name_from(item(told, Note_server), item(told, Note_server_port)),
+        .kind = (uint8_t)as_int(item(received_note, Note_kind)),
+        .client = name_from(item(received_note, Note_client), item(received_note, Note_client_port)),
+        .server = name_from(item(received_note, Note_server), item(received_note, Note_server_port)),
     };
     return own(as_int(item(taken, 0)));
 }
 
-/* The end that came by an accepted carrier; -1 when nothing came, or it came from a stranger. */
+/* Return the socket that an accepted carrier brings, or -1 if there is none or the sender is not the switch. */
 int carrier_receive(int carrier, struct note *note)
 {
     union one_descriptor control;
     struct iovec data = {note, sizeof *note};
     struct msghdr message = {
         .msg_iov = &data, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};
-    if (!is_of_switch(carrier))
+    if (!is_from_switch(carrier))
         return receive_in_python(carrier, note);
     ssize_t size = recvmsg(carrier, &message, MSG_DONTWAIT | MSG_CMSG_CLOEXEC);
-    if (size < 0 && errno == EAGAIN) { /* another worker is between its connect and its send */
+    if (size < 0 && errno == EAGAIN) { /* another worker has connected, but not yet sent */
         if (!poll_readable(carrier, (int)as_int(SUPPORT(ARRIVAL_MS)))) {
             METHOD(GET(core.worker, receiver), _postpone, integer(disown(carrier)));
             return -1;
@@ -86,7 +88,7 @@ int carrier_receive(int carrier, struct note *note)
         return receive_in_python(carrier, note);
     int end = -1;
     if (message.msg_controllen >= CMSG_LEN(sizeof end) && control.head.cmsg_type == SCM_RIGHTS) {
-        memcpy(&end, control.room + CMSG_LEN(0), sizeof end);
+        memcpy(&end, control.buffer + CMSG_LEN(0), sizeof end);
         own(end);
     }
     if (size != sizeof *note)

@@ -1,18 +1,18 @@
-/* Connects to other hosts whose answer is still on its way: those of trap/handshakes.py, which takes all that do not
- * simply succeed.
+/* Tracks connects to other hosts whose TCP handshake is in progress. The state belongs to trap/handshakes.py, which
+ * handles every outcome except plain success.
  */
 #include "core.h"
 
 #include <sys/stat.h>
 
-enum { EVENTS_AT_ONCE = 64 };
+enum { MAX_EVENTS = 64 };
 
-static Object table(void) { return FINAL(GET(core.handshakes, by_cookie)); }
+static Object handshakes_by_cookie(void) { return FINAL(GET(core.handshakes, by_cookie)); }
 
 static Object peer_of(Object row) { return lookup(FINAL(GET(core.hosts, _peers)), item(GET(row, real), 0)); }
 
-/* Would Python learn nothing about the hosts from a success? */
-static bool all_is_well(Object peer)
+/* Return whether no host is suspected, so that a success would not change Python's view of the hosts. */
+static bool hosts_are_healthy(Object peer)
 {
     return peer && !length(FINAL(GET(core.hosts, _silent))) && !IS(peer, _lost) && !IS(peer, unanswered);
 }
@@ -23,11 +23,11 @@ static bool is_connected(int sock)
     return state > 0 && state != TCP_SYN_SENT && state != TCP_CLOSE;
 }
 
-/* A second connect() tells the kernel that the first has been waited for. Nobody can listen at its address. */
+/* Call connect() again, so that the kernel marks the socket as connected. Nothing can listen at the zero address. */
 static int confirm_connect(int sock, int family)
 {
-    union address nobody = {.v6.sin6_family = (sa_family_t)family};
-    return connect(sock, &nobody.any, sizeof nobody.v6) ? errno : 0;
+    union address zero_address = {.v6.sin6_family = (sa_family_t)family};
+    return connect(sock, &zero_address.any, sizeof zero_address.v6) ? errno : 0;
 }
 
 /* Answer a connect() whose socket has just been connected, and close our copy first. */
@@ -37,11 +37,12 @@ void answer_connected(const struct attempt *attempt, Object end, int ours)
     close_now(ours);
     flow_record(attempt, error);
     if (!call_answer(attempt->call, error) && !error)
-        SET(end, in_progress, Py_True); /* cancelled: when it is made again it gets its 0 */
+        SET(end, in_progress, Py_True); /* the call was interrupted; its restart returns 0 */
 }
 
-/* Without a call that waits, only a failure is reported. NULL when the kernel has no room for the watch. */
-static Object add(const struct attempt *attempt, Object end, int ours)
+/* Watch the handshake: for failure only, unless a call is blocked on it. Return NULL if the kernel refuses the watch.
+ */
+static Object watch_handshake(const struct attempt *attempt, Object end, int ours)
 {
     const struct call *call = attempt->call;
     Object cookie = GET(end, cookie), process = caller_process(call);
@@ -58,31 +59,32 @@ static Object add(const struct attempt *attempt, Object end, int ours)
     SET(handshake, rows, attempt->rows);
     SET(handshake, end, end);
     SET(handshake, inode, unsigned_integer(status.st_ino));
-    SET(handshake, began, unsigned_integer(attempt->began));
+    SET(handshake, began, unsigned_integer(attempt->started_at));
     SET(handshake, started, keep(PyFloat_FromDouble(now())));
     SET(handshake, waiter, Py_None);
     SET(handshake, fd, integer(-1));
-    store(table(), cookie, handshake);
+    store(handshakes_by_cookie(), cookie, handshake);
     if (!IS(core.handshakes, checking))
         UPKEEP(core.handshakes, check_soon);
     return handshake;
 }
 
-/* The program has the socket, whose SYN is on its way. Answers or parks the call; false leaves that to Python. */
+/* Answer or park a connect() whose SYN has been sent. Return false to leave that to Python. */
 bool handshake_begin(const struct attempt *attempt, Object end, int ours)
 {
     Object peer = peer_of(attempt->row);
-    if (!all_is_well(peer))
+    if (!hosts_are_healthy(peer))
         return false;
     if (attempt->nonblocking) {
-        /* With one instance there is no failover, and Python only takes a sample now and then. */
-        if (length(attempt->rows) > 1 ? !add(attempt, end, ours) : now() >= as_float(GET(peer, _look_at)))
+        /* With one instance there is no failover, so Python only samples a connect from time to time. */
+        if (length(attempt->rows) > 1 ? !watch_handshake(attempt, end, ours) : now() >= as_float(GET(peer, _look_at)))
             return false;
         answer_connected(attempt, end, ours);
         return true;
     }
     struct timeval timeout = attempt->carried.send_timeout;
-    Object handshake = timeout.tv_sec || timeout.tv_usec || !can_park(attempt->call) ? NULL : add(attempt, end, ours);
+    Object handshake =
+        timeout.tv_sec || timeout.tv_usec || !can_park(attempt->call) ? NULL : watch_handshake(attempt, end, ours);
     if (!handshake)
         return false;
     SET(handshake, waiter, call_park(attempt->call, TUPLE(handshake)));
@@ -92,22 +94,24 @@ bool handshake_begin(const struct attempt *attempt, Object end, int ours)
 
 static bool has_succeeded(Object handshake, int sock)
 {
-    return is_connected(sock) && all_is_well(peer_of(item(GET(handshake, rows), 0)));
+    return is_connected(sock) && hosts_are_healthy(peer_of(item(GET(handshake, rows), 0)));
 }
 
-/* The program asks how its connect() has fared. True when the kernel's answer is right: no failover is due. */
+/* Finish a handshake when the program asks for its result. Return true if the kernel's answer is final: no failover is
+ * due.
+ */
 bool handshake_settle(Object cookie, int sock)
 {
-    Object handshake = lookup(table(), cookie);
+    Object handshake = lookup(handshakes_by_cookie(), cookie);
     if (!handshake)
         return !contains(FINAL(GET(GET(core.worker, remote_connects), _by_cookie)), cookie);
     if (GET(handshake, waiter) != Py_None || !has_succeeded(handshake, sock))
         return false;
-    delete(table(), cookie);
+    delete(handshakes_by_cookie(), cookie);
     return true;
 }
 
-/* Another connect() on such a socket, by which some programs ask for the result. */
+/* Handle a repeated connect(), which some programs use to ask for the result. */
 bool handshake_connect_again(const struct attempt *attempt, Object end)
 {
     if (IS(end, closed) || IS(end, in_progress) || contains(FINAL(GET(core.worker, background)), attempt->cookie) ||
@@ -119,26 +123,27 @@ bool handshake_connect_again(const struct attempt *attempt, Object end)
     return true;
 }
 
+/* Answer the blocked connect() of a completed handshake, or pass the handshake to Python. */
 static void finish(void *argument)
 {
-    Object cookie = unsigned_integer(*(uint64_t *)argument), handshake = lookup(table(), cookie);
+    Object cookie = unsigned_integer(*(uint64_t *)argument), handshake = lookup(handshakes_by_cookie(), cookie);
     if (!handshake)
         return;
     Object waiter = GET(handshake, waiter), end = GET(handshake, end);
     struct call call = call_from(GET(handshake, program), GET(handshake, call));
     int ours = (int)GET_INT(handshake, fd);
-    if (waiter == Py_None || !has_succeeded(handshake, ours) || !call_is_made(&call)) {
+    if (waiter == Py_None || !has_succeeded(handshake, ours) || !call_is_pending(&call)) {
         METHOD(core.handshakes, escalate, cookie);
         return;
     }
-    delete(table(), cookie);
+    delete(handshakes_by_cookie(), cookie);
     epoll_ctl(core.handshakes_epoll, EPOLL_CTL_DEL, own(ours), NULL);
     struct attempt attempt = {
         .call = &call,
         .family = (int)GET_INT(end, family),
         .reach = GET(handshake, reach),
         .row = item(GET(handshake, rows), 0),
-        .began = as_unsigned(GET(handshake, began)),
+        .started_at = as_unsigned(GET(handshake, began)),
         .note.kind = REMOTE,
     };
     call_unpark(waiter);
@@ -146,11 +151,11 @@ static void finish(void *argument)
     waiter_answered(waiter);
 }
 
-/* Their epoll has something to report. */
+/* Handle the events of the handshakes' epoll. */
 void handshakes_serve(void)
 {
-    struct epoll_event ready[EVENTS_AT_ONCE];
-    int count = epoll_wait(core.handshakes_epoll, ready, EVENTS_AT_ONCE, 0);
+    struct epoll_event ready[MAX_EVENTS];
+    int count = epoll_wait(core.handshakes_epoll, ready, MAX_EVENTS, 0);
     for (int at = 0; at < count; at++)
         guarded(finish, &(uint64_t){ready[at].data.u64});
 }

@@ -1,10 +1,11 @@
-/* Headers between hosts, by pattern. Those of one client to one instance differ in three fields only: the client's
- * port, the counter and the MAC. header/connection.py makes the pattern, and alone parses what strangers send.
+/* Writes and verifies the headers of connections between hosts, from a cached pattern. The headers of one client to one
+ * instance differ only in the client's port, the counter and the MAC. header/connection.py builds the pattern, and is
+ * the only code that parses untrusted headers.
  */
 #include "core.h"
 
 enum { FAMILY_AT = 13, LENGTH_AT = 14, FIXED = 16, TCP4 = 0x11, MAC_SIZE = 16 };
-/* From the client's port: both ports, the head of a field, instance, epoch and sender. */
+/* The counter's offset from the client's port: two ports, a field header, and the instance, epoch and sender. */
 enum { COUNTER_AFTER_PORT = 4 + 3 + 3 * 8 };
 
 static size_t port_at(const uint8_t *header) { return FIXED + (header[FAMILY_AT] == TCP4 ? 2 * 4 : 2 * 16); }
@@ -23,7 +24,7 @@ static Object hash(Object start, Object data)
     return C_METHOD(state, digest);
 }
 
-/* As Key.mac(). */
+/* Compute the MAC as Key.mac() does. */
 static void authenticate(uint8_t mac[MAC_SIZE], Object ring, const uint8_t *data, size_t size)
 {
     Object key = GET(ring, first);
@@ -31,8 +32,9 @@ static void authenticate(uint8_t mac[MAC_SIZE], Object ring, const uint8_t *data
     memcpy(mac, as_bytes(hash(GET(key, outer), hash(GET(key, inner), bytes_of(data, size))), &digest_size), MAC_SIZE);
 }
 
-/* The next header to the attempt's instance. Returns its size; 0 when Python is to write it, as the first one. */
-size_t header_write(uint8_t header[HEADER_LARGEST], const struct attempt *attempt)
+/* Write the next header for the attempt's instance, and return its size. Return 0 if Python must, as for the first one.
+ */
+size_t header_write(uint8_t header[MAX_HEADER_SIZE], const struct attempt *attempt)
 {
     Object ring = GET(core.hosts, ring), sender = FINAL(GET(core.hosts, _sender)), counters = GET(sender, _counters);
     Object epoch = GET(attempt->row, epoch), last = lookup(counters, epoch);
@@ -41,7 +43,7 @@ size_t header_write(uint8_t header[HEADER_LARGEST], const struct attempt *attemp
     Object pattern = CACHED(pattern, ring, GET(attempt->reach, source), GET(attempt->reach, destination),
                             integer(ntohs(attempt->note.server.port)), GET(GET(attempt->call->program, identity), tags),
                             GET(attempt->row, instance), epoch, GET(sender, _id), GET(attempt->reach, client));
-    size_t size = copy_bytes(header, HEADER_LARGEST - MAC_SIZE, pattern);
+    size_t size = copy_bytes(header, MAX_HEADER_SIZE - MAC_SIZE, pattern);
     uint64_t counter = as_unsigned(last) + 1;
     store(counters, epoch, unsigned_integer(counter));
     fill_in(header, attempt->note.client.port, counter);
@@ -49,7 +51,7 @@ size_t header_write(uint8_t header[HEADER_LARGEST], const struct attempt *attemp
     return size + MAC_SIZE;
 }
 
-/* Takes the same time wherever the MAC is wrong. */
+/* Verify the MAC in constant time. */
 static bool is_authentic(Object ring, const uint8_t *data, size_t size)
 {
     uint8_t mac[MAC_SIZE];
@@ -60,34 +62,36 @@ static bool is_authentic(Object ring, const uint8_t *data, size_t size)
     return !difference;
 }
 
-/* Any write to the table may have brought another policy. */
-static bool still_holds(Object admitted)
+/* Return whether the table is unchanged since Python admitted this pattern. Any write may have changed the policy. */
+static bool is_current(Object admitted)
 {
     Object reading = C_CALL(FINAL(GET(GET(GET(core.worker, table), _env), begin))), version = C_METHOD(reading, id);
     C_METHOD(reading, abort);
     return as_int(version) == as_int(item(admitted, Admitted_version));
 }
 
-/* Does `data` begin with a fresh header under today's first key, of a pattern that Python has let in to this row?
- * Then it counts as seen, and its size is returned. Else 0: Python finds out what is wrong, if anything is.
+/* Check that `data` starts with a header that is not a replay, is signed with the primary key, and matches a pattern
+ * that Python has admitted to this listener. If so, mark it as seen and return its size. Otherwise return 0, and Python
+ * examines the header.
  */
 size_t header_check(const uint8_t *data, size_t size, Object listener, uint32_t source, struct note *note)
 {
     uint64_t counter;
     if (size < FIXED)
         return 0;
-    size_t whole = FIXED + (size_t)(data[LENGTH_AT] << 8 | data[LENGTH_AT + 1]);
+    size_t header_size = FIXED + (size_t)(data[LENGTH_AT] << 8 | data[LENGTH_AT + 1]);
     size_t counter_at = port_at(data) + COUNTER_AFTER_PORT;
-    if (whole > size || whole > HEADER_LARGEST || whole < counter_at + sizeof counter + MAC_SIZE)
+    if (header_size > size || header_size > MAX_HEADER_SIZE || header_size < counter_at + sizeof counter + MAC_SIZE)
         return 0;
-    uint8_t pattern[HEADER_LARGEST];
-    memcpy(pattern, data, whole);
+    uint8_t pattern[MAX_HEADER_SIZE];
+    memcpy(pattern, data, header_size);
     fill_in(pattern, 0, 0);
-    Object known = lookup(GET(listener, admitted), bytes_of(pattern, whole - MAC_SIZE)), ring = GET(core.hosts, ring);
-    if (!known || GET(known, row) != GET(listener, row) || ring == Py_None || !still_holds(known))
+    Object known = lookup(GET(listener, admitted), bytes_of(pattern, header_size - MAC_SIZE)),
+           ring = GET(core.hosts, ring);
+    if (!known || GET(known, row) != GET(listener, row) || ring == Py_None || !is_current(known))
         return 0;
     uint32_t required = (uint32_t)as_int(item(known, Admitted_source));
-    if ((required && required != source) || !is_authentic(ring, data, whole - MAC_SIZE))
+    if ((required && required != source) || !is_authentic(ring, data, header_size - MAC_SIZE))
         return 0;
     Object first = GET(known, header), party = item(first, Header_party);
     memcpy(&counter, data + counter_at, sizeof counter);
@@ -98,5 +102,5 @@ size_t header_check(const uint8_t *data, size_t size, Object listener, uint32_t 
         .client = name_from(GET(first, client), integer(data[port_at(data)] << 8 | data[port_at(data) + 1])),
         .server = name_from(GET(first, server), GET(first, server_port)),
     };
-    return whole;
+    return header_size;
 }

@@ -1,4 +1,6 @@
-/* A connection on this host: a Unix pair, or TCP inside the client's namespace (trap/transports/unix.py, tcp.py). */
+/* Connects to a service on this host, by a Unix pair or by TCP inside the client's namespace. It mirrors unix.py and
+ * tcp.py in trap/transports/.
+ */
 #include "core.h"
 
 #ifndef SO_PASSRIGHTS
@@ -17,7 +19,7 @@ static void deliver(const struct attempt *attempt, int theirs, const struct note
     if (attempt->waiter)
         give_to_waiter(attempt->listener, attempt->waiter, theirs, note);
     else
-        carrier_send(attempt->carrier, theirs, note); /* if it fails the caller sees a connection that ends at once */
+        carrier_send(attempt->carrier, theirs, note); /* on failure the caller sees the connection close immediately */
     close_now(theirs);
 }
 
@@ -29,7 +31,7 @@ static void fail(const struct attempt *attempt, int error)
 
 /* TCP */
 
-/* The other end of a socket that has just been connected to the acceptor; -1 when it does not come. */
+/* Accept the peer of a socket that has just connected to the acceptor. Return -1 if it does not arrive. */
 static int accept_from(int acceptor, int client)
 {
     union address own_name, peer;
@@ -51,17 +53,17 @@ static void over_tcp(struct attempt *attempt)
     const struct call *call = attempt->call;
     attempt->note.kind = TCP;
     Object v4 = boolean(is_v4(attempt->note.server));
-    Object way = CACHED(acceptor_for, integer(attempt->family), v4, GET(attempt->row, dual));
-    Object found = lookup(GET(call->program, acceptors), item(way, 0));
+    Object acceptor_choice = CACHED(acceptor_for, integer(attempt->family), v4, GET(attempt->row, dual));
+    Object found = lookup(GET(call->program, acceptors), item(acceptor_choice, 0));
     if (!found) {
         fail(attempt, EADDRNOTAVAIL);
         return;
     }
     int acceptor = (int)as_int(C_METHOD(found, fileno)), stray;
     while (poll_readable(acceptor, 0) && (stray = accept4(acceptor, NULL, NULL, SOCK_CLOEXEC)) >= 0)
-        close(stray); /* it came without us */
+        close(stray); /* this connection was not made by the worker */
     union address inside;
-    socklen_t size = (socklen_t)copy_bytes(&inside, sizeof inside, item(way, 1));
+    socklen_t size = (socklen_t)copy_bytes(&inside, sizeof inside, item(acceptor_choice, 1));
     int error = connect(attempt->sock, &inside.any, size) ? errno : 0;
     if (error && error != EINPROGRESS) {
         fail(attempt, error);
@@ -78,7 +80,7 @@ static void over_tcp(struct attempt *attempt)
     count(OVER_TCP);
     flow_record(attempt, 0);
     if (!call_answer(call, error) && !error)
-        SET(end, in_progress, Py_True); /* cancelled: when it is made again it gets its 0 */
+        SET(end, in_progress, Py_True); /* the call was interrupted; its restart returns 0 */
 }
 
 /* The Unix pair */
@@ -88,17 +90,19 @@ static bool unix_is_wanted(const struct attempt *attempt)
     const struct call *call = attempt->call;
     if (attempt->touched && has_set_any(attempt, SUPPORT(TCP_ONLY)))
         return false;
-    Object by_service = GET(attempt->row, transport), place = unsigned_integer(call->raw.data.instruction_pointer);
-    bool as_good = core.roomy && no_exception(PyUnicode_Compare(by_service, SUPPORT(AUTO_TCP))) &&
-                   !is_true(CACHED(kills, caller_thread(call), place));
-    return is_true(CACHED(unix_is_wanted, GET(GET(call->program, options), transport), by_service, boolean(as_good)));
+    Object service_transport = GET(attempt->row, transport),
+           call_site = unsigned_integer(call->raw.data.instruction_pointer);
+    bool is_safe = core.buffers_suffice && no_exception(PyUnicode_Compare(service_transport, SUPPORT(AUTO_TCP))) &&
+                   !is_true(CACHED(kills, caller_thread(call), call_site));
+    return is_true(
+        CACHED(unix_is_wanted, GET(GET(call->program, options), transport), service_transport, boolean(is_safe)));
 }
 
-/* Put our end in the place of the caller's socket. False when the caller keeps its own. */
+/* Replace the caller's socket with our end of the pair. Return false if the caller keeps its own. */
 static bool swap(struct attempt *attempt, int ours)
 {
     const struct call *call = attempt->call;
-    /* The epoll first: whenever we die, the program has one of the two there. */
+    /* Update the epoll first, so that it has one of the two sockets even if the worker dies here. */
     epoll_change(attempt, EPOLL_CTL_ADD, ours);
     errno = call_replace(call, ours, attempt->number, attempt->cloexec);
     if (is_cancelled(errno))
@@ -113,7 +117,7 @@ static bool swap(struct attempt *attempt, int ours)
     return old < 0;
 }
 
-/* False when it must be TCP after all. */
+/* Connect by a Unix pair. Return false if TCP has to be used instead. */
 static bool over_unix(struct attempt *attempt)
 {
     const struct call *call = attempt->call;
@@ -130,13 +134,13 @@ static bool over_unix(struct attempt *attempt)
         checked(send(ours, "", 1, MSG_NOSIGNAL));
         note.word = htobe64(1);
     }
-    attempt_dress(attempt, ours);
+    attempt_copy_options(attempt, ours);
     Object cookie = cookie_of(ours), options = NULL;
     if (attempt->touched)
         options = PYTHON(unix_options, call->program, attempt->cookie, integer(attempt->sock), integer(ours));
     Object end = end_add(call->program, cookie, attempt->family, false, &note, options);
     bool swapped = swap(attempt, ours);
-    close_now(ours); /* if the program has not got it, that takes it out of the epolls */
+    close_now(ours); /* if the program did not get it, this removes it from the epolls */
     if (!swapped) {
         METHOD(core.ends, forget, cookie);
         return false;
@@ -152,7 +156,7 @@ static bool over_unix(struct attempt *attempt)
     return true;
 }
 
-/* Has another worker's listener set SO_RCVBUF (trap/receive_windows.py)? */
+/* Return whether another worker's listener has set SO_RCVBUF (trap/receive_windows.py). */
 static bool has_window(Object row)
 {
     char path[48], first;
@@ -163,7 +167,7 @@ static bool has_window(Object row)
 bool connect_local(struct attempt *attempt)
 {
     Object listener = attempt->listener = lookup(core.listeners_by_cookie, GET(attempt->row, cookie));
-    /* With these a TCP handshake needs more care, and any connection may turn out to need one. */
+    /* These options complicate a TCP handshake, and any connection may fall back to TCP. */
     if (listener ? contains(GET(listener, options), SUPPORT(RECEIVE_BUFFER)) : has_window(attempt->row))
         return false;
     if (attempt->touched && has_set_any(attempt, SUPPORT(DELAYING)))
@@ -179,7 +183,7 @@ bool connect_local(struct attempt *attempt)
     if (!attempt->waiter && (attempt->carrier = carrier_open(attempt->row)) < 0)
         return false;
     attempt_count_turn(attempt);
-    attempt_name_ends(attempt, UNIX);
+    attempt_set_addresses(attempt, UNIX);
     if (registered == IMMOVABLE || !over_unix(attempt))
         over_tcp(attempt);
     return true;

@@ -1,9 +1,9 @@
-/* The worker's loop: Loop.run of trap/loop.py and Events.wait of trap/events.py in one. */
+/* The worker's event loop. It combines the loops of trap/loop.py and trap/events.py. */
 #include "core.h"
 
 #include <time.h>
 
-enum { EVENTS_AT_ONCE = 64, LONGEST_WAIT = 1000000 /* seconds */ };
+enum { MAX_EVENTS = 64, MAX_WAIT = 1000000 /* seconds */ };
 
 double now(void)
 {
@@ -58,7 +58,7 @@ static Object take_exception(void)
     return keep(error);
 }
 
-/* Answer a call or park it, whatever goes wrong. False when it is declined. */
+/* Answer or park a call, even if its handler raises. Return false if the core declines it. */
 bool answer_call(struct call *call)
 {
     struct handling handling = {call, false};
@@ -73,7 +73,7 @@ bool answer_call(struct call *call)
     return true;
 }
 
-/* As Events.guard(): an exception is logged, and gives false. */
+/* Run `body`. If it raises, log the exception and return false, as Events.guard() does. */
 bool guarded(void (*body)(void *), void *argument)
 {
     if (in_scope(body, argument))
@@ -144,12 +144,12 @@ static int serve_timers(void)
     Object timers = FINAL(GET(core.events, _timers));
     if (!length(timers))
         return -1;
-    double left = as_float(item(item(timers, 0), 0)) - now();
-    if (left <= 0) {
+    double remaining = as_float(item(item(timers, 0), 0)) - now();
+    if (remaining <= 0) {
         METHOD(core.events, _serve_timers);
         return 0;
     }
-    return (int)((left < LONGEST_WAIT ? left : LONGEST_WAIT) * 1000) + 1;
+    return (int)((remaining < MAX_WAIT ? remaining : MAX_WAIT) * 1000) + 1;
 }
 
 static void for_each(struct loop *loop, const struct epoll_event *ready, int count, void (*body)(void *))
@@ -164,8 +164,8 @@ static void for_each(struct loop *loop, const struct epoll_event *ready, int cou
 static void turn(void *argument)
 {
     struct loop *loop = argument;
-    struct epoll_event ready[EVENTS_AT_ONCE];
-    int count = epoll_wait(core.epoll, ready, EVENTS_AT_ONCE, serve_timers());
+    struct epoll_event ready[MAX_EVENTS];
+    int count = epoll_wait(core.epoll, ready, MAX_EVENTS, serve_timers());
     if (count < 0 && errno == EINTR)
         return;
     if (checked(count) && IS(core.events, _at_rest))
@@ -174,7 +174,7 @@ static void turn(void *argument)
     for_each(loop, ready, count, serve_program);
 }
 
-/* Ends by an exception only. `programs`: by the descriptors of their seccomp listeners. */
+/* Run the loop until an exception ends it. `programs` maps each seccomp listener's descriptor to its program. */
 void serve(Object programs, Object answer_in_python, Object program_ended)
 {
     struct loop loop = {

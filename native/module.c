@@ -5,7 +5,7 @@ _Static_assert(sizeof(long) == sizeof(uint64_t), "the core is for 64-bit machine
 
 struct core core;
 
-/* The words of a file that the worker has mapped for its life. */
+/* Return a file that the worker keeps mapped for its lifetime, as an array of 64-bit words. */
 uint64_t *words_of(Object view)
 {
     Py_buffer buffer;
@@ -17,7 +17,7 @@ uint64_t *words_of(Object view)
 
 static Object attach(Object arguments)
 {
-    /* A worker is a process: it is never let go, and it holds its parts. */
+    /* The worker lives as long as the process, and keeps its components alive, so it is never released. */
     if (core.worker)
         keep(PyErr_Format(PyExc_RuntimeError, "the core is attached already"));
     Object worker = core.worker = new_reference(item(arguments, 0));
@@ -37,13 +37,13 @@ static Object attach(Object arguments)
     uint64_t *counters = words_of(GET(GET(worker, counters), _values));
     for (int which = 0; which < COUNTER_COUNT; which++)
         core.counters[which] = counters + as_int(item(SUPPORT(COUNTERS), which));
-    copy_bytes(&core.shortest, sizeof core.shortest, SUPPORT(SHORTEST));
+    copy_bytes(&core.min_timeout, sizeof core.min_timeout, SUPPORT(SHORTEST));
     Object buffers = GET(worker, buffers);
     core.buffer_option = (int)GET_INT(buffers, option);
     core.buffer_size = (int)GET_INT(core.support, SEND_BUFFER);
     core.pass_rights = IS(buffers, pass_rights);
-    core.roomy = IS(buffers, enough);
-    core.nothing = (int)GET_INT(core.events, _nothing);
+    core.buffers_suffice = IS(buffers, enough);
+    core.placeholder_fd = (int)GET_INT(core.events, _nothing);
     flows_attach();
     core.pid = getpid();
     core.uid = geteuid();
@@ -64,7 +64,7 @@ static Object answer(Object arguments)
 
 static Object arrive(Object arguments)
 {
-    take_arrival(item(arguments, 0), item(arguments, 2));
+    accept_arrival(item(arguments, 0), item(arguments, 2));
     return Py_None;
 }
 

@@ -1,4 +1,4 @@
-/* seccomp_unotify(2): receiving calls and answering them. linux/seccomp.py has the reasons. */
+/* Receives and answers trapped calls with seccomp_unotify(2). linux/seccomp.py explains the details. */
 #include "core.h"
 
 #include <sys/ioctl.h>
@@ -9,7 +9,7 @@ bool call_receive(struct call *call)
     return ioctl(call->listener, SECCOMP_IOCTL_NOTIF_RECV, &call->raw) == 0;
 }
 
-bool call_is_made(const struct call *call)
+bool call_is_pending(const struct call *call)
 {
     return ioctl(call->listener, SECCOMP_IOCTL_NOTIF_ID_VALID, &call->raw.id) == 0;
 }
@@ -35,7 +35,7 @@ static int add_descriptor(const struct call *call, uint32_t flags, int ours, int
     return ioctl(call->listener, SECCOMP_IOCTL_NOTIF_ADDFD, &addition) < 0 ? errno : 0;
 }
 
-/* Put our descriptor at the caller's number. The call is still to be answered. */
+/* Install our descriptor at the caller's number. The call still needs an answer. */
 int call_replace(const struct call *call, int ours, int number, bool cloexec)
 {
     return add_descriptor(call, SECCOMP_ADDFD_FLAG_SETFD, ours, number, cloexec);

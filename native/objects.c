@@ -1,5 +1,5 @@
-/* Python's objects, with as few calls into the interpreter as the stable ABI allows: each is an indirect jump, and
- * processors that guard against Spectre predict none of them after a switch of processes.
+/* Accesses Python's objects with as few calls into the interpreter as the stable ABI allows. Each call is an indirect
+ * jump, which processors with Spectre mitigations cannot predict after a context switch.
  */
 #include "scope.h"
 
@@ -16,8 +16,8 @@ static __attribute__((cold)) void find_slot(PyTypeObject *type, Object name, str
             slot->offset = member->offset;
 }
 
-/* NULL when the attribute is not in a slot. */
-static Object *place_of(Object object, Object name, struct slot *slot)
+/* Return the address of the attribute's slot, or NULL if it is not stored in one. */
+static Object *slot_address(Object object, Object name, struct slot *slot)
 {
     if (Py_TYPE(object) != slot->type)
         find_slot(Py_TYPE(object), name, slot);
@@ -26,23 +26,23 @@ static Object *place_of(Object object, Object name, struct slot *slot)
 
 Object get_attribute(Object object, Object name, struct slot *slot)
 {
-    Object *place = place_of(object, name, slot);
-    return keep(place && *place ? new_reference(*place) : PyObject_GetAttr(object, name));
+    Object *entry = slot_address(object, name, slot);
+    return keep(entry && *entry ? new_reference(*entry) : PyObject_GetAttr(object, name));
 }
 
 void set_attribute(Object object, Object name, Object value, struct slot *slot)
 {
-    Object *place = place_of(object, name, slot);
-    if (!place) {
+    Object *entry = slot_address(object, name, slot);
+    if (!entry) {
         no_exception(PyObject_SetAttr(object, name, value));
         return;
     }
-    Object before = *place;
-    *place = new_reference(value);
+    Object before = *entry;
+    *entry = new_reference(value);
     Py_XDECREF(before);
 }
 
-/* Most numbers come again with each call. Both ways of converting them remember the last ones. */
+/* The same integers recur in every call, so the conversions in both directions are cached. */
 enum { NUMBER_BITS = 8 };
 static struct number {
     uint64_t value;
@@ -51,10 +51,10 @@ static struct number {
 
 static size_t hash(uint64_t word) { return word * 0x9E3779B97F4A7C15 >> (64 - NUMBER_BITS); }
 
-static void remember(struct number *place, uint64_t value, Object object)
+static void remember(struct number *entry, uint64_t value, Object object)
 {
-    Py_XDECREF(place->object);
-    *place = (struct number){value, new_reference(object)};
+    Py_XDECREF(entry->object);
+    *entry = (struct number){value, new_reference(object)};
 }
 
 Object unsigned_integer(uint64_t value)
@@ -117,12 +117,12 @@ const char *as_bytes(Object value, size_t *size)
     return data;
 }
 
-size_t copy_bytes(void *to, size_t room, Object value)
+size_t copy_bytes(void *to, size_t capacity, Object value)
 {
     size_t size;
     const char *data = as_bytes(value, &size);
-    if (size > room)
-        too_much("bytes");
+    if (size > capacity)
+        raise_overflow("bytes");
     memcpy(to, data, size);
     return size;
 }

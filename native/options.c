@@ -1,4 +1,6 @@
-/* The options that programs use on each connection: those of TCP's own level, and SO_ERROR (trap/calls/options.py). */
+/* Handles the socket options that programs use on every connection: SO_ERROR, and those at level IPPROTO_TCP.
+ * trap/calls/options.py handles the rest.
+ */
 #include "core.h"
 
 static Object key_of(const struct call *call) { return TUPLE(integer(IPPROTO_TCP), integer(INT_ARGUMENT(call, 2))); }
@@ -9,7 +11,7 @@ static bool leave_to_kernel(const struct call *call)
     return true;
 }
 
-/* What the option reads after this call; NULL unless a real TCP socket has taken the same value before. */
+/* Return the option's value after this call, or NULL unless a real TCP socket has accepted the same value before. */
 static Object value_after(const struct call *call, Object end)
 {
     int value, name = INT_ARGUMENT(call, 2);
@@ -46,7 +48,9 @@ bool handle_setsockopt(struct call *call)
     return true;
 }
 
-/* Is SO_ERROR the kernel's to tell: the connect() neither waits, nor fails over, nor runs in the background? */
+/* Return whether the kernel's SO_ERROR is correct: the connect() is not held, failing over or running in the
+ * background.
+ */
 static bool error_is_native(const struct call *call)
 {
     Object held = FINAL(GET(GET(core.worker, table_waiters), held)),

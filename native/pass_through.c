@@ -1,14 +1,14 @@
-/* Calls on UDP and netlink sockets of the program's own namespace, which trap/calls/ only lets continue. Resolvers make
- * several for each name.
+/* Lets calls on UDP and netlink sockets of the program's own namespace continue, as trap/calls/ would. Resolvers make
+ * several such calls for each name.
  *
- * No verdict here depends on the caller's memory. A program that exchanges the descriptor meanwhile gains nothing
- * that it does not have with Python, which continues the same calls (docs/security.md).
+ * No verdict here depends on the caller's memory. A program that swaps the descriptor meanwhile gains nothing, because
+ * Python lets the same calls continue (docs/security.md).
  */
 #include "core.h"
 
 enum { UDP = 1, NETLINK = 2 };
 
-/* The kinds of socket on which Python has nothing to do for a call. The relay must hear of a UDP socket's bind(). */
+/* Return the kinds of socket for which this call needs no handling. The relay must be notified of a UDP bind(). */
 static int passing_kinds(int number)
 {
     switch (number) {

@@ -1,10 +1,10 @@
-/* A connection to another host, with the header in its SYN. handshakes.c waits for the answer; Python passes on
+/* Connects to another host, with the header in the SYN. handshakes.c waits for the reply, and Python handles failover
  * to the next instance (trap/transports/remote.py).
  */
 #include "core.h"
 
-/* Has the host been connected to before, without trouble? */
-static bool is_well_known(Object address)
+/* Return whether earlier connections to this host have worked, including Fast Open. */
+static bool is_healthy_host(Object address)
 {
     Object peer = lookup(FINAL(GET(core.hosts, _peers)), address);
     return peer && now() >= as_float(GET(peer, _plain_until)) && !contains(FINAL(GET(core.hosts, _silent)), address);
@@ -16,16 +16,16 @@ static int open_socket(const struct attempt *attempt, int family)
     int ours = own(socket(family, SOCK_STREAM | SOCK_CLOEXEC, 0));
     uid_t uid = (uid_t)GET_INT(GET(program, identity), uid);
     if (uid != core.uid)
-        checked(fchown(ours, uid, (gid_t)-1)); /* for rules that go by a socket's user */
-    attempt_dress(attempt, ours);
+        checked(fchown(ours, uid, (gid_t)-1)); /* for firewall rules that match a socket's owner */
+    attempt_copy_options(attempt, ours);
     if (attempt->touched)
         PYTHON(remote_options, attempt->touched, integer(attempt->sock), integer(ours));
     set_int_option(ours, IPPROTO_TCP, TCP_FASTOPEN_NO_COOKIE, 1);
     return ours;
 }
 
-/* Put the socket into the caller. Returns its end. */
-static Object exchange(struct attempt *attempt, int ours)
+/* Replace the caller's socket with ours, and return the new end. */
+static Object replace_socket(struct attempt *attempt, int ours)
 {
     const struct call *call = attempt->call;
     Object cookie = cookie_of(ours), end = end_add(call->program, cookie, attempt->family, false, &attempt->note, NULL);
@@ -50,7 +50,7 @@ bool connect_remote(struct attempt *attempt)
 {
     const struct call *call = attempt->call;
     Object real = GET(attempt->row, real), family = integer(attempt->family);
-    if (!is_well_known(item(real, 0)))
+    if (!is_healthy_host(item(real, 0)))
         return false;
     if (attempt->rotation)
         family = is_true(item(attempt->rotation, Rotation_has_ipv6_host)) ? integer(AF_INET6) : family;
@@ -61,8 +61,8 @@ bool connect_remote(struct attempt *attempt)
     attempt_describe(attempt);
     if (!to_size || epoll_find(attempt) != MOVABLE)
         return false;
-    attempt_name_ends(attempt, REMOTE);
-    uint8_t header[HEADER_LARGEST];
+    attempt_set_addresses(attempt, REMOTE);
+    uint8_t header[MAX_HEADER_SIZE];
     size_t size = header_write(header, attempt);
     if (!size)
         return false;
@@ -79,11 +79,11 @@ bool connect_remote(struct attempt *attempt)
                attempt->rows, note, integer(disown(ours)), unsent);
         return true;
     }
-    Object end = exchange(attempt, ours);
+    Object end = replace_socket(attempt, ours);
     if (state != TCP_SYN_SENT)
         answer_connected(attempt, end, ours);
     else if (!handshake_begin(attempt, end, ours))
         PYTHON(follow_remote, core.worker, call->program, call_object(call), attempt->rows, end, integer(disown(ours)),
-               boolean(attempt->nonblocking), attempt->reach, unsigned_integer(attempt->began));
+               boolean(attempt->nonblocking), attempt->reach, unsigned_integer(attempt->started_at));
     return true;
 }

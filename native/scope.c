@@ -1,13 +1,14 @@
+/* Implements scopes, which release objects and descriptors and carry Python's exceptions through C (see scope.h). */
 #include "scope.h"
 
 #include <setjmp.h>
 #include <unistd.h>
 
-/* No call needs half as many. A loop of unknown length gives each turn a scope. */
-enum { MOST_OBJECTS = 1024, MOST_DESCRIPTORS = 32 };
+/* No call needs half of these limits. A loop of unknown length must use a scope for each iteration. */
+enum { MAX_OBJECTS = 1024, MAX_DESCRIPTORS = 32 };
 
-static Object objects[MOST_OBJECTS];
-static int descriptors[MOST_DESCRIPTORS];
+static Object objects[MAX_OBJECTS];
+static int descriptors[MAX_DESCRIPTORS];
 static int object_count, descriptor_count;
 static jmp_buf *exit_point;
 uint64_t python_entries;
@@ -35,9 +36,9 @@ bool in_scope(void (*body)(void *), void *argument)
 
 void leave_scope(void) { _longjmp(*exit_point, 1); }
 
-void too_much(const char *what)
+void raise_overflow(const char *what)
 {
-    PyErr_Format(PyExc_OverflowError, "the core has no room for so many %s", what);
+    PyErr_Format(PyExc_OverflowError, "too many %s for the core", what);
     leave_scope();
 }
 
@@ -57,23 +58,23 @@ Py_ssize_t no_exception(Py_ssize_t result)
     return result;
 }
 
-Object keep(Object made)
+Object keep(Object object)
 {
-    if (!made)
+    if (!object)
         leave_scope();
-    if (object_count == MOST_OBJECTS) {
-        Py_DECREF(made);
-        too_much("objects");
+    if (object_count == MAX_OBJECTS) {
+        Py_DECREF(object);
+        raise_overflow("objects");
     }
-    return objects[object_count++] = made;
+    return objects[object_count++] = object;
 }
 
 int own(long result)
 {
     int fd = checked(result);
-    if (descriptor_count == MOST_DESCRIPTORS) {
+    if (descriptor_count == MAX_DESCRIPTORS) {
         close(fd);
-        too_much("descriptors");
+        raise_overflow("descriptors");
     }
     return descriptors[descriptor_count++] = fd;
 }

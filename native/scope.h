@@ -1,7 +1,7 @@
-/* Python's objects (objects.c) and exceptions (scope.c) for C code.
+/* Access to Python's objects (objects.c) and exceptions (scope.c) from C.
  *
- * A scope owns all objects and descriptors that are made in it, and lets them go at its end. An exception leaves the
- * scope at once, so no function here returns an error.
+ * A scope owns all objects and descriptors that are created in it, and releases them when it ends. An exception leaves
+ * the scope immediately by longjmp(), so no function here returns an error.
  */
 #pragma once
 
@@ -16,7 +16,7 @@
 
 #include "names.h"
 
-/* Inline, which the stable ABI's own are not. */
+/* Return a new reference. Unlike the stable ABI's Py_XNewRef(), this is inlined. */
 static inline PyObject *new_reference(PyObject *object)
 {
     Py_XINCREF(object);
@@ -28,20 +28,20 @@ typedef PyObject *Object;
 #define DECLARE_NAME(name) extern Object NAME_##name;
 NAMES(DECLARE_NAME)
 
-/* Run `body` in a scope of its own. False: an exception is set. */
+/* Run `body` in a new scope. Return false if it raised an exception, which is then set. */
 bool in_scope(void (*body)(void *), void *argument);
 _Noreturn void leave_scope(void);
-_Noreturn void too_much(const char *what);
-/* The result of a system call; raises OSError when it is negative. */
+_Noreturn void raise_overflow(const char *what);
+/* Return the result of a system call. Raises OSError if it is negative. */
 int checked(long result);
 
-/* A new reference, or a new descriptor, for the scope. NULL and -1 raise. */
+/* Give a new reference or a new descriptor to the current scope. Raises if it is NULL or -1. */
 Object keep(Object made);
 int own(long fd);
 int disown(int fd);
 void close_now(int fd);
 
-/* Each place in the code remembers where the class that it saw last has the attribute, if that is in a slot. */
+/* An inline cache: each call site remembers the last class that it saw, and the attribute's slot offset in it. */
 struct slot {
     PyTypeObject *type;
     Py_ssize_t offset;
@@ -58,24 +58,24 @@ void set_attribute(Object object, Object name, Object value, struct slot *);
                       static struct slot slot; \
                       &slot; \
                   }))
-/* An object that is looked up once in a process: all attributes on the way to it are Final in Python. */
-#define FINAL(way) \
+/* Evaluate a lookup once per process. Every attribute on its path must be Final in Python. */
+#define FINAL(lookup_chain) \
     ({ \
         static Object found; \
-        found ? found : (found = new_reference(way)); \
+        found ? found : (found = new_reference(lookup_chain)); \
     })
 #define GET_INT(object, name) as_int(GET(object, name))
 #define IS(object, name) is_true(GET(object, name))
-/* For callables that are written in C. */
+/* Call a function or method that is written in C. */
 #define C_CALL(function, ...) keep(PyObject_CallFunctionObjArgs(function, __VA_ARGS__ __VA_OPT__(, ) NULL))
 #define C_METHOD(object, name, ...) \
     keep(PyObject_CallMethodObjArgs(object, NAME_##name, __VA_ARGS__ __VA_OPT__(, ) NULL))
-/* For Python code. The worker's counters tell which calls and events have needed any. */
+/* Call Python code. The worker's counters show how many calls and events needed any. */
 extern uint64_t python_entries;
 static inline void note_python_entry(void) { python_entries++; }
 #define CALL(...) (note_python_entry(), C_CALL(__VA_ARGS__))
 #define METHOD(...) (note_python_entry(), C_METHOD(__VA_ARGS__))
-/* For Python code that runs at a fixed rate however many calls there are, and is not counted. */
+/* Call Python code that runs at a fixed rate regardless of load. It is not counted. */
 #define UPKEEP C_METHOD
 #define TUPLE(...) \
     ({ \
@@ -90,7 +90,7 @@ Object boolean(bool value);
 Object bytes_of(const void *data, size_t size);
 Object tuple_of(const Object *items, size_t count);
 Object named_tuple(Object type, const Object *items, size_t count);
-/* An instance of a class with slots, none of them set. */
+/* Allocate an instance of a class with slots, and leave all slots unset. */
 Object instance_of(Object type);
 
 long as_int(Object value);
@@ -98,18 +98,18 @@ uint64_t as_unsigned(Object value);
 double as_float(Object value);
 bool is_true(Object value);
 const char *as_bytes(Object value, size_t *size);
-/* Copy bytes of at most `room`; returns how many. */
-size_t copy_bytes(void *to, size_t room, Object value);
+/* Copy a bytes object of at most `capacity` bytes, and return its size. */
+size_t copy_bytes(void *to, size_t capacity, Object value);
 
 Py_ssize_t length(Object container);
-/* Of a list or a tuple. */
+/* Return an item of a list or a tuple. */
 Object item(Object sequence, Py_ssize_t index);
 Object pop_last(Object list);
-/* Of a dictionary or a set. */
+/* Return whether a dictionary or a set contains the key. */
 bool contains(Object container, Object key);
-/* NULL when the dictionary has no such key. */
+/* Return the key's value, or NULL if it is missing. */
 Object lookup(Object dictionary, Object key);
 void store(Object dictionary, Object key, Object value);
 void delete (Object dictionary, Object key);
-/* If it is there; also from an OrderedDict. */
+/* Delete the key if it is present. This also works for an OrderedDict. */
 void discard(Object dictionary, Object key);

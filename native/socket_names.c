@@ -1,7 +1,7 @@
-/* getsockname(2) and getpeername(2) of connections, as in trap/calls/names.py. */
+/* Handles getsockname(2) and getpeername(2) on connected sockets, as trap/calls/names.py does. */
 #include "core.h"
 
-static bool tell(const struct call *call, int sock, Object end, Object name)
+static bool answer_with_name(const struct call *call, int sock, Object end, Object name)
 {
     close_now(sock);
     int error = caller_write_name(call, (int)GET_INT(end, family), name_from(item(name, 0), item(name, 1)));
@@ -14,7 +14,7 @@ bool handle_getsockname(struct call *call)
 {
     int sock = caller_copy(call, INT_ARGUMENT(call, 0));
     Object end = lookup(core.ends_by_cookie, cookie_of(sock));
-    return end && tell(call, sock, end, GET(end, local));
+    return end && answer_with_name(call, sock, end, GET(end, local));
 }
 
 bool handle_getpeername(struct call *call)
@@ -26,5 +26,5 @@ bool handle_getpeername(struct call *call)
     union address real;
     if (GET_INT(end, kind) != UNIX && getpeername(sock, &real.any, &(socklen_t){sizeof real}))
         return false;
-    return tell(call, sock, end, GET(end, peer));
+    return answer_with_name(call, sock, end, GET(end, peer));
 }

@@ -1,9 +1,9 @@
-/* Small questions to sockets, and their addresses in both forms. */
+/* Queries sockets, and converts addresses between the kernel's form and the service table's. */
 #include "core.h"
 
 static const uint8_t MAPPED[12] = {[10] = 0xff, [11] = 0xff};
 
-/* Raises ENOTSOCK for what is none. */
+/* Read a 64-bit option. Raises ENOTSOCK if `fd` is not a socket. */
 static uint64_t wide_option(int fd, int name)
 {
     uint64_t value;
@@ -13,7 +13,7 @@ static uint64_t wide_option(int fd, int name)
 
 Object cookie_of(int fd) { return unsigned_integer(wide_option(fd, SO_COOKIE)); }
 
-/* Of the program's own network namespace: not the host's, and none that the program made. */
+/* Return whether a socket belongs to the program's namespace, rather than to the host's or a nested one. */
 bool is_own_socket(Object program, int fd)
 {
     uint64_t namespace = 0;
@@ -21,7 +21,7 @@ bool is_own_socket(Object program, int fd)
     return wide_option(fd, SO_NETNS_COOKIE) == namespace;
 }
 
-/* -1 when it is no TCP socket. */
+/* Return the socket's TCP state, or -1 if it is not a TCP socket. */
 int tcp_state(int fd)
 {
     uint8_t state;
@@ -45,11 +45,11 @@ void reset_at_close(int fd, bool on)
     checked(setsockopt(fd, SOL_SOCKET, SO_LINGER, &(struct linger){on, 0}, sizeof(struct linger)));
 }
 
-/* Its events once it is readable or hung up; 0 after the time. */
+/* Wait until the socket is readable or hung up, and return its events, or 0 on timeout. */
 int poll_readable(int fd, int milliseconds)
 {
-    struct pollfd asked = {.fd = fd, .events = POLLIN | POLLRDHUP};
-    return checked(poll(&asked, 1, milliseconds)) ? asked.revents : 0;
+    struct pollfd request = {.fd = fd, .events = POLLIN | POLLRDHUP};
+    return checked(poll(&request, 1, milliseconds)) ? request.revents : 0;
 }
 
 bool is_v4(struct name name) { return !memcmp(name.address, MAPPED, sizeof MAPPED); }
@@ -85,7 +85,8 @@ struct name name_from(Object address, Object port)
     return name;
 }
 
-/* Both ends of a connection have the same two names, and the next connection has one of them again. */
+/* Return an (address, port) tuple. It is cached, because both ends share two names and the next connection reuses one.
+ */
 Object name_object(struct name name)
 {
     static struct {
@@ -94,10 +95,10 @@ Object name_object(struct name name)
     } last[16];
     __auto_type known = &last[ntohs(name.port) % 16];
     if (!known->object || memcmp(&known->name, &name, sizeof name)) {
-        Object made = TUPLE(bytes_of(name.address, sizeof name.address), integer(ntohs(name.port)));
+        Object tuple = TUPLE(bytes_of(name.address, sizeof name.address), integer(ntohs(name.port)));
         Py_XDECREF(known->object);
         known->name = name;
-        known->object = new_reference(made);
+        known->object = new_reference(tuple);
     }
     return keep(new_reference(known->object));
 }

@@ -1,15 +1,17 @@
-/* Calls that wait without a time-out, in accept() above all: those of trap/accepting.py and trap/waiting_calls.py. */
+/* Parks calls that block without a timeout, mainly accept(). The state belongs to trap/accepting.py and
+ * trap/waiting_calls.py.
+ */
 #include "core.h"
 
-/* Has the listener no time-out but the switch's own of one tick? */
+/* Return whether the listener's only timeout is the single tick that the switch sets itself. */
 bool is_untimed(int listener)
 {
     struct timeval timeout;
     checked(getsockopt(listener, SOL_SOCKET, SO_RCVTIMEO, &timeout, &(socklen_t){sizeof timeout}));
-    return !memcmp(&timeout, &core.shortest, sizeof timeout);
+    return !memcmp(&timeout, &core.min_timeout, sizeof timeout);
 }
 
-/* Is a slot at hand, and no earlier call of the thread left to be cancelled? */
+/* Return whether a slot is free, and the thread has no earlier call that still has to be cancelled. */
 bool can_park(const struct call *call)
 {
     Object free = FINAL(GET(core.pending, _free));
@@ -17,7 +19,7 @@ bool can_park(const struct call *call)
            !contains(FINAL(GET(core.pending, by_thread)), caller_thread(call));
 }
 
-/* As Pending.park(), after can_park(). The clean-ups run only if Python ends the wait. */
+/* Park a call as Python does. Check can_park() first. The clean-ups run only if Python ends the wait. */
 Object call_park(const struct call *call, Object clean_ups)
 {
     Object waiter = instance_of(SUPPORT(WaitingCall)), slot = pop_last(FINAL(GET(core.pending, _free)));
@@ -34,7 +36,7 @@ Object call_park(const struct call *call, Object clean_ups)
     return waiter;
 }
 
-/* Its answer comes next, and then waiter_answered(). */
+/* Stop tracking a parked call. The caller must then answer it, and call waiter_answered(). */
 void call_unpark(Object waiter)
 {
     SET(waiter, done, Py_True);
@@ -42,7 +44,7 @@ void call_unpark(Object waiter)
     delete(FINAL(GET(core.pending, by_thread)), item(GET(waiter, call), Call_tid));
 }
 
-/* Have the next arrival at a held listener reported, once. As Events.arm(). */
+/* Request one event for the next connection at a held listener, as Events.arm() does. */
 void listener_arm(Object listener)
 {
     if (IS(listener, armed))
@@ -74,34 +76,34 @@ static Object first_of(Object listener)
     return PyDict_Next(GET(listener, waiting), &(Py_ssize_t){0}, NULL, &waiter) ? keep(new_reference(waiter)) : NULL;
 }
 
-/* The call that has waited longest and is still being made; NULL when there is none. */
+/* Return the oldest accept() that is still pending, or NULL. */
 Object waiter_first(Object listener)
 {
     Object waiter = first_of(listener);
     if (!waiter)
         return NULL;
     struct call call = call_from(GET(waiter, program), GET(waiter, call));
-    if (!IS(waiter, done) && call_is_made(&call))
+    if (!IS(waiter, done) && call_is_pending(&call))
         return waiter;
-    METHOD(core.accepting, still_waited_for, listener); /* forgets those that are not */
+    METHOD(core.accepting, still_waited_for, listener); /* drops the cancelled calls */
     return first_of(listener);
 }
 
-/* Unless calls wait on it, the program's close is the listener's end. */
-void listener_let_go(Object listener)
+/* Release our copy of the listener unless calls wait on it, so that the program's close() really closes it. */
+void listener_release(Object listener)
 {
     if (IS(listener, held) && !IS(listener, waiting)) {
         SET(listener, held, Py_False);
-        dup3(core.nothing, (int)GET_INT(listener, number), O_CLOEXEC);
+        dup3(core.placeholder_fd, (int)GET_INT(listener, number), O_CLOEXEC);
     }
 }
 
-/* Its answer comes next. */
+/* Remove a waiting accept() from its listener. The caller must answer it next. */
 void waiter_leave(Object listener, Object waiter)
 {
     call_unpark(waiter);
     delete(GET(listener, waiting), item(GET(waiter, call), Call_tid));
-    listener_let_go(listener);
+    listener_release(listener);
 }
 
 void waiter_answered(Object waiter)

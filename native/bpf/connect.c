@@ -1,4 +1,4 @@
-/* connect(): look up the switch's decision, pick a backend, and replace the address with a real one. */
+/* The connect() hook: it looks up the switch's decision, picks a backend, and rewrites the address to a real one. */
 #include "shared.h"
 
 enum { STREAM = 1, DNS_PORT = 53, FIRST_EPHEMERAL_PORT = 32768 };
@@ -12,7 +12,7 @@ INLINE bool in_range(const struct route *range, __u64 high, __u64 low, __u32 por
            (high < range->last[0] || (high == range->last[0] && low <= range->last[1]));
 }
 
-/* The service's route, else its address's, else the first range that matches. */
+/* Return the route for the address and port, else the one for the address, else the first matching range. */
 INLINE struct route *find_route(void *routes, const struct endpoint *to)
 {
     struct route_key key = {to->address, (__u16)to->port, false};
@@ -42,7 +42,8 @@ INLINE struct route *find_route(void *routes, const struct endpoint *to)
     return NULL;
 }
 
-/* Turns are shared by all programs, or each short-lived client would start with the same backend. */
+/* Advance the round-robin position. All programs share it, or each short-lived client would start at the same backend.
+ */
 INLINE __u32 next_turn(const struct endpoint *to)
 {
     __u32 first = 1, *turn = map_lookup_elem(&turns, to);
@@ -53,25 +54,25 @@ INLINE __u32 next_turn(const struct endpoint *to)
     return 0;
 }
 
-/* As model/routing/balance.py picks. */
+/* Return the index of the backend to try first, as model/routing/balance.py would. */
 INLINE __u32 pick(const struct route *route, struct end *end)
 {
     if (route->count < 2)
         return 0;
 
     __u64 turn = route->random ? get_prandom_u32() : next_turn(&end->peer);
-    __u32 place = (__u32)(turn * route->step % route->total);
+    __u32 position = (__u32)(turn * route->step % route->total);
 
     /* Counting in a map's memory keeps the verifier from following each result separately. */
     volatile __u32 *index = &end->scratch;
 
     *index = 0;
-    for (int i = 0; i < MAX_BACKENDS && place >= route->bounds[i]; i++)
+    for (int i = 0; i < MAX_BACKENDS && position >= route->bounds[i]; i++)
         ++*index;
     return *index;
 }
 
-/* Returns the real IPv4 address, or 0 if no backend is available. `*remote_down`: one elsewhere was skipped. */
+/* Return the real IPv4 address, or 0 if no backend is available. Sets `*remote_down` if a remote one was skipped. */
 INLINE __u32 choose_backend(const struct route *route, struct end *end, bool *remote_down)
 {
     __u32 first = pick(route, end), count = route->count;
@@ -101,7 +102,7 @@ INLINE __u32 choose_backend(const struct route *route, struct end *end, bool *re
     return 0;
 }
 
-/* Returns an errno, or 0. `*real` gets the IPv4 address to connect to, and stays 0 if the program's own holds. */
+/* Return an errno, or 0. `*real` receives the IPv4 address to connect to, and stays 0 if no rewrite is needed. */
 INLINE int decide(struct end *end, __u32 *real)
 {
     struct identity *identity = get_local_storage(&identities, 0);
@@ -130,7 +131,9 @@ INLINE int decide(struct end *end, __u32 *real)
             return ENOBUFS;
         if (route->action == REFUSE)
             return route->error ?: EPERM;
-        /* Another host's program may have announced such a port before its row has come. The worker waits for it. */
+        /* A program on another host may have advertised this ephemeral port before its row arrived. The worker waits
+         * for it.
+         */
         if (route->action == REFUSE_UNLESS_NEW && end->peer.port < FIRST_EPHEMERAL_PORT)
             return ECONNREFUSED;
         if (route->action == TO_OUTSIDE) {

@@ -1,4 +1,5 @@
-/* The gate of a listener. It runs when a packet looks for that listener, and answers strangers as a closed port. */
+/* A listener's gate. It runs when a packet is matched to the listener, and rejects unknown clients like a closed port.
+ */
 #include "proof.h"
 
 enum { IPV4 = 0x0008, SOURCE_OFFSET = 12, TCP_HEADER = 20, SYN = 2 };
@@ -9,7 +10,7 @@ struct tcp_start {
     __u8 size, flags;
 };
 
-/* The option is the SYN's last. A path that moves it fails its probe, and is not used. */
+/* Read our TCP option, which is the last one in the SYN. A path that moves it fails its probe, and is not used. */
 INLINE bool read_option(struct sk_reuseport_md *packet, const struct tcp_start *tcp, struct option *option)
 {
     __u32 size = (__u32)(tcp->size >> 4) * 4;
@@ -18,17 +19,17 @@ INLINE bool read_option(struct sk_reuseport_md *packet, const struct tcp_start *
            option->kind == OPTION_KIND && option->size == sizeof *option && option->experiment == EXPERIMENT;
 }
 
-INLINE bool is_proven(struct settings *found, struct gate *gate, struct option *option, __u32 sequence, __u64 tick)
+INLINE bool is_proven(struct settings *config, struct gate *gate, struct option *option, __u32 sequence, __u64 tick)
 {
     __u64 mac = option->mac[0] | (__u64)option->mac[1] << 32;
 
-    for (__u64 index = 0; index < MAX_KEYS && index < found->key_count; index++)
-        if (prove(found->keys[index], gate->id, option, sequence, tick) == mac)
+    for (__u64 index = 0; index < MAX_KEYS && index < config->key_count; index++)
+        if (prove(config->keys[index], gate->id, option, sequence, tick) == mac)
             return true;
     return false;
 }
 
-/* The tick that the client meant, if it is near ours. Otherwise one under which its proof fails. */
+/* Return the client's tick if it is close to ours, and otherwise one under which its proof fails. */
 INLINE __u64 claimed_tick(const struct option *option)
 {
     __u64 earliest = (ktime_get_ns() >> TICK_SHIFT) - MAX_SKEW;
@@ -55,7 +56,8 @@ INLINE struct arrival arrival_of(const struct option *option, const struct gate 
     return arrival;
 }
 
-/* The first SYN is the announced client's, for that holds the port. Only the same SYN may come again. */
+/* Return whether a SYN is from the local client that registered this port. After the first, only retransmissions pass.
+ */
 INLINE bool is_announced(struct arrival *arrival, __u32 sequence)
 {
     if (!arrival || arrival->path == REMOTE)
@@ -69,12 +71,12 @@ INLINE bool is_announced(struct arrival *arrival, __u32 sequence)
 
 SECTION("gate") int admit(struct sk_reuseport_md *packet)
 {
-    struct settings *found = valid_settings();
+    struct settings *config = valid_settings();
     struct tcp_start tcp;
     struct caller caller;
     struct option option;
 
-    if (!found || packet->eth_protocol != IPV4 || skb_load_bytes(packet, 0, &tcp, sizeof tcp) ||
+    if (!config || packet->eth_protocol != IPV4 || skb_load_bytes(packet, 0, &tcp, sizeof tcp) ||
         skb_load_bytes_relative(packet, SOURCE_OFFSET, &caller.address, 4, BPF_HDR_START_NET))
         return SK_DROP;
     caller.port = swap16(tcp.from);
@@ -93,13 +95,13 @@ SECTION("gate") int admit(struct sk_reuseport_md *packet)
     if (gate->kind == FALLBACK_GATE || !read_option(packet, &tcp, &option))
         return SK_DROP;
 
-    if (found->tunnel_octet && (caller.address & 0xff) != found->tunnel_octet)
+    if (config->tunnel_octet && (caller.address & 0xff) != config->tunnel_octet)
         return SK_DROP;
 
-    /* A probe is sent to learn our clock. */
+    /* A probe is sent to learn our clock, so it carries no tick. */
     __u64 tick = gate->kind == PROBE_GATE ? 0 : claimed_tick(&option);
 
-    if (!is_proven(found, gate, &option, tcp.sequence, tick))
+    if (!is_proven(config, gate, &option, tcp.sequence, tick))
         return SK_DROP;
 
     struct arrival arrival = arrival_of(&option, gate);

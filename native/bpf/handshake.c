@@ -1,8 +1,8 @@
-/* The start of a connection, on both sides, and the end of a listener. */
+/* The sock_ops hook: it follows the TCP handshake on both sides, and notices when a listener closes. */
 #include "proof.h"
 
 enum { TCP = 6, USER_TIMEOUT = 18, SYN = 2 };
-/* For a backend on another host while there are others. It covers one lost SYN. */
+/* The timeout for a remote backend while others remain. It covers one lost SYN. */
 enum { CONNECT_TIMEOUT_MS = 2500 };
 /* A backend that has failed is skipped for this long. */
 #define DOWN_NS 10000000000ull
@@ -14,12 +14,12 @@ INLINE void set_callbacks(struct bpf_sock_ops *event, int flags)
     sock_ops_cb_flags_set(event, (int)(event->bpf_sock_ops_cb_flags & ~OUR_CALLBACKS) | flags);
 }
 
-/* Returns whether the timeout was `from`. A value that the program has set stays. */
+/* Change the user timeout, and return true, only if it is `from`. A value that the program has set is preserved. */
 INLINE bool change_timeout(struct bpf_sock_ops *event, int from, int to)
 {
-    int now = -1;
+    int current = -1;
 
-    return !getsockopt(event, TCP, USER_TIMEOUT, &now, sizeof now) && now == from &&
+    return !getsockopt(event, TCP, USER_TIMEOUT, &current, sizeof current) && current == from &&
            !setsockopt(event, TCP, USER_TIMEOUT, &to, sizeof to);
 }
 
@@ -28,8 +28,8 @@ INLINE struct caller caller_of(struct bpf_sock_ops *event, struct end *end)
     return (struct caller){LOOPBACK4, (__u16)event->local_port, end->real_port};
 }
 
-/* The socket has its port, and no SYN has left yet. On this host the gate learns of it through a map. */
-INLINE void begin(struct bpf_sock_ops *event, struct end *end)
+/* Runs when the socket has its port, before the SYN is sent. A local gate learns of the client through a map. */
+INLINE void on_connect(struct bpf_sock_ops *event, struct end *end)
 {
     if (!end->bound)
         end->local.port = event->local_port;
@@ -47,10 +47,10 @@ INLINE void begin(struct bpf_sock_ops *event, struct end *end)
 INLINE void write_option(struct bpf_sock_ops *event, struct end *end)
 {
     __u32 zero = 0;
-    struct settings *found = map_lookup_elem(&settings, &zero); /* the first probes precede the lease */
+    struct settings *config = map_lookup_elem(&settings, &zero); /* the first probes precede the lease */
     __u32 *header = event->skb_data;
 
-    if (!found || !found->key_count || (void *)(header + 2) > event->skb_data_end)
+    if (!config || !config->key_count || (void *)(header + 2) > event->skb_data_end)
         return;
 
     __u32 sequence = header[1];
@@ -64,7 +64,7 @@ INLINE void write_option(struct bpf_sock_ops *event, struct end *end)
                             (__u16)end->local.port,
                             (__u16)(tick << FORM_BITS | (__u64)form),
                             {0, 0}};
-    __u64 mac = prove(found->keys[0], end->backend, &option, sequence, tick);
+    __u64 mac = prove(config->keys[0], end->backend, &option, sequence, tick);
 
     option.mac[0] = (__u32)mac;
     option.mac[1] = (__u32)(mac >> 32);
@@ -80,7 +80,7 @@ INLINE void finish(struct bpf_sock_ops *event, struct end *end, int error)
         count_flow(end, error);
 }
 
-INLINE void fail(struct bpf_sock_ops *event, struct end *end)
+INLINE void on_connect_failed(struct bpf_sock_ops *event, struct end *end)
 {
     if (end->path == REMOTE) {
         struct backend *backend = map_lookup_elem(&backends, &end->backend);
@@ -95,8 +95,8 @@ INLINE void fail(struct bpf_sock_ops *event, struct end *end)
     finish(event, end, event->segs_in ? ECONNREFUSED : ETIMEDOUT);
 }
 
-/* A new server's end learns its virtual addresses. If the arrival was evicted, the client is 0.0.0.0. */
-INLINE void accept(struct bpf_sock_ops *event, struct bpf_sock *sock, struct end *end)
+/* Set the virtual addresses of an accepted socket. If its arrival was evicted from the map, the client is 0.0.0.0. */
+INLINE void on_accept(struct bpf_sock_ops *event, struct bpf_sock *sock, struct end *end)
 {
     struct caller caller = {sock->dst_ip4, swap16(sock->dst_port), end->real_port};
     struct arrival *arrival = map_lookup_elem(&arrivals, &caller);
@@ -115,14 +115,14 @@ INLINE void accept(struct bpf_sock_ops *event, struct bpf_sock *sock, struct end
     map_delete_elem(&arrivals, &caller);
 }
 
-/* This runs before the port is free, so no client is ever sent to its next owner. */
+/* Remove a closing listener's gate. This runs before the port is free, so no client is sent to its next owner. */
 INLINE void close_gate(struct end *end)
 {
     __u32 port = end->real_port;
 
     end->role = FRESH;
     map_delete_elem(&gates, &port);
-    ring_bell();
+    wake_compiler();
 }
 
 SECTION("sockops") int handshake(struct bpf_sock_ops *event)
@@ -138,15 +138,15 @@ SECTION("sockops") int handshake(struct bpf_sock_ops *event)
     if (!end)
         return PASS;
     if (op == BPF_SOCK_OPS_TCP_CONNECT_CB)
-        begin(event, end);
+        on_connect(event, end);
     else if (op == BPF_SOCK_OPS_ACTIVE_ESTABLISHED_CB)
         finish(event, end, 0);
     else if (op == BPF_SOCK_OPS_PASSIVE_ESTABLISHED_CB)
-        accept(event, sock, end);
+        on_accept(event, sock, end);
     else if (op == BPF_SOCK_OPS_TCP_LISTEN_CB)
         set_callbacks(event, BPF_SOCK_OPS_STATE_CB_FLAG);
     else if (op == BPF_SOCK_OPS_STATE_CB && event->args[1] == BPF_TCP_CLOSE && event->args[0] == BPF_TCP_SYN_SENT)
-        fail(event, end);
+        on_connect_failed(event, end);
     else if (op == BPF_SOCK_OPS_STATE_CB && event->args[0] == BPF_TCP_LISTEN)
         close_gate(end);
     else if (op == BPF_SOCK_OPS_HDR_OPT_LEN_CB && end->path == REMOTE && event->skb_tcp_flags & SYN)

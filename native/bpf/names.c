@@ -1,7 +1,7 @@
-/* getsockname(), getpeername() and accept() report virtual addresses. bind() never takes a port of the host. */
+/* Makes getsockname(), getpeername() and accept() report virtual addresses, and keeps bind() off the host's ports. */
 #include "shared.h"
 
-/* NULL if the kernel's own answer is right. */
+/* Return the virtual address to report, or NULL if the kernel's own answer is correct. */
 INLINE struct endpoint *name_of(struct bpf_sock_addr *call, bool of_peer)
 {
     struct end *end = sk_storage_get(&ends, call->sk, NULL, 0);
@@ -44,7 +44,7 @@ SECTION("getpeername4") int getpeername4(struct bpf_sock_addr *call) { return re
 
 SECTION("getpeername6") int getpeername6(struct bpf_sock_addr *call) { return report6(call, true); }
 
-/* The worker answers the program's bind(), and binds the real port at listen(). */
+/* Allow only the worker's bind(). It emulates the program's bind(), and binds the real port at listen(). */
 INLINE int only_for_the_worker(struct bpf_sock_addr *call)
 {
     struct end *end = sk_storage_get(&ends, call->sk, NULL, 0);

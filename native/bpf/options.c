@@ -1,4 +1,4 @@
-/* Socket options that would act on the host, remove the gate, or need another value on the real socket. */
+/* Intercepts socket options that would affect the host, remove the gate, or need another value on the real socket. */
 #include "shared.h"
 
 #define OPTION(level, name) ((__u64)(level) << 32 | (__u32)(name))
@@ -35,14 +35,14 @@ INLINE bool is_forbidden(__u64 option)
     return false;
 }
 
-/* The kernel goes on with the program's own value, whatever its size. */
+/* Let the kernel continue with the program's own value, whatever its size. */
 INLINE int unchanged(struct bpf_sockopt *call)
 {
     call->optlen = 0;
     return PASS;
 }
 
-/* The call succeeds without reaching the socket. */
+/* Make the call succeed without reaching the socket. */
 INLINE int swallowed(struct bpf_sockopt *call)
 {
     call->optlen = -1;
@@ -53,11 +53,11 @@ SECTION("setsockopt") int set_option(struct bpf_sockopt *call)
 {
     __u64 option = OPTION(call->level, call->optname);
     bool fast_open = option == OPTION(TCP, 23) || option == OPTION(TCP, 30);
-    bool noted = option == V6ONLY || option == REUSEPORT;
+    bool emulated = option == V6ONLY || option == REUSEPORT;
 
-    if (!(noted || fast_open || is_forbidden(option)) || is_nested(call))
+    if (!(emulated || fast_open || is_forbidden(option)) || is_nested(call))
         return unchanged(call);
-    if (fast_open) /* its option would leave no room for ours */
+    if (fast_open) /* Fast Open's TCP option would leave no space for ours */
         return swallowed(call);
 
     struct end *end = sk_storage_get(&ends, call->sk, NULL, BPF_SK_STORAGE_GET_F_CREATE);
@@ -67,7 +67,7 @@ SECTION("setsockopt") int set_option(struct bpf_sockopt *call)
         return refuse(ENOBUFS);
     if (end->role == PREPARING)
         return unchanged(call);
-    if (!noted)
+    if (!emulated)
         return refuse(EPERM);
     if (call->optlen < 4 || (void *)(value + 1) > call->optval_end)
         return refuse(EINVAL);

@@ -1,4 +1,4 @@
-/* The TCP option by which a SYN tells another host who is calling, and its proof. */
+/* The TCP option in which a SYN carries the client's identity to another host, and the MAC that authenticates it. */
 #pragma once
 
 #include "shared.h"

@@ -30,7 +30,7 @@ struct endpoint {
     __u32 port;
 };
 
-/* The storage of a program's cgroup. */
+/* The local storage of a program's cgroup. */
 struct identity {
     __u64 host_namespace;
     __u32 program, fallback_port;
@@ -47,7 +47,7 @@ struct settings {
 enum role { FRESH, PREPARING, LISTENER, CLIENT, SERVER };
 enum path { NO_PATH, LOCAL, REMOTE, FALLBACK, EGRESS, INGRESS };
 
-/* The storage of a socket. An accepted one gets a copy of its listener's. */
+/* The local storage of a socket. An accepted socket gets a copy of its listener's. */
 struct end {
     struct endpoint local, peer;
     __u64 backend, clock_offset;
@@ -91,7 +91,7 @@ struct backend {
 
 enum gate_kind { SERVICE_GATE, FALLBACK_GATE, PROBE_GATE };
 
-/* By real port. */
+/* A listener's gate, keyed by its real port. */
 struct gate {
     __u64 id, instance;
     __u32 kind, program;
@@ -103,7 +103,7 @@ struct caller {
     __u16 port, real_port;
 };
 
-/* Who is behind a handshake that has been admitted. */
+/* The virtual addresses of an admitted handshake. */
 struct arrival {
     struct endpoint client, server;
     __u64 mac;
@@ -118,7 +118,7 @@ struct flow {
     __u16 port, error;
 };
 
-/* The loader replaces each with the map of that name. */
+/* The loader replaces each of these symbols with the map of that name. */
 extern char identities, settings, ends, programs, turns, backends, gates, arrivals, used_macs, flows, bell;
 
 #define HELPER(name, result, ...) static result (*const name)(__VA_ARGS__) = (void *)BPF_FUNC_##name
@@ -166,7 +166,7 @@ INLINE bool is_loopback(const struct address *address)
 
 INLINE struct address loopback(bool v4) { return v4 ? mapped(LOOPBACK4) : (struct address){{0, 0, 0, LOOPBACK6}}; }
 
-/* Whether a call is in a network namespace that the program has made for itself. No hook acts there. */
+/* Return whether a call comes from a network namespace that the program created. No hook acts there. */
 INLINE bool is_nested(void *context)
 {
     struct identity *identity = get_local_storage(&identities, 0);
@@ -174,7 +174,7 @@ INLINE bool is_nested(void *context)
     return identity->host_namespace && identity->host_namespace != get_netns_cookie(context);
 }
 
-/* NULL once the switch has stopped renewing its lease. */
+/* Return the settings, or NULL once the switch has stopped renewing its lease. */
 INLINE struct settings *valid_settings(void)
 {
     __u32 zero = 0;
@@ -184,21 +184,21 @@ INLINE struct settings *valid_settings(void)
 }
 
 /* Wake the process that reads the maps. */
-INLINE void ring_bell(void)
+INLINE void wake_compiler(void)
 {
     __u64 nothing = 0;
 
     ringbuf_output(&bell, &nothing, sizeof nothing, BPF_RB_FORCE_WAKEUP);
 }
 
-/* Equal flows are counted, so a busy service costs the switch almost nothing. */
+/* Count a flow. Identical flows share one counter, so a busy service costs the switch almost nothing. */
 INLINE void count_flow(struct end *end, int error)
 {
     struct flow flow = {end->peer.address, end->backend, end->program, (__u16)end->peer.port, (__u16)error};
     __u64 one = 1, *count = map_lookup_elem(&flows, &flow);
 
     if (!count && !map_update_elem(&flows, &flow, &one, BPF_NOEXIST))
-        ring_bell();
+        wake_compiler();
     else if (count || (count = map_lookup_elem(&flows, &flow)))
         __sync_fetch_and_add(count, 1);
 }

@@ -1,7 +1,7 @@
-/* What a process can only do to itself before it becomes a program. The container's init and the launcher share it.
+/* The confinement steps that a process can apply only to itself. The container's init and the launcher share them.
  *
- * `mark` is the last argument of each call: a container's seccomp profile allows them by it (container/profile.py).
- * Each function returns -1 and sets errno if it fails.
+ * `mark` is the last argument of each call: a container's seccomp profile allows the calls that carry it
+ * (container/profile.py). Each function returns -1 and sets errno on failure.
  */
 #pragma once
 #include <linux/filter.h>
@@ -19,7 +19,7 @@ static inline int marked_call(long number, long first, long second, long third, 
     return (int)syscall(number, first, second, third, 0L, 0L, mark);
 }
 
-/* `others`: CLONE_NEW* flags of further namespaces. */
+/* Create a network namespace. `others` holds the CLONE_NEW* flags of further namespaces. */
 static inline int unshare_network(int others, uint64_t mark)
 {
     return marked_call(SYS_unshare, CLONE_NEWNET | others, 0, 0, mark);

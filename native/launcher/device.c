@@ -1,5 +1,4 @@
-/* Makes the program's device as linux/device.py does: TUN, or else a veth pair with a packet socket at its other end.
- */
+/* Creates the program's device as linux/device.py does: TUN, or else a veth pair with a packet socket at its peer. */
 #include "launcher.h"
 #include <arpa/inet.h>
 #include <net/if.h>
@@ -30,7 +29,7 @@ static int packet_socket(int ifindex, struct bytes probe)
     return send(sock, probe.data, probe.size, 0) < 0 && errno == EINVAL ? -1 : sock;
 }
 
-/* The other end lies in a second namespace, which lives as long as the packet socket. */
+/* Create the veth pair. Its peer is in a second namespace, which lives as long as the packet socket. */
 static bool open_veth(struct launch *launch)
 {
     struct veth_recipe recipe;

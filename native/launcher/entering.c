@@ -1,12 +1,14 @@
-/* A process cannot leave a user namespace again. So a short-lived child builds the namespaces, and this process enters
- * them only when they are complete. After any failure before that, Python finds the process unchanged.
+/* Enters the program's namespaces and confines the process.
+ *
+ * A process cannot leave a user namespace, so a short-lived child builds the namespaces, and this process enters them
+ * only when they are complete. After any earlier failure, Python finds the process unchanged.
  */
 #include "launcher.h"
 #include <sys/wait.h>
 
 enum { LANDLOCK_VERSION = 1, LANDLOCK_WITH_NETWORK = 4 };
 
-/* As linux/landlock.py: a kernel without rules for TCP is no failure. */
+/* Deny TCP connects as linux/landlock.py does. A kernel without Landlock's TCP rules is not an error. */
 static bool apply_landlock(void)
 {
     long version = syscall(LANDLOCK_CREATE_RULESET, NULL, 0L, LANDLOCK_VERSION);
@@ -17,26 +19,27 @@ static bool apply_landlock(void)
 
 static bool open_into(int *fd, const char *path, int flags) { return (*fd = open(path, flags | O_CLOEXEC)) >= 0; }
 
-static bool open_namespaces(struct namespaces *made)
+static bool open_namespaces(struct namespaces *namespaces)
 {
-    return open_into(&made->user, "/proc/self/ns/user", O_RDONLY) &&
-           open_into(&made->mounts, "/proc/self/ns/mnt", O_RDONLY) &&
-           open_into(&made->network, "/proc/self/ns/net", O_RDONLY) && open_into(&made->root, "/", O_PATH) &&
-           open_into(&made->directory, ".", O_PATH);
+    return open_into(&namespaces->user, "/proc/self/ns/user", O_RDONLY) &&
+           open_into(&namespaces->mounts, "/proc/self/ns/mnt", O_RDONLY) &&
+           open_into(&namespaces->network, "/proc/self/ns/net", O_RDONLY) &&
+           open_into(&namespaces->root, "/", O_PATH) && open_into(&namespaces->directory, ".", O_PATH);
 }
 
 /* setns() resets the root and the current directory. */
-static bool restore_directories(const struct namespaces *made)
+static bool restore_directories(const struct namespaces *namespaces)
 {
-    return !fchdir(made->root) && !chroot(".") && !fchdir(made->directory);
+    return !fchdir(namespaces->root) && !chroot(".") && !fchdir(namespaces->directory);
 }
 
-/* The child also rehearses the steps that its parent cannot undo. */
+/* Build the namespaces. The child also tests the steps that its parent could not undo. */
 static int child_main(void *argument)
 {
     struct launch *launch = argument;
-    struct namespaces *made = &launch->namespaces;
-    return !(build_namespaces(launch) && open_namespaces(made) && restore_directories(made) && apply_landlock());
+    struct namespaces *namespaces = &launch->namespaces;
+    return !(build_namespaces(launch) && open_namespaces(namespaces) && restore_directories(namespaces) &&
+             apply_landlock());
 }
 
 /* After unshare(CLONE_NEWPID) the child would be that namespace's init, and its exit would end the namespace. */
@@ -61,14 +64,14 @@ bool prepare_namespaces(struct launch *launch)
 /* Returns false only if nothing has changed. */
 bool enter_namespaces(struct launch *launch)
 {
-    struct namespaces *made = &launch->namespaces;
+    struct namespaces *namespaces = &launch->namespaces;
     bool is_root = !geteuid();
-    if (is_root ? setns(made->mounts, CLONE_NEWNS) : setns(made->user, CLONE_NEWUSER))
+    if (is_root ? setns(namespaces->mounts, CLONE_NEWNS) : setns(namespaces->user, CLONE_NEWUSER))
         return false;
-    if ((!is_root && setns(made->mounts, CLONE_NEWNS)) || setns(made->network, CLONE_NEWNET) ||
-        !restore_directories(made))
+    if ((!is_root && setns(namespaces->mounts, CLONE_NEWNS)) || setns(namespaces->network, CLONE_NEWNET) ||
+        !restore_directories(namespaces))
         fail(FAILED, "cannot enter the program's namespaces (%s): set APPSWITCH_WITHOUT=launcher", strerror(errno));
-    close(made->root); /* the filter's listener needs a descriptor */
+    close(namespaces->root); /* the filter's listener needs a descriptor */
     return true;
 }
 

@@ -1,16 +1,16 @@
-/* Small files, and messages on standard error. */
+/* Reads and writes small files, and reports errors on standard error. */
 #include "launcher.h"
 #include <stdarg.h>
 
-enum { MAX_WORD = 256 };
+enum { MAX_PLAIN_LENGTH = 256 };
 
-/* Whether this word stays unchanged in JSON, and in Python's messages (text/diagnostics.py). */
+/* Return whether a string needs no escaping in JSON or in Python's messages (text/diagnostics.py). */
 bool is_plain(const char *text)
 {
     for (const char *at = text; *at; at++)
         if (*at < ' ' || *at > '~' || *at == '"' || *at == '\\')
             return false;
-    return strlen(text) <= MAX_WORD;
+    return strlen(text) <= MAX_PLAIN_LENGTH;
 }
 
 /* Returns the size, or -1 if the file cannot be read or is not smaller than the buffer. */
@@ -27,7 +27,7 @@ ssize_t read_file(const char *path, char *buffer, size_t capacity)
     return more ? -1 : (ssize_t)size;
 }
 
-/* With O_CREAT everybody may read the file, whatever the umask is. */
+/* Write a file. With O_CREAT it becomes world-readable, whatever the umask is. */
 bool write_file(const char *path, int flags, struct bytes text)
 {
     int fd = open(path, O_WRONLY | O_CLOEXEC | flags, 0644);

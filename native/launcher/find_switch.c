@@ -2,7 +2,7 @@
 #include "launcher.h"
 #include <sys/un.h>
 
-#define ROOTS "/run/appswitch"
+#define ROOT_RUN_DIR "/run/appswitch"
 
 enum outcome { CONNECTED, ABSENT, UNUSABLE };
 
@@ -32,14 +32,14 @@ static enum outcome connect_to(struct connection *control, const char *run_dir)
     return CONNECTED;
 }
 
-/* A guess, which the switch verifies when it parses the arguments. */
-static const char *run_dir_option(char **word)
+/* Return the value of --run-dir. This is a guess, which the switch verifies when it parses the arguments. */
+static const char *run_dir_option(char **argument)
 {
-    for (; *word && strcmp(*word, "--"); word++) {
-        if (!strcmp(*word, "--run-dir"))
-            return word[1];
-        if (!strncmp(*word, "--run-dir=", strlen("--run-dir=")))
-            return *word + strlen("--run-dir=");
+    for (; *argument && strcmp(*argument, "--"); argument++) {
+        if (!strcmp(*argument, "--run-dir"))
+            return argument[1];
+        if (!strncmp(*argument, "--run-dir=", strlen("--run-dir=")))
+            return *argument + strlen("--run-dir=");
     }
     return NULL;
 }
@@ -64,6 +64,7 @@ bool connect_to_switch(struct connection *control, char **arguments)
         return connect_to(control, option ? option : variable) == CONNECTED;
     enum outcome own = geteuid() ? connect_to_own(control) : ABSENT;
     if (own == ABSENT)
-        return connect_to(control, ROOTS) == CONNECTED;
-    return own == CONNECTED && access(ROOTS "/control.sock", F_OK); /* Python says that one switch hides the other */
+        return connect_to(control, ROOT_RUN_DIR) == CONNECTED;
+    return own == CONNECTED &&
+           access(ROOT_RUN_DIR "/control.sock", F_OK); /* if both run, Python warns that one hides the other */
 }

@@ -1,5 +1,5 @@
-/* The compiled launcher of `appswitch run`: see docs/core.md. A function that returns false leaves the start to Python.
- * All descriptors are close-on-exec, so none is closed after a failure.
+/* The compiled launcher of `appswitch run` (docs/core.md). A function returns false to leave the start to Python. All
+ * descriptors are close-on-exec, so none needs closing after a failure.
  */
 #pragma once
 #define _GNU_SOURCE
@@ -17,9 +17,9 @@
 #define DEVICE_NAME "as0"
 #define COUNT(array) (sizeof(array) / sizeof *(array))
 
-/* What the switch gets with `attach`, in this order (switch/supervisor/descriptors.py). */
+/* The descriptors that `attach` sends to the switch, in this order (switch/supervisor/descriptors.py). */
 enum { LISTENER, DEVICE, ACCEPTORS, DIAGS = ACCEPTORS + 3, DNS = DIAGS + 3, ROUTE = DNS + 3, HANDED_OVER };
-/* Bytes of the arguments, and of /etc/hosts, that the switch accepts. */
+/* The maximum size of the arguments, and of /etc/hosts, that the switch accepts. */
 enum { MAX_TEXT = 32 << 10 };
 
 struct bytes {
@@ -85,7 +85,7 @@ void confine(struct launch *launch);
 
 /* program.c */
 bool find_program(const char *name, char path[PATH_MAX]);
-_Noreturn void become_program(char *path, char **command);
+_Noreturn void exec_program(char *path, char **command);
 
 /* files.c */
 bool is_plain(const char *text);

@@ -1,6 +1,6 @@
 /* appswitch-launcher 'PYTHON [OPTION]' SCRIPT [ARG]...: the interpreter of the `appswitch` script.
  *
- * It carries out the common cases of `appswitch run` itself. For all else it executes Python with the script, as the
+ * It handles the common cases of `appswitch run` itself. For everything else it executes Python with the script, as the
  * kernel would have.
  */
 #include "launcher.h"
@@ -9,7 +9,7 @@
 
 enum { MAX_VARIABLES = 1024 };
 
-/* Python drops repeated names, and entries without a name or a value. */
+/* Return whether Python would pass the environment on unchanged. It drops repeated names and malformed entries. */
 static bool has_regular_environment(void)
 {
     for (char **entry = environ; *entry; entry++) {
@@ -47,7 +47,7 @@ static void run(char **arguments)
     char **command = ask_for_command(&launch);
     if (!command || !find_program(command[0], path))
         return;
-    if (launch.control.uid && access(path, R_OK)) /* only root's switch can look into such a program */
+    if (launch.control.uid && access(path, R_OK)) /* only root's switch can inspect an unreadable program */
         return;
     if (!prepare_namespaces(&launch) || !enter_namespaces(&launch)) {
         withdraw(&launch);
@@ -57,7 +57,7 @@ static void run(char **arguments)
         dprintf(STDERR_FILENO, "%.*s", (int)launch.recipe.warnings.size, launch.recipe.warnings.data);
     confine(&launch);
     attach(&launch);
-    become_program(path, command);
+    exec_program(path, command);
 }
 
 int main(int argc, char **argv)

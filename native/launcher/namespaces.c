@@ -1,5 +1,5 @@
-/* Makes a program's namespaces around this process, as launch/namespace_setup.py does on a host with IPv6.
- * Addresses, routes and the text of /etc/hosts come from that code, through the switch.
+/* Creates a program's namespaces around this process, as launch/namespace_setup.py does on a host with IPv6. That
+ * module supplies the addresses, routes and the text of /etc/hosts, through the switch.
  */
 #include "launcher.h"
 #include <arpa/inet.h>
@@ -13,7 +13,7 @@ enum { ACCEPTOR_PORT = 1, DNS_PORT = 53, BACKLOG = 128 };
 enum { CALL_OPEN_TREE = 428, CALL_MOVE_MOUNT = 429, CALL_MOUNT_SETATTR = 442 };
 enum { CLONE_TREE = 1, FROM_DESCRIPTOR = 4, READ_ONLY = 1 };
 
-static bool set(const char *path, const char *value)
+static bool write_setting(const char *path, const char *value)
 {
     return write_file(path, 0, (struct bytes){value, strlen(value)});
 }
@@ -22,7 +22,7 @@ static bool map_to_itself(const char *path, unsigned id)
 {
     char line[32];
     snprintf(line, sizeof line, "%u %u 1", id, id);
-    return set(path, line);
+    return write_setting(path, line);
 }
 
 static bool unshare_all(void)
@@ -31,7 +31,7 @@ static bool unshare_all(void)
     gid_t gid = getegid();
     if (unshare_network(CLONE_NEWNS | (uid ? CLONE_NEWUSER : 0), 0))
         return false;
-    if (uid && !(set("/proc/self/setgroups", "deny") && map_to_itself("/proc/self/gid_map", gid) &&
+    if (uid && !(write_setting("/proc/self/setgroups", "deny") && map_to_itself("/proc/self/gid_map", gid) &&
                  map_to_itself("/proc/self/uid_map", uid)))
         return false;
     return !mount("none", "/", NULL, MS_REC | MS_SLAVE, NULL);
@@ -46,7 +46,7 @@ static bool unshare_with_host_settings(void)
     if (!unshare_all())
         return false;
     for (size_t at = 0; at < COUNT(inherited); at++)
-        set(inherited[at], values[at]); /* some kernels hide one in a user namespace */
+        write_setting(inherited[at], values[at]); /* some kernels hide one in a user namespace */
     return true;
 }
 
@@ -58,11 +58,12 @@ static bool has_ipv6(void)
 
 static bool set_sysctls(void)
 {
-    return set(SYSCTL("ipv4/ip_unprivileged_port_start"), "0") && set(SYSCTL("ipv4/conf/all/rp_filter"), "0") &&
-           set(SYSCTL("ipv6/conf/" DEVICE_NAME "/accept_ra"), "0");
+    return write_setting(SYSCTL("ipv4/ip_unprivileged_port_start"), "0") &&
+           write_setting(SYSCTL("ipv4/conf/all/rp_filter"), "0") &&
+           write_setting(SYSCTL("ipv6/conf/" DEVICE_NAME "/accept_ra"), "0");
 }
 
-/* An acceptor (SOCK_STREAM) or a socket for DNS queries (SOCK_DGRAM). Returns -1 on failure. */
+/* Create an acceptor (SOCK_STREAM) or a socket for DNS queries (SOCK_DGRAM). Return -1 on failure. */
 static int bound_socket(const char *address, int type)
 {
     uint16_t port = htons(type == SOCK_STREAM ? ACCEPTOR_PORT : DNS_PORT);
@@ -92,7 +93,7 @@ static bool open_sockets(int fds[HANDED_OVER])
 }
 
 /* Mounts `source` read-only over `target`, even if that is a symbolic link. */
-static bool cover(const char *target, const char *source)
+static bool mount_over(const char *target, const char *source)
 {
     uint64_t attributes[4] = {READ_ONLY};
     int tree = (int)syscall(CALL_OPEN_TREE, AT_FDCWD, source, CLONE_TREE | O_CLOEXEC);
@@ -100,23 +101,24 @@ static bool cover(const char *target, const char *source)
            !syscall(CALL_MOVE_MOUNT, tree, "", AT_FDCWD, target, FROM_DESCRIPTOR) && !close(tree);
 }
 
-/* As launch/host_files.py. */
-static bool cover_host_files(const char *run_dir, struct bytes hosts_text)
+/* Mount the program's own /etc/hosts and /etc/resolv.conf, as launch/host_files.py does. */
+static bool mount_host_files(const char *run_dir, struct bytes hosts_text)
 {
-    char aside[PATH_MAX], hosts[PATH_MAX], resolv_conf[PATH_MAX];
+    char staging[PATH_MAX], hosts[PATH_MAX], resolv_conf[PATH_MAX];
     struct stat found;
-    snprintf(aside, sizeof aside, "%s/stats", run_dir);
+    snprintf(staging, sizeof staging, "%s/stats", run_dir);
     snprintf(hosts, sizeof hosts, "%s/stats/hosts", run_dir);
     snprintf(resolv_conf, sizeof resolv_conf, "%s/resolv.conf", run_dir);
-    return !mount("none", aside, "tmpfs", MS_NOSUID | MS_NODEV, "mode=755,size=0") &&
+    return !mount("none", staging, "tmpfs", MS_NOSUID | MS_NODEV, "mode=755,size=0") &&
            write_file(hosts, O_CREAT, hosts_text) &&
-           (lstat("/etc/resolv.conf", &found) || cover("/etc/resolv.conf", resolv_conf)) && cover("/etc/hosts", hosts);
+           (lstat("/etc/resolv.conf", &found) || mount_over("/etc/resolv.conf", resolv_conf)) &&
+           mount_over("/etc/hosts", hosts);
 }
 
-/* What a host may lack comes first, so that it is missed before the program is registered. */
+/* Build the namespaces. Steps that a host may not support come first, so they fail before the program is registered. */
 bool build_namespaces(struct launch *launch)
 {
     return unshare_with_host_settings() && has_ipv6() && open_device(launch) && set_sysctls() &&
            ask_for_recipe(launch) && configure_network(launch->recipe.netlink) && open_sockets(launch->fds) &&
-           cover_host_files(launch->control.run_dir, launch->recipe.hosts);
+           mount_host_files(launch->control.run_dir, launch->recipe.hosts);
 }

@@ -12,7 +12,7 @@ int route_socket(void)
     return setsockopt(sock, SOL_NETLINK, NETLINK_CAP_ACK, &(int){1}, sizeof(int)) ? -1 : sock;
 }
 
-/* The kernel has answered all requests when send() returns. */
+/* Send the requests and check their results. The kernel has answered all of them when send() returns. */
 bool configure_network(struct bytes requests)
 {
     struct {

@@ -1,4 +1,4 @@
-/* Finds the program and becomes it, as launch/confine.py does. */
+/* Finds the program on PATH and executes it, as launch/confine.py does. */
 #include "launcher.h"
 #include <signal.h>
 
@@ -24,8 +24,8 @@ bool find_program(const char *name, char path[PATH_MAX])
     return false;
 }
 
-/* `command` lies in main()'s argv, after words that are no longer needed. */
-void become_program(char *path, char **command)
+/* Execute the program. `command` points into main()'s argv, so the entry before it may be overwritten. */
+void exec_program(char *path, char **command)
 {
     const char *name = command[0];
     signal(SIGPIPE, SIG_DFL);

@@ -1,11 +1,11 @@
-/* The requests to the switch (control/wire.py). switch/supervisor/launch_requests.py is the other side. */
+/* Sends the launcher's requests to the switch (control/wire.py). switch/supervisor/launch_requests.py answers them. */
 #include "launcher.h"
 #include <arpa/inet.h>
 #include <poll.h>
 #include <stdarg.h>
 #include <sys/utsname.h>
 
-/* The first is short, because Python then waits for a stuck switch again. */
+/* The first timeout is short, because Python would then wait for a stuck switch again. */
 enum { CHECK_SECONDS = 5, REPLY_SECONDS = 20 };
 static const char GRANTED[] = "{\"ok\":true}", REFUSED[] = "{\"ok\":false,\"error\":\"";
 
@@ -18,18 +18,18 @@ static struct {
 
 __attribute__((format(printf, 1, 2))) static void add(const char *format, ...)
 {
-    size_t room = sizeof buffer.data - buffer.size;
+    size_t capacity = sizeof buffer.data - buffer.size;
     va_list values;
     va_start(values, format);
-    size_t size = (size_t)vsnprintf(buffer.data + buffer.size, room, format, values);
+    size_t size = (size_t)vsnprintf(buffer.data + buffer.size, capacity, format, values);
     va_end(values);
-    if (size < room)
+    if (size < capacity)
         buffer.size += size;
     else
         buffer.is_truncated = true;
 }
 
-/* Inside a JSON string: each byte becomes one character. */
+/* Append bytes to a JSON string, one character for each byte. */
 static void add_bytes(const char *data, size_t size)
 {
     for (size_t at = 0; at < size && !buffer.is_truncated; at++) {
@@ -38,7 +38,7 @@ static void add_bytes(const char *data, size_t size)
     }
 }
 
-static void begin(const char *operation)
+static void start_request(const char *operation)
 {
     buffer.size = sizeof(uint32_t); /* for the length */
     add("{\"op\":\"%s\"", operation);
@@ -48,12 +48,13 @@ static void add_arguments(const struct launch *launch)
 {
     add(",\"build\":\"%s\",\"run_dir\":\"%s\",\"has_run_dir_option\":%s,\"arguments\":\"", BUILD_ID,
         launch->control.run_dir, launch->control.has_run_dir_option ? "true" : "false");
-    for (char **word = launch->arguments; *word; word++)
-        add_bytes(*word, strlen(*word) + 1);
+    for (char **argument = launch->arguments; *argument; argument++)
+        add_bytes(*argument, strlen(*argument) + 1);
     add("\"");
 }
 
-/* On failure errno is ETIMEDOUT, ECONNRESET if the switch has ended, or another. */
+/* Read exactly `size` bytes. On failure errno is set: ETIMEDOUT, or ECONNRESET if the switch has exited, for example.
+ */
 static bool receive(int sock, void *into, size_t size, int seconds)
 {
     for (size_t done = 0; done < size;) {
@@ -94,7 +95,7 @@ static bool exchange(int sock, const int *fds, int seconds)
     return receive(sock, buffer.data, buffer.size, seconds);
 }
 
-static bool take_number(struct bytes *rest, size_t *number)
+static bool read_u32(struct bytes *rest, size_t *number)
 {
     uint32_t raw;
     if (rest->size < sizeof raw)
@@ -105,14 +106,14 @@ static bool take_number(struct bytes *rest, size_t *number)
     return true;
 }
 
-/* A reply that grants is a zero byte, then exactly these parts, each after its length. A refusal is JSON. */
+/* Split a successful reply: a zero byte, then exactly these parts, each prefixed by its length. A refusal is JSON. */
 static bool split_reply(struct bytes *parts[], size_t count)
 {
     if (!buffer.size || buffer.data[0])
         return false;
     struct bytes rest = {buffer.data + 1, buffer.size - 1};
     for (size_t at = 0, size; at < count; at++) {
-        if (!take_number(&rest, &size) || size > rest.size)
+        if (!read_u32(&rest, &size) || size > rest.size)
             return false;
         *parts[at] = (struct bytes){rest.data, size};
         rest = (struct bytes){rest.data + size, rest.size - size};
@@ -127,10 +128,10 @@ char **ask_for_command(struct launch *launch)
     size_t index, count = 0;
     while (launch->arguments[count])
         count++;
-    begin("launch-check");
+    start_request("launch-check");
     add_arguments(launch);
     if (!exchange(launch->control.sock, NULL, CHECK_SECONDS) || !split_reply((struct bytes *[]){&part}, 1) ||
-        !take_number(&part, &index) || index >= count)
+        !read_u32(&part, &index) || index >= count)
         return NULL;
     return launch->arguments + index;
 }
@@ -138,7 +139,7 @@ char **ask_for_command(struct launch *launch)
 bool ask_for_veth(struct launch *launch, int namespace_fd, struct veth_recipe *recipe)
 {
     struct bytes *parts[] = {&recipe->hidden_netlink, &recipe->probe, &recipe->own_netlink};
-    begin("launch-veth");
+    start_request("launch-veth");
     add(",\"namespace_fd\":%d", namespace_fd);
     return exchange(launch->control.sock, NULL, CHECK_SECONDS) && split_reply(parts, COUNT(parts));
 }
@@ -151,7 +152,7 @@ bool ask_for_recipe(struct launch *launch)
     ssize_t size = read_file("/etc/hosts", hosts, sizeof hosts);
     if (size < 0 || uname(&system) || !is_plain(system.nodename))
         return false;
-    begin("launch");
+    start_request("launch");
     add_arguments(launch);
     add(",\"ifindex\":%d,\"nodename\":\"%s\",\"hosts\":\"", launch->ifindex, system.nodename);
     add_bytes(hosts, (size_t)size);
@@ -175,7 +176,7 @@ void withdraw(struct launch *launch)
 void attach(struct launch *launch)
 {
     const char *run_dir = launch->control.run_dir;
-    begin("attach");
+    start_request("attach");
     add(",\"device\":{\"kind\":\"%s\",\"ifindex\":%d}", launch->device_kind, launch->ifindex);
     add(",\"fds\":{\"listener\":1,\"device\":1,\"acceptors\":3,\"diags\":3,\"dns\":3,\"route\":1}");
     if (!exchange(launch->control.sock, launch->fds, REPLY_SECONDS)) {

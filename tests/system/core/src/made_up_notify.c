@@ -19,7 +19,7 @@ static long ask(const struct call *call, const char *function, Object rest)
 }
 
 bool call_receive(struct call *Py_UNUSED(call)) { return false; }
-bool call_is_made(const struct call *call) { return ask(call, "valid", tuple_of(NULL, 0)); }
+bool call_is_pending(const struct call *call) { return ask(call, "valid", tuple_of(NULL, 0)); }
 bool call_answer(const struct call *call, int error) { return ask(call, "answer", TUPLE(integer(0), integer(error))); }
 void call_continue(const struct call *call) { ask(call, "proceed", tuple_of(NULL, 0)); }
 
