@@ -1,1 +1,6 @@
-"""The client library of the control socket."""
+"""The control socket's protocol, and its client library.
+
+`requests` declares a type for each request, and `wire` frames it as JSON. A command sends it with `client`, to the run
+directory that `paths` locates. The switch checks it with `validation`, and answers from `supervisor/handlers.py`.
+`capabilities` and `listings` bridge the differences between released versions.
+"""

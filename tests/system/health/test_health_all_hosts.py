@@ -65,7 +65,7 @@ def test_a_host_that_misses_a_change_of_keys_is_named(
     changes = key_changes.KeyChanges(ring, lambda _: None, {"silent": ring}, lambda: [silent], SimpleNamespace(of=len))
 
     def request(message: dict) -> dict:
-        return {"result": asyncio.run(changes.answer(message["action"], message["key"], force=False))}
+        return {"result": asyncio.run(changes.answer(message.action, message.key, force=False))}
 
     monkeypatch.setattr(key_changes, "SPREAD", 0)
     monkeypatch.setattr(key, "switch", lambda *_, **__: nullcontext(SimpleNamespace(request=request)))
