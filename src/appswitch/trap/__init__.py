@@ -1,9 +1,11 @@
-"""A worker: receives the trapped calls of programs and answers them. One thread, which must never wait.
+"""The worker process, which answers the trapped network calls of programs. It has one thread, and must never block.
 
-`loop` receives; `calls/` has a file for each kind of call, `transports/` one for each way to connect; `worker` is what
-they share. `listeners` follows programs' listeners, `arrivals` checks connections of other hosts, `published_arrivals`
-takes those from outside, and `opened_arrivals` routes those of `--open` by their Host header. A call that cannot be
-answered yet is kept in `waiting_calls`.
-`core` loads the compiled core, which answers the commonest calls on the same objects; `core_support` is what it calls.
-It writes services into the table, and tells the supervisor what must outlive it.
+`loop` receives each call from a generator (`generators/`) and passes it to a handler in `calls/`. A connect() is routed
+once (`decisions`), and then carried out by one of the `transports/`. A listen() creates a `Listener` and a row in the
+service table. `inbound/` accepts connections from other hosts and from outside, and delivers them to listeners. A call
+that cannot be answered yet is parked in `waiting_calls`, and resumed by an event. `worker` holds the state that all
+handlers share. An *end* is one side of a connection, with the virtual addresses that its program sees.
+
+A worker may be replaced at any time, so the supervisor and mapped files hold whatever its successor needs. `core` loads
+the optional compiled core, which handles the most common calls on the same objects, and calls back into `core_support`.
 """

@@ -1,8 +1,8 @@
-"""Which of the local TCP connections that a program has accepted are still open.
+"""Tracks which of the local TCP connections that a program has accepted are still open.
 
-The server's socket of such a connection belongs to the client's network namespace. The server's worker cannot list
-that namespace if another worker serves the client, or if the client has exited. So each accepted socket is added to an
-epoll that nobody waits on. The kernel removes the entry when the socket's last descriptor is closed (epoll(7)).
+The server's socket of such a connection belongs to the client's network namespace. The server's worker cannot list that
+namespace if another worker serves the client, or if the client has exited. So each accepted socket is added to an epoll
+that is never waited on. The kernel removes the entry when the socket's last descriptor is closed (epoll(7)).
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _PREFIX = "accepted-"
 
 
 def key_of(program: int) -> str:
-    """The key under which the supervisor keeps a program's epoll."""
+    """Return the key under which the supervisor stores a program's epoll."""
     return f"{_PREFIX}{program}"
 
 
@@ -54,13 +54,16 @@ class AcceptedSockets:
             os.replace(f"{link}.{os.getpid()}", link)
 
     def all_cookies(self) -> set[int]:
-        """The open sockets of all workers' programs."""
+        """Return the cookies of the open sockets of all workers' programs."""
         names = (name.removeprefix(_PREFIX) for name in os.listdir(self._directory))
         programs = {*self._epolls, *(int(name) for name in names if name.isdigit())}
         return set().union(*map(self.cookies, programs))
 
     def cookies(self, program: int) -> set[int]:
-        """The open sockets of any worker's program. Raises OSError if no descriptor is left."""
+        """Return the cookies of a program's open sockets, whichever worker serves it.
+
+        Raises OSError if no descriptor is available.
+        """
         fd = self._epolls.get(program)
         try:
             return epoll.data_of(self._link(program) if fd is None else f"/proc/self/fdinfo/{fd}")
@@ -68,13 +71,13 @@ class AcceptedSockets:
             return set()  # it has accepted none, or its worker is restarting
 
     def forget_program(self, program: int) -> None:
-        """The program has exited. Its epoll stays while sockets that it has passed to other programs are open."""
+        """Note that a program has exited. Its epoll stays while sockets that it passed to other programs are open."""
         if program in self._epolls:
             self._exited.add(program)
         self._close_unused()
 
     def tracks_exited(self) -> bool:
-        """Is a socket still open that a program accepted before it exited?"""
+        """Return whether a socket that an exited program accepted is still open."""
         self._close_unused()
         return bool(self._exited)
 

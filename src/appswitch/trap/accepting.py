@@ -1,4 +1,4 @@
-"""Calls that wait in accept() on a listener, and hold it open meanwhile, as they do natively."""
+"""Manages the calls that are blocked in accept(). As in the kernel, a blocked call keeps its listener open."""
 
 from __future__ import annotations
 
@@ -16,8 +16,10 @@ from appswitch.trap.waiting_calls import Pending, WaitingCall
 
 
 class Accepting:
-    """`listeners` gives all that may be waited on; `arrived` is told of what comes to one on which calls wait, or that
-    it was shut down.
+    """The blocked accept() calls of one worker.
+
+    `listeners` returns all known listeners. `on_readable` is called when a listener with blocked calls has a new
+    connection, or was shut down.
     """
 
     def __init__(
@@ -31,13 +33,13 @@ class Accepting:
         self._pending = pending
         self._listeners = listeners
         self._resume = arrived
-        #: Processes that have waited in accept(), as pidfds.
+        #: A pidfd for each process that has blocked in accept(), by pid.
         self._lives: Final[dict[int, int]] = {}
-        #: For the compiled core, which serves the events of these watches itself.
+        #: The listeners by event handle. The compiled core handles these events itself.
         self.by_handle: Final[dict[int, Listener]] = {}
 
     def watch(self, listener: Listener) -> None:
-        """Make ready for calls on a new one."""
+        """Reserve an event handle and a descriptor number for a new listener."""
         listener.handle, listener.number = self._events.new_watch(lambda _: self._arrived(listener))
         self.by_handle[listener.handle] = listener
 
@@ -50,19 +52,19 @@ class Accepting:
         self._resume(listener)
 
     def end_all(self, listener: Listener) -> None:
-        """It is closed: answer the calls on it as the kernel does."""
+        """Fail all calls on a closed listener with EINVAL, as the kernel does."""
         while (waiter := self.next_waiter(listener)) is not None:
             waiter.answer(errno.EINVAL)
 
     def forget_program(self, program: Program) -> None:
-        """It has ended; its threads may have waited on others' listeners."""
+        """Cancel the calls of a program that has exited. They may have been waiting on other programs' listeners."""
         for listener in self._listeners():
             for tid in [tid for tid, waiter in listener.waiting.items() if waiter.program is program]:
                 listener.waiting.pop(tid).cancel()
             self.let_go(listener)
 
     def wait(self, listener: Listener, program: Program, call: Call, fd: int, deadline: float) -> None:
-        """Park an accept() until something arrives; `fd` is a copy of the listener."""
+        """Park an accept() until a connection arrives. `fd` is a copy of the listener."""
         waiter = listener.waiting[call.tid] = self._pending.park(program, call)
         if deadline < math.inf:
             waiter.until(deadline, errno.EAGAIN)
@@ -76,7 +78,7 @@ class Accepting:
             self.let_go(listener)
 
     def arm(self, listener: Listener, fd: int) -> None:
-        """Report the next arrival, once, and hold the listener open until nobody waits for it (`let_go`)."""
+        """Request one event for the next connection, and hold the listener open until `release`."""
         number = listener.number
         if not listener.held:
             os.dup2(fd, number, inheritable=False)
@@ -87,13 +89,13 @@ class Accepting:
         listener.armed = True
 
     def let_go(self, listener: Listener) -> None:
-        """Unless calls wait on this listener, leave it to its program alone: its close is the end then."""
+        """Close our copy of a listener unless calls wait on it, so that the program's close() really closes it."""
         if listener.held and not listener.waiting:
             listener.held = False
             self._events.vacate(listener.number)
 
     def still_waited_for(self, listener: Listener) -> bool:
-        """Whether a call on this listener is still being made; those that are not are forgotten."""
+        """Return whether a call still waits on this listener, and drop the cancelled ones before it."""
         while listener.waiting:
             waiter = next(iter(listener.waiting.values()))
             if waiter.is_made():
@@ -103,7 +105,7 @@ class Accepting:
         return False
 
     def next_waiter(self, listener: Listener) -> WaitingCall | None:
-        """The longest parked call on this listener that is still being made; the caller answers it."""
+        """Remove and return the oldest call that still waits on this listener. The caller must answer it."""
         if not self.still_waited_for(listener):
             return None
         waiter = listener.waiting.pop(next(iter(listener.waiting)))
@@ -111,26 +113,26 @@ class Accepting:
         return waiter
 
     def forget_waiter(self, listener: Listener, tid: int) -> None:
-        """A thread that calls again does not make its parked call any more."""
+        """Cancel a thread's parked call, because the thread has made a new one."""
         waiter = listener.waiting.pop(tid, None)
         if waiter is not None:
             waiter.cancel()
 
     def forget_cancelled(self) -> None:
-        """Calls that are not being made any more hold no listener."""
+        """Drop cancelled calls, so that they do not hold their listeners open."""
         for listener in self._listeners():
             if listener.held:
                 self.still_waited_for(listener)
 
     def _watch_life(self, program: Program, tid: int) -> None:
-        """A process that dies in accept() must not keep its listener open through us."""
+        """Watch for the caller's exit, so that a process that dies in accept() does not keep its listener open."""
         group = program.group(tid)
         if group in self._lives:
             return
         try:
             self._lives[group] = life = os.pidfd_open(group)
         except OSError:
-            return  # it has just ended
+            return  # it has just exited
         handle = self._events.watch(life, lambda _: self._ended(group, handle))
 
     def _ended(self, group: int, handle: int) -> None:

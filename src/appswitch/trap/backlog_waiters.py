@@ -1,4 +1,4 @@
-"""Who waits for room in a full accept queue: here the kernel gives no event (its own connects wait inside it)."""
+"""Queues the connects that wait for space in a full accept queue. The kernel has no event for that."""
 
 from __future__ import annotations
 
@@ -10,25 +10,25 @@ from appswitch.model.service import Service
 from appswitch.peer.handoff import Note
 from appswitch.trap.events import Events
 
-#: Seconds after which one that waits tries again by itself: the accept() may have been another worker's to serve.
+#: Seconds after which a waiter retries by itself, because another worker may have served the accept().
 RETRY = 0.2
 
 
 class BacklogWaiters:
-    """Callbacks that wait for room in listeners' queues, by the listener's cookie; the first to come is the first."""
+    """Callbacks that wait for space in a listener's queue, by the listener's cookie, in FIFO order."""
 
     def __init__(self, events: Events) -> None:
         self._events = events
         self._waiting: Final[dict[int, dict[int, Callable[[], None]]]] = {}
         self._order = itertools.count()
-        #: The instance and the note of each connection that waits, by our descriptor of the server's end.
+        #: The instance and the addresses of each waiting connection, by our descriptor of the server's socket.
         self.held: Final[dict[int, tuple[Service, Note]]] = {}
 
     def __bool__(self) -> bool:
         return bool(self._waiting)
 
     def hold(self, row: Service, end: int, note: Note, callback: Callable[[], None]) -> None:
-        """Like `when`, for a connection that exists already. `end` must stay open until the callback."""
+        """Like `wait`, but for an existing connection. `end` must stay open until the callback runs."""
         self.held[end] = row, note
 
         def release() -> None:
@@ -38,13 +38,13 @@ class BacklogWaiters:
         self.when(row.cookie, release)
 
     def when(self, cookie: int, callback: Callable[[], None]) -> None:
-        """Call back when there may be room: after an accept() here, at the latest in a moment."""
+        """Call `callback` when there may be space: after an accept() in this worker, or after RETRY_INTERVAL."""
         key = next(self._order)
         self._waiting.setdefault(cookie, {})[key] = callback
         self._events.call_later(RETRY, lambda: self._try(cookie, key))
 
     def made(self, cookie: int) -> None:
-        """One was taken from this listener's queue: it is the turn of the first that waits."""
+        """Wake the first waiter, because a connection was taken from this listener's queue."""
         if cookie in self._waiting:
             self._events.call_at(0.0, lambda: self._try(cookie))
 

@@ -1,4 +1,4 @@
-"""Holds a listen() back until programs that use the kernel generator can connect to it."""
+"""Delays the reply to listen() until programs that use the kernel generator can connect to the new listener."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from appswitch.trap.waiting_calls import Pending, WaitingCall
 
 
 class CompiledMaps:
-    """One worker's. `updated` is called after each run of the compiler, once `watch` has been called."""
+    """Waits for the compiler, which copies the service table into BPF maps.
+
+    Once `watch` has been called, `updated` is called after each run of the compiler.
+    """
 
     def __init__(self, table: Table, pending: Pending) -> None:
         self._table, self._pending = table, pending
@@ -28,6 +31,7 @@ class CompiledMaps:
             self._pending.events.watch(watcher.fd, partial(self._on_done, watcher))
 
     def reply_when_current(self, program: Program, call: Call) -> None:
+        """Reply to a call once the maps reflect the current table, or after a timeout."""
         directory, version = self._table.directory, self._table.version()
         if not compiled.is_behind(directory, version):
             program.reply(call)

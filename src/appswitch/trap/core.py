@@ -1,4 +1,4 @@
-"""The compiled core (native/): whether this installation has one that workers can use, and why not."""
+"""Loads the optional compiled core (native/), or explains why it cannot be used."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from pathlib import Path
 from appswitch.linux import features
 
 MODULE = "appswitch.trap._core"
-#: In a checkout.
+#: The core's C sources. They exist only in a checkout.
 SOURCES = Path(__file__).parents[3] / "native"
 
 
 def checksum() -> int:
-    """Of the core's sources. A core knows the worker's objects as they were then, and fits no other version."""
+    """Return a checksum of the core's sources. A core depends on the worker's objects, so it fits only one version."""
     return zlib.crc32(b"".join(path.read_bytes() for path in sorted(SOURCES.glob("*.[ch]"))))
 
 
 @functools.cache
 def why_not() -> str | None:
-    """Why Python answers all calls, and what to do about it; None when the core is loaded."""
+    """Return None if the core is loaded, and otherwise the reason and the remedy."""
     if features.left_out(features.CORE):
         return f"{features.ENVIRONMENT} names {features.CORE}"
     try:
@@ -38,10 +38,10 @@ def why_not() -> str | None:
 
 
 def document() -> dict[str, object]:
-    """For JSON."""
+    """Return the core's status for JSON output."""
     return {"compiled": why_not() is None, "reason": why_not()}
 
 
 def in_words(reason: str | None) -> str:
-    """For people, from what `why_not` said."""
+    """Format a result of `unavailable_reason` for display."""
     return "compiled" if reason is None else f"Python, without the compiled one, because {reason}"

@@ -10,9 +10,10 @@ _ALL_FIELDS = "*"
 
 
 def verify(layout: str, support: ModuleType) -> None:
-    """Raises ImportError on a mismatch. The core calls this as it loads; `support` is `core_support`.
+    """Check the layout, and raise ImportError on a mismatch. The core calls this while it loads.
 
-    `layout` is native/names.h with a line for each class: "Class [*] attribute field=index ...".
+    `layout` is native/names.h with a line for each class: "Class [*] attribute field=index ...". `support` is the
+    module `core_support`.
     """
     owners = {owner.__name__: owner for owner in support.CLASSES} | {"core_support": support}
     problems = []
@@ -39,7 +40,7 @@ def _mismatches(owner: object, entries: list[str]) -> Iterator[str]:
 
 
 def _assigned(owner: object) -> Iterator[str]:
-    """The attributes that a class's constructors set. No instance exists yet when the core loads."""
+    """Yield the attributes that a class's constructors set. No instance exists yet when the core loads."""
     for base in getattr(owner, "__mro__", ()):
         yield from vars(base).get("__dataclass_fields__", ())
         if isinstance(init := vars(base).get("__init__"), FunctionType):

@@ -1,7 +1,7 @@
-"""What the compiled core (native/) takes from Python by name: types, limits, decisions, and the rare rest of a call.
+"""Everything that the compiled core (native/) looks up in Python by name: types, limits, decisions and slow paths.
 
-The core passes descriptors as numbers. They stay its own unless a docstring says otherwise. What it asks for at each
-connection is cached, so that no Python code runs then.
+The core passes descriptors as numbers, and keeps ownership of them unless a docstring says otherwise. Functions that it
+calls for every connection are cached, so that no Python code runs on the fast path.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ Note = handoff.Note
 Reach = resolve.Reach
 WaitingCall = waiting_calls.WaitingCall
 
-#: The classes that native/names.h names, for `verify`.
+#: The classes that native/names.h lists, for `verify`.
 CLASSES = (
     Worker, Events, Program, SeccompGenerator, epolls.Epolls, options.ProgramOptions, Identity, Call, Decisions,
     ProgramBalancer, Reach, Table, lmdb.Environment, lmdb.Transaction, Service, ends.Ends, End, Listeners,
@@ -74,7 +74,7 @@ CLASSES = (
     OptionOracle, SourcePorts, Recorder, Entry, Writer, epoll.LastReference, _socket.socket, frozenset,
 )  # fmt: skip
 
-#: In the order of `enum counter`.
+#: The counters' indexes, in the order of `enum counter` in native/core.h.
 COUNTERS = [
     counters.PLACE[name]
     for name in (
@@ -111,21 +111,23 @@ wait_in_accept = accept.wait
 
 @lru_cache(maxsize=4096)
 def real_address(family: int, real: tuple[str, int]) -> bytes:
-    """The struct sockaddr of a real port; b"" for one that needs the name of an interface."""
+    """Return the struct sockaddr of a real port, or b"" if the address needs an interface name."""
     host, port = real
     return b"" if "%" in host else sockaddr.encode(AF_INET6 if ":" in host else family, pack(host), port)
 
 
 def unix_options(program: Program, cookie: int, old: int, new: int) -> Options:
+    """Copy a program's options from its TCP socket to a Unix socket, and return those that must be emulated."""
     return unix.carry(program.touched_options(cookie, view(old)), view(new))
 
 
 def remote_options(touched: Iterable[tuple[int, int]], old: int, new: int) -> None:
+    """Copy a program's options to the socket that connects to another host."""
     sockets.carry(read_options(view(old), touched), view(new))
 
 
 def swap_dups(program: Program, call: Call, description: bytes, ours: int, holder: int) -> int:
-    """As dups.swap. `holder`: the epoll that has the socket under the caller's number, or -1."""
+    """Call `dups.swap`. `holder` is the epoll that has the socket under the caller's number, or -1."""
     item = epoll.Item(as_int(call.a0), 0, 0)
     registered = [(fcntl.fcntl(holder, fcntl.F_DUPFD_CLOEXEC, item.number + 1), item)] if holder >= 0 else []
     try:
@@ -145,7 +147,10 @@ def go_on_remote(
     new: int,
     unsent: bytes,
 ) -> None:
-    """The first instance has refused, or a part of its header is `unsent`. Closes the descriptors."""
+    """Continue a remote connect whose first instance refused, or whose header is partly `unsent`.
+
+    Closes both descriptors.
+    """
     with Attempt(worker, program, call, view(old)) as attempt, closing(_socket.socket(fileno=new)) as sock:
         attempt.examine()
         attempt.begun = sock, unsent
@@ -163,8 +168,8 @@ def follow_remote(
     reach: Reach,
     began: int,
 ) -> None:
-    """The program has the socket, and the first instance has not answered yet. Closes the descriptor."""
+    """Follow a remote connect whose socket the program already has, but whose SYN is unanswered. Closes `new`."""
     with closing(_socket.socket(fileno=new)) as sock:
-        worker.hosts.silent()  # forgets what has expired, which would keep the core from waiting itself
+        worker.hosts.silent()  # drops expired entries, which would keep the core off its fast path
         trial = remote.resumed(worker, program, reach, rows, end, began, time.monotonic())
         remote.follow(worker, program, call, trial, sock, end, nonblocking=nonblocking)

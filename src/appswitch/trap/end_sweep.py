@@ -1,24 +1,26 @@
-"""Which programs a sweep of the worker's ends asks for their TCP sockets. Pure.
+"""Chooses which programs' TCP sockets are listed when the worker sweeps its closed connection ends. Pure.
 
-Each question makes the kernel walk its whole table of connections, which takes milliseconds. So a sweep asks the
-programs that have made many connections, and one other in turn. The ends of the rest stay, open or not.
+Each listing makes the kernel walk its whole connection table, which takes milliseconds. So a sweep lists the programs
+that have made many connections, and one other in rotation. The ends of the remaining programs count as open.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-#: A program with fewer ends than this since it was last asked waits for its turn.
+#: A program with fewer new ends than this since its last listing waits for its turn.
 MIN_NEW_ENDS = 64
 
 
 class EndSweep:
+    """Remembers which programs earlier sweeps have listed."""
+
     def __init__(self) -> None:
-        #: By program, the ends that it had when it was last asked. The one that has waited longest is first.
+        #: The ends that each program had at its last listing, least recently listed first.
         self._checked: dict[int, set[int]] = {}
 
     def choose(self, ends: Mapping[int, set[int]]) -> set[int]:
-        """`ends`: the cookies of each program's TCP ends."""
+        """Return the programs to list now. `ends` has the cookies of each program's TCP ends."""
         self._checked = {number: known for number, known in self._checked.items() if number in ends}
         for number in ends:
             self._checked.setdefault(number, set())

@@ -1,5 +1,6 @@
-"""The network namespace that its engine has given a container. No program is in it: the worker listens there,
-and connects to the outside from there.
+"""Gives access to the network namespace that a container engine created for a container.
+
+No program runs in that namespace. The worker listens there, and makes the container's outside connections from there.
 """
 
 from __future__ import annotations
@@ -13,13 +14,15 @@ from appswitch.linux.sockopt import SO_NETNS_COOKIE
 from appswitch.model.containers.container import Container
 from appswitch.model.exposure import Place
 
-#: By their cookies, one for each program. Their sockets count as the host's (`namespaces`).
+#: The engines' namespaces by cookie, with one entry for each program. Their sockets count as the host's (`namespaces`).
 known: dict[bytes, list[EngineNetwork]] = {}
 
 
 class EngineNetwork:
+    """One program's handle on its engine's network namespace."""
+
     def __init__(self, container: Container, fd: int) -> None:
-        """`fd`: a socket there, which is closed. Others have it too, and a sock_diag socket must have one reader."""
+        """Take over `fd`, a socket in that namespace. It is shared, so this opens its own sock_diag socket instead."""
         self.container = container
         try:
             with other_namespace.of_socket(fd):
@@ -31,15 +34,16 @@ class EngineNetwork:
         known.setdefault(self._cookie, []).append(self)
 
     def entered(self) -> AbstractContextManager[None]:
+        """Return a context manager that runs its block inside the namespace."""
         return other_namespace.of_socket(self.diag.fileno())
 
     def bind(self, place: Place) -> int:
-        """A TCP socket there, bound. OSError."""
+        """Return a TCP socket that is bound in the namespace. Raises OSError."""
         family = socket.AF_INET6 if ":" in place.address else socket.AF_INET
         with self.entered(), socket.socket(family) as sock:
             sock.setblocking(False)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # an exec may take over a port just closed
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # an exec may reuse a port that was just closed
             if family == socket.AF_INET6:
                 sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
             sock.bind((place.address, place.port))
@@ -53,7 +57,7 @@ class EngineNetwork:
 
 
 def tcp_cookies() -> set[int]:
-    """The TCP sockets in all of them."""
+    """Return the cookies of the TCP sockets in all engines' namespaces."""
     found: set[int] = set()
     for first, *_ in known.values():
         with suppress(OSError):

@@ -1,7 +1,7 @@
-"""Where a program's sockets are registered in its epolls, and the moving of what is registered to another socket.
+"""Finds the epolls in which a program's socket is registered, and moves the registrations to a replacement socket.
 
-epoll_create() is trapped for this alone: an epoll is looked for where one may be, by number, and asked about a socket
-by kcmp(2).
+This is the only reason why epoll_create() is trapped. After one, the process's descriptors are scanned for epolls, and
+kcmp(2) then tells whether an epoll contains a given socket. An epoll is identified by (process, descriptor number).
 """
 
 from __future__ import annotations
@@ -13,39 +13,40 @@ from collections.abc import Callable
 from appswitch.linux import epoll, pidfd, procfs
 from appswitch.linux.seccomp import Call
 
-#: So many processes, or large epolls, are remembered.
+#: The maximum number of cached processes, and of cached large epolls.
 _KNOWN = 512
-#: Beyond this many epolls in one process a socket is not searched in each of them: TCP is always right.
+#: If a process has more epolls than the first limit, its socket is not searched for, and TCP is used, which needs no
+#: move. The second limit applies to a search across processes.
 EPOLLS_SEARCHED, _SEARCHED_ONCE, _ANY_NUMBER = 16, 256, 1 << 30
-#: An epoll's list is asked for at each connect() only while it is shorter (bytes, some 200 registrations): the kernel
-#: takes 2 µs for each item, and the program's own threads wait meanwhile. A large one is asked again after so many.
+#: An epoll counts as large if its fdinfo exceeds this many bytes (about 200 registrations). Reading it costs 2 µs per
+#: item, and blocks the program's threads. So a large epoll is skipped for the second number of connects.
 EPOLL_LARGE, _LARGE_SPARED = 16_000, 256
 
 
 class Epolls:
-    """The epolls of one program; `group` gives the process of a thread."""
+    """The epolls of one program. `group` returns the process of a thread."""
 
     __slots__ = ("_copies", "_group", "_known", "_large", "_round")
 
     def __init__(self, group: Callable[[int], int]) -> None:
         self._group = group
         self._round = 0
-        #: By process: the round, and the epolls of its own, or also of others, as (process, number).
+        #: For each process: the value of `_round` at its last scan, and the epolls that were found.
         self._known: dict[int, tuple[int, list[tuple[int, int]]]] = {}
         self._large: dict[tuple[int, int], int] = {}
         self._copies: list[int] = []
 
     @property
     def any(self) -> bool:
-        """Has the program made one?"""
+        """Whether the program has created an epoll."""
         return self._round > 0
 
     def made(self) -> None:
-        """The program is making an epoll: its processes' descriptors are to be looked through again."""
+        """Note that the program is creating an epoll, so that its processes are scanned again."""
         self._round += 1
 
     def forget(self, process: int) -> None:
-        """It has ended, and another may have its id."""
+        """Drop the cache entry of a process that has exited, because its pid may be reused."""
         self._known.pop(process, None)
 
     def close(self) -> None:
@@ -54,8 +55,9 @@ class Epolls:
         self._copies.clear()
 
     def holding(self, call: Call, number: int, ours: int, most: int = _ANY_NUMBER) -> list[tuple[int, int]] | None:
-        """(thread, number) of the epolls in which the caller's socket is registered under `number`; None when there
-        are more than `most` epolls, too many to ask.
+        """Return (thread, number) for each epoll in which the caller's socket is registered under `number`.
+
+        Returns None if there are more than `limit` epolls to search.
         """
         if not self._round:
             return []
@@ -73,7 +75,7 @@ class Epolls:
             found, gone = self._ask(call, places, number, ours)
             if fresh or not gone:
                 return found
-        # One that this process had has another number now or was closed, and may be another process's by fork() or
+        # One of this process's epolls was closed or renumbered. Another process may have it through fork() or
         # SCM_RIGHTS.
         namespace = procfs.network_namespace(call.tid)
         others = [pid for pid in procfs.processes() if pid != group and procfs.network_namespace(pid) == namespace]
@@ -87,10 +89,10 @@ class Epolls:
     def _ask(
         self, call: Call, places: list[tuple[int, int]], number: int, ours: int
     ) -> tuple[list[tuple[int, int]], bool]:
-        """Those of the epolls that have the socket; and whether one of them was no epoll any more."""
+        """Return the epolls that contain the socket, and whether any candidate was no longer an epoll."""
         group, gone, found = self._group(call.tid), False, []
         for pid, n in places:
-            tid = call.tid if pid == group else pid  # the first thread may have ended
+            tid = call.tid if pid == group else pid  # the main thread may have exited
             registered = epoll.registered(tid, n, number, ours)
             gone = gone or registered is None
             if registered:
@@ -98,9 +100,10 @@ class Epolls:
         return found, gone
 
     def movable(self, call: Call, number: int, ours: int) -> list[tuple[int, epoll.Item]] | None:
-        """Wherever the caller's socket is registered: (a copy of the epoll's descriptor, the item), under whatever
-        number. None when it may be registered where it cannot be moved: an EPOLLONESHOT that has fired, a large epoll,
-        many epolls. The copies are the caller's.
+        """Return each registration of the caller's socket, as (a copy of the epoll's descriptor, the item).
+
+        Returns None if the socket may have a registration that cannot be moved: a fired EPOLLONESHOT, or one in a large
+        epoll or among too many epolls. The caller owns the copies.
         """
         places = self.holding(call, number, ours, EPOLLS_SEARCHED)
         if not places:
@@ -112,13 +115,13 @@ class Epolls:
             if items is None or not all(item.armed for item in items) or (copy := pidfd.copy_of(*place)) < 0:
                 release_items(found)
                 return None
-            # each beyond the one number at which it cannot be used
+            # A copy must not have the item's own number, which the move needs.
             found += [(fcntl.fcntl(copy, fcntl.F_DUPFD_CLOEXEC, item.number + 1), item) for item in items]
             os.close(copy)
         return found
 
     def _items(self, place: tuple[int, int], inode: int) -> list[epoll.Item] | None:
-        """None, and the kernel is not asked, for an epoll that had many when it was last asked about."""
+        """Return the socket's items in an epoll, or None if that epoll was large when it was last read."""
         key = self._group(place[0]), place[1]
         if self.spares(key):
             return None
@@ -130,16 +133,16 @@ class Epolls:
         return items
 
     def spares(self, place: tuple[int, int]) -> bool:
-        """Is this epoll of a process too large to be asked this time?"""
+        """Return whether to skip this epoll because it is large, and count the skip."""
         left = self._large.get(place, 0)
         if left:
             self._large[place] = left - 1
         return left > 0
 
     def registrations(self, call: Call, number: int, ours: int) -> list[tuple[int, int, int]]:
-        """(a copy of the epoll's descriptor, events, data) wherever the caller's socket is registered.
+        """Return (a copy of the epoll's descriptor, events, data) for each registration of the caller's socket.
 
-        The copies belong to this object until its next call of this.
+        This object owns the copies, and closes them at the next call.
         """
         self.close()
         if not self._round:
@@ -148,7 +151,7 @@ class Epolls:
         for place in self.holding(call, number, ours) or ():
             item = epoll.registration(*place, number)
             if item is not None and (copy := pidfd.copy_of(*place)) >= 0:
-                if copy == number:  # the one number at which it cannot be used
+                if copy == number:  # the move needs this number
                     copy = os.dup(copy)
                     os.close(number)
                 self._copies.append(copy)
@@ -156,14 +159,14 @@ class Epolls:
         return found
 
     def move(self, call: Call, number: int, old: int, new: int) -> None:
-        """In the caller's epolls let `new` take the place that `old` has under this number; both are ours."""
+        """Replace `old` by `new` under this number in the caller's epolls. Both are our own descriptors."""
         if self._round:
             for place, events, data in self.registrations(call, number, old):
                 epoll.move(place, number, old, new, events, data)
 
 
 def release_items(found: list[tuple[int, epoll.Item]]) -> None:
-    """Let the copies of epolls go that `movable` gave."""
+    """Close the epoll copies that `movable` returned."""
     for copy, _ in found:
         os.close(copy)
     found.clear()

@@ -1,4 +1,4 @@
-"""The worker's events: descriptors, timers, and nothing that runs when neither has anything to tell."""
+"""The worker's event loop: descriptor callbacks and timers. An idle worker never wakes up."""
 
 from __future__ import annotations
 
@@ -19,14 +19,16 @@ from appswitch.table.counters import Counters
 
 log = logging.getLogger("appswitch.worker")
 
-#: Seconds without a turn of the loop after which a worker that has something to do is late (supervisor/watchdog.py).
+#: Seconds after which a busy worker that has not completed a loop iteration counts as stuck (supervisor/watchdog.py).
 LATE = 1.0
 _WIND_EVERY = LATE / 2
-_FIRST_HANDLE = 1 << 24  # below are the descriptors of seccomp listeners, which stand for themselves
+_FIRST_HANDLE = 1 << 24  # smaller handles are the descriptors of seccomp listeners
 
 
 class Events(Timers):
-    """An epoll with callbacks, and timers of the monotonic clock. A callback that fails is logged, not fatal."""
+    """An epoll with callbacks, and timers on the monotonic clock. A callback's exception is logged, and is not
+    fatal.
+    """
 
     def __init__(self, counters: Counters) -> None:
         super().__init__()
@@ -34,24 +36,25 @@ class Events(Timers):
         self._epoll = select.epoll()
         self._callbacks: Final[dict[int, Callable[[int], object]]] = {}
         self._handles = itertools.count(_FIRST_HANDLE)
-        # Numbers for watches of files that are not ours for long are kept by this while no file is there.
+        # This descriptor occupies the reserved number of a watch while no real file is placed there.
         self._nothing = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
         self._numbers = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2
-        #: Runs out when a turn of the loop takes too long; wound now and then while there is something to do.
+        #: The watchdog's timerfd. It expires if an iteration takes too long, and is reset periodically while there is
+        #: work.
         self.alarm = timerfd.create()
         self._at_rest, self._wound = True, False
 
     # descriptors ------------------------------------------------------------------------------------
 
     def add_listener(self, fd: int) -> None:
-        """A seccomp listener, or a descriptor that the compiled core serves: its events come under its own number."""
+        """Watch a seccomp listener, or a descriptor that the compiled core handles. Its handle is its own number."""
         self._epoll.register(fd, select.EPOLLIN)
 
     def remove_listener(self, fd: int) -> None:
         self._epoll.unregister(fd)
 
     def watch(self, fd: int, callback: Callable[[int], object], events: int = select.EPOLLIN) -> int:
-        """Call back with the events of a descriptor; returns the handle to end it with."""
+        """Call `callback` with the events of a descriptor. Returns the handle that ends the watch."""
         handle = next(self._handles)
         self._callbacks[handle] = callback
         epoll.add(self._epoll.fileno(), fd, events, handle)
@@ -67,13 +70,14 @@ class Events(Timers):
             self._epoll.unregister(sock)
 
     def forget(self, handle: int) -> None:
-        """No callback any more; for a descriptor that is closed, or about to be."""
+        """Drop the callback of a descriptor that is closed, or is about to be."""
         self._callbacks.pop(handle, None)
 
     def new_watch(self, callback: Callable[[int], object]) -> tuple[int, int]:
-        """(handle, descriptor number) for a watch that `arm` arms, again and again, under that number.
+        """Create a one-shot watch that `arm` can enable repeatedly. Returns its handle and a reserved descriptor
+        number.
 
-        The number is there for files to be put at it. OSError when there is none left.
+        The file to watch is placed at that number. Raises OSError if no descriptor is available.
         """
         number = fcntl.fcntl(self._nothing, fcntl.F_DUPFD_CLOEXEC, self._numbers)
         handle = next(self._handles)
@@ -81,17 +85,17 @@ class Events(Timers):
         return handle, number
 
     def vacate(self, number: int) -> None:
-        """Let go of the file at the number of a watch."""
+        """Close the file at a watch's reserved number, and keep the number reserved."""
         os.dup2(self._nothing, number, inheritable=False)
 
     def end_watch(self, handle: int, number: int) -> None:
-        """Of a watch that may never have been made (number -1)."""
+        """End a watch from `new_watch`. `number` is -1 if it was never created."""
         self.forget(handle)
         if number >= 0:
             os.close(number)
 
     def arm(self, handle: int, number: int) -> None:
-        """Report the next readiness of the file that is at `number` now, once."""
+        """Request one event for the file that is currently at `number`."""
         events = select.EPOLLIN | select.EPOLLONESHOT
         try:
             epoll.modify(self._epoll.fileno(), number, events, handle)
@@ -101,7 +105,9 @@ class Events(Timers):
     # the loop ---------------------------------------------------------------------------------------
 
     def wait(self) -> list[tuple[int, int]]:
-        """The next events of seccomp listeners; those with a callback, and the timers, are served on the way."""
+        """Wait for events, and run due timers and callbacks. Returns all events, for the caller to serve the
+        programs'.
+        """
         ready = self._epoll.poll(self._serve_timers() if self._timers else None, 64)
         if self._at_rest and ready:
             self._begin()
@@ -112,7 +118,7 @@ class Events(Timers):
         return ready
 
     def _serve_timers(self) -> float | None:
-        """Call what is due; the seconds until the next is."""
+        """Run the due timers, and return the seconds until the next one."""
         self.run_timers(time.monotonic())
         return self.next_timeout()
 
@@ -122,12 +128,13 @@ class Events(Timers):
         self.guard(callback)
 
     def _begin(self) -> None:
-        """There is something to do again: who may not be late must be waited for."""
+        """Leave the idle state, and start the watchdog's timer."""
         self._at_rest = False
         if not self._wound:
             self._wind()
 
     def _wind(self) -> None:
+        """Reset the watchdog's timer if there was work since the last reset, and otherwise stop it."""
         self._wound = not self._at_rest
         timerfd.wind(self.alarm, LATE if self._wound else 0)
         if self._wound:
@@ -135,7 +142,7 @@ class Events(Timers):
             self.call_later(_WIND_EVERY, self._wind)
 
     def guard(self, function: Callable[..., object], *args: object) -> None:
-        """Call; an error is logged and counted, and the loop goes on."""
+        """Call a function. An exception is logged and counted, and the loop continues."""
         try:
             function(*args)
         except Exception as error:

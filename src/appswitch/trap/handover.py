@@ -1,7 +1,7 @@
-"""Passes the connections that a worker has taken, but not yet delivered, to the worker that replaces it.
+"""Passes the connections that a worker has accepted, but not yet delivered, to the worker that replaces it.
 
-They travel in the buffer of a socket pair, one pair for each program, which the supervisor keeps. Reading takes them
-out, so each is delivered once, and no copy stays behind to delay its close.
+They travel in the buffer of a socket pair, one for each program, which the supervisor holds. Reading removes them, so
+each is delivered once, and no copy stays behind to delay its close.
 """
 
 from __future__ import annotations
@@ -27,9 +27,10 @@ from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Worker
 
-#: A message is one descriptor and the JSON of [listener's cookie, what it waits for, details...]. It crosses upgrades.
+#: A message is one descriptor with the JSON of [listener's cookie, what it waits for, details...]. It waits for its
+#: header, for space in the queue, or for the note with its addresses. The format must stay stable across upgrades.
 _HEADER, _ROOM, _NOTE = "header", "room", "note"
-#: A client of `--open`, which has no listener yet.
+#: A client of `--open` waits for a route, and has no listener yet.
 _ROUTE = "route"
 _PREFIX = "undelivered-"
 
@@ -37,7 +38,7 @@ _PREFIX = "undelivered-"
 def save(
     worker: Worker, supervisor: SupervisorLink, arrivals: Arrivals, published: PublishedPorts, opened: OpenedPorts
 ) -> None:
-    """Call just before the process exits."""
+    """Hand all undelivered connections to the supervisor. Call this just before the process exits."""
     by_program = defaultdict(list)
     for listener, fd, details in _undelivered(worker, arrivals, published):
         if listener is not None:
@@ -59,13 +60,13 @@ def save(
 def _undelivered(
     worker: Worker, arrivals: Arrivals, published: PublishedPorts
 ) -> Iterator[tuple[Listener | None, int, list[Any]]]:
-    """The listener is None if it is closed, or another worker's."""
+    """Yield (listener, descriptor, details) for each. The listener is None if it is closed, or another worker's."""
     listeners = worker.listeners
     for inbound in arrivals.headers.waiting:
         yield listeners.get(inbound.group), inbound.sock.fileno(), [_HEADER, inbound.received.hex()]
     held = [(fd, row, note) for fd, (row, note) in worker.backlog_waiters.held.items()]
     for fd, row, note in [*held, *published.held()]:
-        if note.kind != UNIX:  # the end of a pair that is still connecting needs its client's state, too
+        if note.kind != UNIX:  # a Unix pair that is still connecting would also need its client's state
             fields = [each.hex() if isinstance(each, bytes) else each for each in note]
             yield listeners.get(row.cookie), fd, [_ROOM, *fields]
     for fd, path in worker.receiver.late_carriers.items():
@@ -73,7 +74,7 @@ def _undelivered(
 
 
 def take(supervisor: SupervisorLink, kept: dict[str, list[int]]) -> list[tuple[int, bytes]]:
-    """Remove what predecessors saved from a program's `kept` descriptors. Pass the result to `resume`."""
+    """Remove the connections that earlier workers saved from a program's `stored` descriptors, for `resume`."""
     items = []
     for key in [key for key in kept if key.startswith(_PREFIX)]:
         with socket.socket(fileno=kept.pop(key)[0]) as reader:
@@ -84,7 +85,7 @@ def take(supervisor: SupervisorLink, kept: dict[str, list[int]]) -> list[tuple[i
 
 
 def resume(worker: Worker, arrivals: Arrivals, opened: OpenedPorts, fd: int, data: bytes) -> None:
-    """Continue with one connection, once its program's listeners are recovered."""
+    """Continue delivering one connection. The program's listeners must have been recovered first."""
     cookie, *details = json.loads(data)
     listener = worker.listeners.get(cookie)
     if details[0] == _ROUTE:
@@ -99,7 +100,7 @@ def resume(worker: Worker, arrivals: Arrivals, opened: OpenedPorts, fd: int, dat
     else:
         try:
             address = view(fd).getpeername()[:2]
-        except OSError:  # reset meanwhile
+        except OSError:  # the peer has reset it
             os.close(fd)
             return
         arrivals.admit(worker, listener, socket_of(fd), address, bytes.fromhex(details[1]))

@@ -1,7 +1,7 @@
-"""Connects to other hosts that the compiled core has begun, for as long as nothing unusual happens to them.
+"""Holds the connects to other hosts that the compiled core has started, for as long as they proceed normally.
 
-The core adds and completes them (native/handshakes.c). One that fails, takes long, is interrupted, or is asked about
-in Python is *escalated*: it leaves this table and becomes a `RemoteConnect`, as if Python had begun it.
+The core adds and completes them (native/handshakes.c). A handshake that fails, is slow, is interrupted, or is looked up
+by Python is *escalated*: it leaves this table and becomes a `RemoteConnect`, as if Python had started it.
 """
 
 from __future__ import annotations
@@ -24,15 +24,16 @@ from appswitch.trap.events import Events
 from appswitch.trap.program import Program
 from appswitch.trap.waiting_calls import WaitingCall
 
-#: Seconds after which a handshake is slow, and between two checks for those. Their sum is below CONNECT_TIMEOUT.
+#: Seconds after which a handshake is slow, and between checks for slow ones. Their sum is below CONNECT_TIMEOUT.
 SLOW, _CHECK_EVERY = 0.25, 0.5
 
 
 @dataclass(slots=True, eq=False)
 class Handshake:
-    """With the first of `rows`. The program has the socket. `began` is for its flow, `started` is monotonic time.
+    """A TCP handshake in progress with the first of `rows`. The program already has the socket.
 
-    A blocking connect() waits as `waiter`, and `fd` is our copy of the socket. Otherwise they are None and -1.
+    `began` is the flow's timestamp, and `started` is monotonic time. For a blocking connect(), `waiter` is the parked
+    call and `fd` is our copy of the socket. Otherwise they are None and -1.
     """
 
     owner: Handshakes
@@ -49,20 +50,23 @@ class Handshake:
     fd: int
 
     def __call__(self) -> None:
-        """The clean-up of its waiter, which was cancelled."""
+        """Escalate the handshake. This runs as the clean-up of a cancelled `waiter`."""
         self.owner.escalate(self.end.cookie)
 
 
 class Handshakes:
-    """`connecting` gives the cookies of the sockets in SYN_SENT. `take_over` continues an escalated handshake."""
+    """The handshakes in progress.
+
+    `connecting` returns the cookies of the sockets in SYN_SENT. `take_over` continues an escalated handshake.
+    """
 
     def __init__(
         self, events: Events, connecting: Callable[[], set[int]], take_over: Callable[[Handshake], None]
     ) -> None:
         self._events, self._connecting, self._take_over = events, connecting, take_over
-        #: The oldest first.
+        #: The handshakes by socket cookie, oldest first.
         self.by_cookie: Final[dict[int, Handshake]] = {}
-        #: Reports by cookie when a socket has failed, or is connected for a call that waits. It keeps none open.
+        #: Reports the cookie of a socket that has failed, or has connected for a blocked call. It holds no socket open.
         self._epoll = select.epoll()
         self.fd: Final = self._epoll.fileno()
         events.add_listener(self.fd)
@@ -72,7 +76,7 @@ class Handshakes:
         self.checking = False
 
     def escalate(self, cookie: int) -> None:
-        """Does nothing for a socket that is not here."""
+        """Pass a socket's handshake to Python, if it has one."""
         handshake = self.by_cookie.pop(cookie, None)
         if handshake is None:
             return
@@ -87,14 +91,14 @@ class Handshakes:
         self._timer.start(_CHECK_EVERY)
 
     def _check(self) -> None:
-        """Escalate the slow ones, and forget those whose time for a failover is over."""
+        """Escalate the slow handshakes, and drop those that are too old for a failover."""
         now = time.monotonic()
         old = list(takewhile(lambda each: now - each.started >= SLOW, self.by_cookie.values()))
         try:
             connecting = self._connecting() if old else set()
         except OSError:
             connecting = set(self.by_cookie)
-        # One that is not connecting any more may have failed a moment ago: the core must see that event first.
+        # A socket that has left SYN_SENT may have just failed, and the core must see that event first.
         unreported = bool(self._has_events.poll(0))
         for handshake in old:
             if handshake.waiter is not None or handshake.end.cookie in connecting:

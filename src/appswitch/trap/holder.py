@@ -1,6 +1,6 @@
-"""Finds a socket that a program has, outside of any trapped call.
+"""Finds a program's socket outside of any trapped call.
 
-The worker keeps no copy of such a socket: that would hide the program's close() from its peer and from its epolls.
+The worker keeps no copy of such a socket, because that would hide the program's close() from its peer and its epolls.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from appswitch.trap.program import Program, as_int
 
 
 class Holder:
-    """`namespace` and `inode` name the program's network namespace and the socket.
+    """Locates one socket, by its `inode` and the inode of the program's network `namespace`.
 
-    `places`: where to look first, each a process or thread and a descriptor number.
+    `hints` are the places to check first, each a process or thread and a descriptor number.
     """
 
     def __init__(self, namespace: int, inode: int, *places: tuple[int, int]) -> None:
@@ -25,12 +25,15 @@ class Holder:
 
     @classmethod
     def of_call(cls, program: Program, call: Call, sock: _socket.socket) -> Holder:
-        """For a socket that is put at the number of the call's first argument."""
+        """Return a finder for a socket that is being installed at the number of the call's first argument."""
         number, inode = as_int(call.a0), os.fstat(sock.fileno()).st_ino
         return cls(procfs.network_namespace(call.tid), inode, (program.group(call.tid), number), (call.tid, number))
 
     def copy(self, may_exist: Callable[[], bool] = lambda: True) -> int:
-        """A new descriptor, or -1 if the program has closed it. `may_exist` can spare a search of all processes."""
+        """Return a new descriptor for the socket, or -1 if the program has closed it.
+
+        If `may_exist` returns False, the search through all processes is skipped.
+        """
         for place in self._places:
             if (fd := self._copy(*place)) >= 0:
                 return fd
@@ -43,16 +46,16 @@ class Holder:
         return -1
 
     def readers(self) -> set[int]:
-        """The threads that are asleep on it, where it was seen last."""
+        """Return the threads that are blocked on the socket where it was last seen."""
         return sleepers.readers(*self._places[0]) if self._places else set()
 
     def _copy(self, pid: int, number: int) -> int:
-        # The number may be any file by now, and closing some kinds (FUSE, NFS) blocks: look before taking a copy.
+        # The number may refer to any file by now, and closing some kinds (FUSE, NFS) blocks, so check before copying.
         try:
             if os.readlink(f"/proc/{pid}/fd/{number}") != f"socket:[{self._inode}]":
                 return -1
         except PermissionError:
-            pass  # a process that is not dumpable; pidfd_getfd(2) still works
+            pass  # the process is not dumpable, but pidfd_getfd(2) still works
         except OSError:
             return -1
         fd = pidfd.copy_of(pid, number)

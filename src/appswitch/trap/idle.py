@@ -1,6 +1,6 @@
-"""A worker that was started on demand reports when it could exit.
+"""Lets a worker that was started on demand report that it could exit.
 
-It leaves its round-robin positions to the next one, or occasional clients would always get a service's first instance.
+It saves its round-robin positions for its successor. Otherwise occasional clients would always get the first instance.
 """
 
 from __future__ import annotations
@@ -14,18 +14,18 @@ from appswitch.linux.timers import Timer
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Worker
 
-#: Seconds without a program until it reports, so that a series of short programs starts only one worker.
+#: Seconds without a program before the report, so that a series of short programs starts only one worker.
 IDLE_AFTER = 10.0
 
 
 class IdleReport:
-    """The supervisor decides, because a new program may be on its way."""
+    """Reports idleness to the supervisor. The supervisor decides, because a new program may be on its way."""
 
     def __init__(self, worker: Worker, supervisor: SupervisorLink) -> None:
         self._worker, self._supervisor = worker, supervisor
         self._timer = Timer(worker.events, self._check)
         self._turns = Path(worker.settings.turns)
-        with suppress(OSError, ValueError):  # it is the first, or the disk was full
+        with suppress(OSError, ValueError):  # this is the first worker, or the disk was full
             for vip, port, turn in json.loads(self._turns.read_bytes()):
                 worker.balancer.turns[bytes.fromhex(vip), port] = turn
 
@@ -37,7 +37,7 @@ class IdleReport:
 
     def _check(self) -> None:
         worker = self._worker
-        # Connections outlive their programs: in a wait for room in a queue, or passed on to another program.
+        # Connections can outlive their programs: they may wait for queue space, or belong to another program by now.
         if worker.backlog_waiters or worker.receiver.late_carriers or worker.accepted.tracks_exited():
             self._timer.start(IDLE_AFTER)
         else:

@@ -1,4 +1,4 @@
-"""A program's connections and unanswered calls, passed in a memory file to a worker in another run directory."""
+"""Passes a program's connection ends and unanswered calls, in a memfd, to a worker in another run directory."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from appswitch.table.ends import End
 
 
 def key_of(program: int) -> str:
-    """The key under which the supervisor keeps the file until a worker has read it."""
+    """Return the key under which the supervisor stores the file until a worker has read it."""
     return f"inherited-{program}"
 
 
@@ -20,7 +20,7 @@ def encode(end: End) -> list[Any]:
 
 
 def write(ends: list[list[Any]], threads: list[int]) -> int:
-    """A file with these encoded ends, and the threads that wait for an answer."""
+    """Return a memfd with these encoded ends, and the threads that wait for an answer."""
     fd = os.memfd_create("appswitch-inherited")
     with open(fd, "w", encoding="ascii", closefd=False) as file:
         json.dump([ends, threads], file)
@@ -28,7 +28,7 @@ def write(ends: list[list[Any]], threads: list[int]) -> int:
 
 
 def read(fd: int) -> tuple[list[End], list[int]]:
-    """The ends and threads in such a file, which is closed."""
+    """Return the ends and threads in a file from `write`, and close it."""
     with open(fd, encoding="ascii") as file:
         file.seek(0)
         encoded, threads = json.load(file)

@@ -1,4 +1,8 @@
-"""A listener's options outlive its worker on the native socket, which the supervisor keeps."""
+"""Preserves a listener's socket options when its worker is replaced.
+
+They are also set on the TCP socket that the program originally bound, which the supervisor holds, and are read back
+from it by the next worker.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ _INHERITED = (
     (SOL_SOCKET, socket.SO_RCVTIMEO, 16),
     (SOL_SOCKET, socket.SO_SNDTIMEO, 16),
 )
-#: The kernel does not tell which options were set, so these are compared with a new socket's.
+#: The kernel does not report which options were set, so these are compared with those of a new socket.
 _COMPARED = {
     *((SOL_SOCKET, name) for name in (SO_REUSEADDR, socket.SO_REUSEPORT, SO_OOBINLINE, SO_RCVLOWAT)),
     *((IPPROTO_IP, name) for name in (socket.IP_TOS, socket.IP_TTL)),
@@ -29,25 +33,25 @@ _COMPARED = {
     *((IPPROTO_TCP, name) for name in (socket.TCP_DEFER_ACCEPT, socket.TCP_USER_TIMEOUT, socket.TCP_FASTOPEN)),
     (IPPROTO_TCP, sockopt.TCP_NOTSENT_LOWAT),
 }
-#: Each with its bit in SO_BUF_LOCK.
+#: The buffer options, each with its bit in SO_BUF_LOCK.
 _BUFFERS = {(SOL_SOCKET, SO_SNDBUF): 1, (SOL_SOCKET, SO_RCVBUF): 2}
 
 
 def inherited(sock: View) -> list[tuple[int, int, bytes]]:
-    """What an accepted socket has from its listener (tcp(7)), as far as it is not the default."""
+    """Return the non-default options that an accepted socket inherits from this listener (tcp(7))."""
     values = ((level, name, sock.getsockopt(level, name, size)) for level, name, size in _INHERITED)
     return [item for item in values if any(item[2])]
 
 
 def keep(listener: Listener, key: tuple[int, int], value: bytes) -> None:
-    """The program has set this option after listen(), and was allowed to."""
+    """Save an option that the program has set successfully after listen()."""
     if listener.native >= 0 and (key in _COMPARED or key in _BUFFERS):
         with closing(socket.socket(fileno=socket.dup(listener.native))) as native:
             set_again(native, {key: value})
 
 
 def recover(listener: Listener) -> None:
-    """Give a listener of an earlier worker its options."""
+    """Restore the options of a listener that an earlier worker created."""
     if listener.native < 0:
         return
     native = view(socket.dup(listener.native))

@@ -1,7 +1,8 @@
-"""The listeners that a worker attends to, from the call that makes one to the day its program has closed it.
+"""Tracks a worker's listeners, from listen() until the program closes them.
 
-close() is never trapped and gives no event, so a sweep asks the kernel which listeners are left. No copy of one is
-kept, or it would outlive its program's close; but a call that waits holds it open, as it does natively.
+close() is never trapped and raises no event, so a periodic sweep asks the kernel which listeners still exist. The
+worker keeps no copy of a listener, because that would keep it open after the program's close(). Only a blocked accept()
+holds it open, as it does natively.
 """
 
 from __future__ import annotations
@@ -40,27 +41,27 @@ from appswitch.trap.waiting_calls import Pending
 
 log = logging.getLogger("appswitch.worker")
 
-#: Seconds between a trap and the look for listeners that their programs closed; nothing runs when nothing traps.
+#: Seconds from a trapped call to the next sweep for closed listeners. Without trapped calls, no sweep runs.
 SWEEP_AFTER = 1.0
 
-#: With so many more than the last sweep left, the next one does not wait: a program may open and close them quickly.
+#: With this many new listeners since the last sweep, one runs immediately: a program may open and close them quickly.
 _SWEEP_AT = 128
-#: Seconds at least between two sweeps for one that has as many as one may have: it may ask again and again.
+#: The minimum seconds between sweeps for a user who is at the limit, and who may retry in a loop.
 _SWEEP_EVERY = 0.1
-#: So many that were closed go at a time, a millisecond or two, before calls have their turn.
+#: Closed listeners are dropped in batches of this size, a millisecond or two each, so that calls are served in between.
 GO_AT_ONCE = 16
 
-#: Seconds between two lines in the log on one user's wish for more than one may have.
+#: Seconds between log lines about one user exceeding the limit.
 _TELL_EVERY = 60.0
 
 Report = Callable[[Listener], object]
 
 
 class Listeners:
-    """The listeners of this worker's programs, and what is known of others that were passed to its programs.
+    """The listeners of this worker's programs, and other workers' listeners that were passed to these programs.
 
-    `arrived` is told that something is in the queue of a listener on which calls wait, or that it was shut down;
-    `changed` that this row is in the table, or gone. `new_acceptor`: see `RealPorts`.
+    `on_readable` is called when a listener with blocked calls has a connection, or was shut down. `changed` is called
+    when a row has been added to the table or removed. `new_acceptor` is passed to `RealPorts`.
     """
 
     def __init__(
@@ -78,7 +79,9 @@ class Listeners:
         new_acceptor: Callable[[Listener], Acceptor],
         changed: Callable[[Service], None],
     ) -> None:
-        """`alone`: there is no other worker. `per_user`: listeners of a user, but for root's and our own user's."""
+        """`alone` means that no other worker exists. `per_user` limits listeners, except root's and the switch
+        owner's.
+        """
         self._per_user, self._unlimited = per_user, {0, os.geteuid()}
         self._of_user: Counter[int] = Counter()
         self._told: dict[int, float] = {}
@@ -89,33 +92,33 @@ class Listeners:
         self.alone = alone
         self.real_ports = RealPorts(table, events, hosts, new_acceptor, self.reserved_ports.keep_again)
         self.changed = changed
-        #: Called a moment after calls that may have made connections.
+        #: Called shortly after calls that may have made connections.
         self.at_rest: Callable[[], object] = lambda: None
-        #: Likewise, to look at the queues.
+        #: Called at the same time, to sample the accept queues.
         self.at_sweep: Callable[[], object] = lambda: None
-        #: Somebody wants to know of each close within a moment.
+        #: Whether sweeps continue without trapped calls, because a component needs to notice each close promptly.
         self.vigilant = False
         self._diag = diag
         self._hosts = hosts
         self._by_cookie: Final[dict[int, Listener]] = {}
-        #: Listeners of other workers' programs, passed to programs of ours.
+        #: Guests are listeners of other workers' programs that were passed to our programs.
         self._guests: dict[int, Listener] = {}
-        #: The cookie of a native socket, or of a listener that was shut down → the listener that replaced it (its dups
-        #: may still show up).
+        #: Maps the cookie of a native socket, or of a shut-down listener, to the listener that replaced it. Duplicates
+        #: of the old socket may still appear in calls.
         self._natives: dict[int, Listener] = {}
         self._sweeping = False
         self._sweep_at, self._swept = _SWEEP_AT, -_SWEEP_EVERY
-        #: Closed ones that have yet to go.
+        #: Closed listeners that have not been dropped yet.
         self._closed: dict[int, Listener] = {}
         self._dropping = False
         self.accepting: Final = Accepting(events, pending, self._all, arrived)
         self.get = self._by_cookie.get
         self.in_place_of = self._natives.get
 
-    # which socket is a listener ---------------------------------------------------------------------
+    # lookup -----------------------------------------------------------------------------------------
 
     def of(self, cookie: int, sock: View) -> Listener | None:
-        """The listener that this socket is, also when another worker's program passed it on."""
+        """Return the listener for this socket, even if another worker's program passed it on."""
         listener = self._by_cookie.get(cookie)
         if listener is None and not self.alone:
             listener = self._guests.get(cookie)
@@ -124,7 +127,7 @@ class Listeners:
         return listener
 
     def known(self, cookie: int) -> Listener | None:
-        """The listener, or guest, with this cookie."""
+        """Return the listener or guest with this cookie."""
         return self._by_cookie.get(cookie) or self._guests.get(cookie)
 
     def at_path(self, path: str) -> Listener | None:
@@ -138,8 +141,9 @@ class Listeners:
         yield from self._guests.values()
 
     def _take_in(self, cookie: int, sock: View) -> Listener | None:
+        """Register a socket as a guest if the table has it as another worker's listener."""
         name = sock.getsockname()
-        if isinstance(name, str) and name.startswith("l/"):  # as no path of the program's own is: see listen.py
+        if isinstance(name, str) and name.startswith("l/"):  # no path of the program's own looks like this (listen.py)
             for row in self._table.services(proto=TCP):
                 if row.cookie == cookie:
                     listener = self._guests[cookie] = self._of_row(row, [])
@@ -158,17 +162,17 @@ class Listeners:
             row.program,
             family,
             (row.bound, row.port),
-            replace(row, state=UP),  # here it says only whether it listens; the table knows more
+            replace(row, state=UP),  # here the state only says whether it listens; the table has its health
             fds[0] if fds else -1,
             -1,
         )
         self.accepting.watch(listener)
         return listener
 
-    # they come --------------------------------------------------------------------------------------
+    # adding -----------------------------------------------------------------------------------------
 
     def check_room(self, program: Program) -> None:
-        """Failure ENOBUFS when the program's user has as many listeners as one may have."""
+        """Raise Failure(ENOBUFS) if the program's user has reached the limit of listeners."""
         uid = program.identity.uid
         if len(self._by_cookie) >= self._sweep_at:
             self._forget_closed()
@@ -190,7 +194,7 @@ class Listeners:
         return instance_number(program.number, next(self._instances))
 
     def add(self, listener: Listener) -> None:
-        """A program's new one; its row is not in the table yet."""
+        """Register a program's new listener. Its row is not in the table yet."""
         self._by_cookie[listener.cookie] = listener
         self._of_user[listener.row.uid] += 1
         self._natives[listener.native_cookie] = listener
@@ -200,13 +204,14 @@ class Listeners:
         self.sweep_soon()
 
     def succeed(self, listener: Listener, before: int) -> None:
-        """It is in the place of one that was shut down, whose cookie this is."""
+        """Note that a listener replaces the shut-down listener with the cookie `before`."""
         listener.before = before
         self._natives[before] = listener
 
     def recover(self, program: Program, kept: dict[str, list[int]]) -> None:
-        """A dead predecessor's, from the table; `kept` are the descriptors that the supervisor had copies of, which are
-        this worker's to close.
+        """Rebuild a program's listeners from the table after the previous worker died.
+
+        `stored` has the descriptors that the supervisor held. This worker now owns them.
         """
         live = self.live()
         for row in self._table.services(program.number, TCP):
@@ -221,7 +226,7 @@ class Listeners:
             else:
                 listener_options.recover(listener)
                 self.real_ports.go_on(listener)
-        # What is left is of a listen() that was not answered and will be made again, or of a close().
+        # The rest belongs to an unanswered listen(), which will be repeated, or to a closed listener.
         for key, (first, *rest) in kept.items():
             with socket.socket(fileno=first) as native:
                 self.reserved_ports.forget(key, program.number, native.getsockname()[1])
@@ -232,14 +237,14 @@ class Listeners:
         self.sweep_soon()
 
     def reopen(self) -> None:
-        """This host joined or left a cluster, or has another address: so have its services."""
+        """Reopen all real ports, because this host joined or left a cluster, or changed its address."""
         for listener in self._by_cookie.values():
             if listener.row.state == UP:
                 self.real_ports.reopen(listener)
         self.sweep_soon()
 
     def check_balance(self, row: Service) -> None:
-        """The first instance's word on balancing wins; another word is worth a line in the log."""
+        """Log a warning if a new instance asks for another balancing method. The first instance's method wins."""
         others = self._table.lookup(row.vip, row.port)[0]
         if others and (rules := balance.method(others)) != row.balance:
             log.warning(
@@ -251,10 +256,10 @@ class Listeners:
                 row.program,
             )
 
-    # they go ----------------------------------------------------------------------------------------
+    # removing ---------------------------------------------------------------------------------------
 
     def drop(self, *listeners: Listener) -> None:
-        """Their programs have closed them: their rows, files, watches and copies go."""
+        """Remove the rows, files, watches and descriptor copies of listeners that their programs have closed."""
         known = [listener for listener in listeners if self._by_cookie.pop(listener.cookie, None) is not None]
         for listener in known:
             self._of_user[listener.row.uid] -= 1
@@ -270,7 +275,7 @@ class Listeners:
             self.reserved_ports.forget(key_of(listener.cookie), listener.program, listener.name[1])
 
     def _drop_by_and_by(self, listeners: Iterable[Listener]) -> None:
-        """The same of any number of them; calls are answered meanwhile."""
+        """Drop any number of listeners in batches, so that calls are answered meanwhile."""
         self._closed |= {listener.cookie: listener for listener in listeners}
         if self._closed and not self._dropping:
             self._drop_some()
@@ -283,11 +288,11 @@ class Listeners:
         self.drop(*some)
 
     def _withdraw(self, *listeners: Listener) -> None:
-        """Nobody can connect to them any more: their rows, files and real ports go."""
+        """Make listeners unreachable, by removing their rows, files and real ports."""
         up = [listener for listener in listeners if listener.row.state == UP]
         try:
             self._table.delete_services([listener.row for listener in up])
-        except OSError as error:  # no room: they go with their programs
+        except OSError as error:  # the disk is full; the rows are removed with their programs
             log.warning("the row of a closed listener cannot be removed yet: %s", error)
         for listener in up:
             listener.row = replace(listener.row, state=DOWN)
@@ -300,17 +305,17 @@ class Listeners:
             self.changed(listener.row)
 
     def refused(self, row: Service) -> None:
-        """A connect was refused: nothing listens behind this row any more."""
+        """Remove a row whose listener has refused a connect."""
         listener = self._by_cookie.get(row.cookie)
         if listener is None:
             self._table.delete_services([row])
         elif row.cookie in self.live():
-            self._withdraw(listener)  # shut down, yet the program has it and may listen() again
+            self._withdraw(listener)  # it was shut down, but the program still has it and may listen() again
         else:
             self.drop(listener)
 
     def drop_closed(self, program: Program, port: int) -> bool:
-        """A listener that the program has closed must not hold its port until the next sweep. Was there one?"""
+        """Drop the program's closed listeners on a port without waiting for a sweep. Returns whether there were any."""
         leaving = self.reserved_ports.hold(program, port)
         mine = self.at_port(program, port)
         if not mine:
@@ -322,12 +327,12 @@ class Listeners:
         return leaving or bool(closed)
 
     def drop_program(self, program: Program) -> None:
-        """Its last process has ended."""
+        """Drop the listeners of a program whose last process has exited."""
         self._drop_by_and_by(item for item in self._by_cookie.values() if item.program == program.number)
         self.accepting.forget_program(program)
 
     def live(self) -> dict[int, bool]:
-        """Those that somebody has open, by cookie; False when shut down."""
+        """Return the cookies of all open Unix listeners, each with False if it was shut down."""
         return sock_diag.unix_listeners(self._diag)
 
     def sweep_soon(self) -> None:
@@ -344,13 +349,13 @@ class Listeners:
         self.accepting.forget_cancelled()
         self._forget_closed()
         if self._hosts.node.host or self.vigilant:
-            self.sweep_soon()  # others learn by this alone that one was closed while its program lives
+            self.sweep_soon()  # only a sweep tells other hosts that a running program has closed a listener
 
     def _forget_closed(self) -> None:
         """Drop the listeners that their programs have closed."""
         try:
             live = self.live()
-        except OSError:  # at the next sweep
+        except OSError:  # the next sweep retries
             return
         for guest in [guest for guest in self._guests.values() if guest.cookie not in live]:
             del self._guests[guest.cookie]

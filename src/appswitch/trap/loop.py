@@ -1,7 +1,8 @@
-"""A trap worker's process: one thread, one loop, nothing but traps.
+"""The main loop of a worker process.
 
-It receives the trapped calls of its programs and has them answered by the handlers in `calls`. What must wait is
-parked and resumed by an event. Where the compiled core is there, it runs the loop, and passes on what it declines.
+It receives the trapped calls of its programs, and passes them to the handlers in `calls`. It also attaches and detaches
+programs as the supervisor directs, and recovers their state after the previous worker died. If the compiled core is
+available, it runs the loop and passes back the calls that it declines.
 """
 
 from __future__ import annotations
@@ -52,20 +53,20 @@ from appswitch.trap.worker import Worker
 
 log = logging.getLogger("appswitch.worker")
 
-#: Seconds that threads have to leave their calls, and between two looks at those that do not.
+#: Seconds to wait for interrupted threads to stop, and between later attempts to detach from the rest.
 _RESTARTING, _LET_GO_EVERY = 0.05, 0.2
-#: Programs that have ended and go at a time, a millisecond or two, before calls have their turn.
+#: Exited programs are detached in batches of this size, a millisecond or two each, so that calls are served in between.
 _ENDED_AT_ONCE = 8
 _BY_NUMBER = {NUMBERS[name]: handler for name, handler in HANDLERS.items() if name in NUMBERS}
 _TRAPPED = {*_BY_NUMBER, NUMBERS["socket"]}
 
 
 def _unknown(_: Worker, program: Program, call: Call) -> None:
-    program.fail(call, errno.ENOSYS)  # the filter is not ours: somebody else's client of the control socket
+    program.fail(call, errno.ENOSYS)  # the filter is not ours, so another client of the control socket installed it
 
 
 class Loop:
-    """The worker's programs come and go by messages of the supervisor's; their calls by their listeners."""
+    """Serves the supervisor's messages and the programs' trapped calls."""
 
     def __init__(self, supervisor: SupervisorLink, settings: WorkerSettings) -> None:
         self._supervisor = supervisor
@@ -85,13 +86,13 @@ class Loop:
         self._by_fd: dict[int, Program] = {}
         #: Event handles of the programs that are not in `_by_fd`, by program.
         self._watches: dict[int, int] = {}
-        #: Programs that have ended and have yet to go.
+        #: Programs that have exited, but are not detached yet.
         self._ended: deque[Program] = deque()
         self._kept: dict[int, dict[str, list[int]]] = {}
-        #: By user.
+        #: Limits on how long the worker waits for each user's tracers.
         self._wait_budgets: dict[int, WaitBudget] = {}
         self._placeholders = reconnect.left_over(self._worker)
-        #: The cookies of local TCP connections that a predecessor accepted, by program.
+        #: The cookies of the local TCP connections that the previous worker accepted, by program.
         self._accepted_before: dict[int, list[int]] = {}
         for end in self._worker.ends:
             if end.server and end.kind == TCP:
@@ -119,18 +120,19 @@ class Loop:
         self.run_in_python()
 
     def run_in_python(self) -> NoReturn:
+        """Run the loop without the compiled core."""
         wait = self._events.wait
         by_fd = self._by_fd
         while True:
             for fd, events in wait():
                 program = by_fd.get(fd)
                 if program is None:
-                    continue  # it had a callback
+                    continue  # a callback has handled this event
                 if events & select.EPOLLIN:
                     self._trap(program)
                 elif events & select.EPOLLHUP:
                     self._events.guard(self._end, program)
-                # else POLLOUT alone: a call of a predecessor that died; it comes again by itself
+                # POLLOUT alone means a call that a dead worker received. It will be repeated.
 
     def _trap(self, program: Program) -> None:
         try:
@@ -150,12 +152,12 @@ class Loop:
         handlers = self._kernel.handlers if program.options.generator == KERNEL else _BY_NUMBER
         self._worker.handle(handlers.get(call.nr, _unknown), program, call)
 
-    # programs come and go ---------------------------------------------------------------------------
+    # attaching and detaching programs ---------------------------------------------------------------
 
     def _on_message(self, _: int) -> None:
         try:
             message = self._supervisor.receive()
-        except EOFError:  # no worker follows
+        except EOFError:  # the supervisor is gone, so no worker will replace this one
             for connect in list(self._worker.background.values()):
                 self._events.guard(connect.fail, errno.ECONNREFUSED)
             os._exit(0)
@@ -170,7 +172,7 @@ class Loop:
             case messages.OpenPorts(number, places, ports):
                 for place, fd in zip(places, ports, strict=True):
                     self._opened.add(number, place, fd)
-                if number not in self._worker.programs:  # it has ended meanwhile
+                if number not in self._worker.programs:  # it has exited meanwhile
                     self._opened.forget(number)
             case messages.SetTags(number, tags, request):
                 if (program := self._worker.programs.get(number)) is not None:
@@ -188,7 +190,7 @@ class Loop:
                 self._worker.listeners.reserved_ports.forgotten(key)
 
     def _join(self, node: Node) -> None:
-        """This host's place in its cluster, at the worker's start and whenever it changes."""
+        """Apply this host's cluster membership, at the worker's start and on every change."""
         hosts = self._worker.hosts
         before = hosts.node
         hosts.join(node)
@@ -222,7 +224,7 @@ class Loop:
         return (KernelGenerator if options.generator == KERNEL else SeccompGenerator)(message.listener)
 
     def _offer(self, program: Program, message: messages.AttachProgram) -> None:
-        """Start its health checks and publish its ports."""
+        """Start a program's health checks, and publish its ports."""
         self._monitor.attach(program, -1 if message.runner is None else message.runner)
         ports = dict(zip(message.places, message.ports, strict=True))
         for place in [place for place in ports if place.by_host]:
@@ -230,8 +232,8 @@ class Loop:
         self._ingress.publish(self._worker, program, ports)
 
     def _recover(self, program: Program) -> None:
-        """After a predecessor's death: its listeners from the table, and its unanswered calls made again."""
-        program.epolls.made()  # only the predecessor has seen its epoll_create() calls
+        """Restore a program's listeners and connections after the previous worker died, and restart its open calls."""
+        program.epolls.made()  # only the previous worker saw its epoll_create() calls
         kept = self._kept.pop(program.number, {})
         self._recover_ends(program, kept)
         undelivered = handover.take(self._supervisor, kept)
@@ -239,13 +241,13 @@ class Loop:
         self._worker.listeners.recover(program, kept)
         if program.options.generator == KERNEL:
             self._kernel.recover(program, stand_ins)
-        retag(self._worker, program, program.identity.tags)  # it may have died before it heard of new ones
+        retag(self._worker, program, program.identity.tags)  # the previous worker may have missed new tags
         self._events.guard(reconnect.recover, self._worker, program, self._placeholders)
         for fd, data in undelivered:
             self._events.guard(handover.resume, self._worker, self._arrivals, self._opened, fd, data)
         self._make_again(self._worker.pending.left_over())
         if program.generator.has_unanswered():
-            # one that could not even be listed any more
+            # The previous worker died before it could record this call's thread.
             self._make_again(program.threads())
 
     def _recover_ends(self, program: Program, kept: dict[str, list[int]]) -> None:
@@ -267,7 +269,7 @@ class Loop:
             self._supervisor.forget(inheritance.key_of(program.number))
 
     def _make_again(self, tids: list[int]) -> None:
-        """Have threads make their trapped calls again; one may have been answered, and be at something else."""
+        """Make threads repeat their trapped calls. A thread that was answered and has moved on is skipped."""
         left = [tid for tid in tids if procfs.system_call(tid) in _TRAPPED and ptrace.interrupt(tid)]
         until = time.monotonic() + _RESTARTING
         while (left := [tid for tid in left if not ptrace.let_go(tid)]) and time.monotonic() < until:
@@ -275,7 +277,7 @@ class Loop:
         self._let_go(left)
 
     def _let_go(self, left: list[int]) -> None:
-        """These threads are natively in a call, and wait there for memory of their program's own making."""
+        """Keep trying to detach from threads that are blocked in the kernel, on memory that their program controls."""
         left = [tid for tid in left if not ptrace.let_go(tid)]
         if left:
             self._events.call_later(_LET_GO_EVERY, lambda: self._let_go(left))
@@ -287,7 +289,9 @@ class Loop:
             log.error("program %d cannot be traced: %s", program.number, error)
 
     def _watch(self, program: Program) -> None:
-        """Start receiving its calls. The main loop, which may be the compiled core's, reads only plain seccomp."""
+        """Start receiving a program's calls. The main loop, which may be the compiled core's, reads only plain
+        seccomp.
+        """
         fd = program.generator.fd
         if type(program.generator) is SeccompGenerator:
             self._by_fd[fd] = program
@@ -302,7 +306,9 @@ class Loop:
             self._trap(program)
 
     def _end(self, program: Program) -> None:
-        """The program's last process has ended: it goes when calls have had their turn, for many may end at once."""
+        """Schedule the detach of a program whose last process has exited. Many may exit together, so calls come
+        first.
+        """
         self._events.remove_listener(program.generator.fd)
         self._by_fd.pop(program.generator.fd, None)
         self._ended.append(program)
@@ -329,8 +335,8 @@ class Loop:
 
 
 def reserve_files(settings: WorkerSettings) -> None:
-    """Make the files that a worker maps, with room on disk, before there is one. OSError."""
-    core.why_not()  # loads it now: all workers have the same one, whatever is installed later
+    """Create the files that a worker maps, and reserve their disk space, before it starts. Raises OSError."""
+    core.why_not()  # load it now, so that all workers share one version whatever is installed later
     Counters(settings.counters)
     reserve(settings.pending, waiting_calls.RESERVED)
     reserve(settings.ends, RESERVED)
@@ -338,12 +344,12 @@ def reserve_files(settings: WorkerSettings) -> None:
 
 def run(control: socket.socket, settings: WorkerSettings) -> NoReturn:
     """Serve traps until the supervisor closes `control`, or SIGTERM."""
-    # Never in the middle of a trap: what handed a socket over would be interrupted (docs/transparency.md).
+    # SIGTERM is read between calls, because it must not interrupt the handover of a socket (docs/transparency.md).
     terminated = signalfd.block_all(signal.SIGTERM)
-    priority.favour_own()  # programs wait for it, and those beside them that never sleep do not
+    priority.favour_own()  # programs wait for the worker, which competes with busy processes
     loop = Loop(SupervisorLink(control), settings)
     loop.end_at(terminated)
-    # Nothing on the way of a trap makes reference cycles: look for them seldom, and never among what is there now.
+    # The fast path creates no reference cycles, so collect rarely, and skip the objects that exist now.
     gc.freeze()
     gc.set_threshold(100_000, 50, 50)
     loop.run()

@@ -1,6 +1,6 @@
-"""Connections of the switch whose record is lost, for example because a worker died while the disk was full.
+"""Handles the switch's connections whose record is lost, for example because a worker died while the disk was full.
 
-The kernel would report their peer as 127.0.0.1 or as a Unix socket, and servers trust both. They report no peer.
+The kernel would report their peer as 127.0.0.1 or as a Unix socket, and servers trust both. So they report no peer.
 """
 
 from __future__ import annotations
@@ -17,16 +17,17 @@ from appswitch.trap.worker import Worker
 
 
 def end_or_placeholder(worker: Worker, program: Program, sock: Borrowed) -> End | None:
-    """As `Worker.end_of`, but a connection whose record is lost gives a closed end without addresses."""
+    """Like `Worker.end_of`, but return a closed end without addresses for a connection whose record is lost."""
     try:
         return worker.end_of(cookie_of(sock), sock) or _placeholder(worker.peers, program, sock)
-    except NestedNamespace:  # the namespace of a client that has exited looks like one
+    except NestedNamespace:  # the namespace of a client that has exited looks like a nested one
         if (end := _placeholder(worker.peers, program, sock)) is None:
             raise
         return end
 
 
 def _placeholder(peers: Peers, program: Program, sock: Borrowed) -> End | None:
+    """Return an end without addresses if the switch made this connection, and otherwise None."""
     try:
         names = sock.getpeername(), sock.getsockname()
     except OSError:

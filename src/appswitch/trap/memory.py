@@ -1,6 +1,6 @@
-"""What a worker does about its memory: no new connections when little is left, and what they took is given back.
+"""Manages a worker's memory: refuses new connections when it is low, and returns it after a peak.
 
-A worker that the kernel kills for want of memory is followed by one that knows the same connections, and needs as much.
+An OOM kill would not help, because the next worker loads the same connections and needs as much memory.
 """
 
 from __future__ import annotations
@@ -19,24 +19,24 @@ from appswitch.trap.supervisor_link import SupervisorLink
 
 log = logging.getLogger("appswitch.worker")
 
-#: So much is to be left: a tenth of each limit, but no more than this.
+#: Memory is low if less than a tenth of a limit is free, but 32 MiB is always enough.
 _TENTH, _ENOUGH = 10, 32 << 20
-#: Seconds for which an answer holds: some hundred connections.
+#: Seconds for which a check is reused, which is a few hundred connections.
 _HOLDS = 0.05
-#: Seconds between two lines in the log.
+#: Seconds between log lines.
 _TELL_EVERY = 60.0
-#: With so many ends of connections it is worth a look which are closed, after so many seconds; each look takes some 10
-#: ms, so they become fewer.
+#: With this many connection ends, closed ones are swept after a delay in seconds. Each sweep takes about 10 ms, so the
+#: delay doubles up to the maximum.
 MANY, FIRST, _LAST = 8192, 10.0, 600.0
 
 
 def scarce(rooms: Iterable[Room]) -> Room | None:
-    """The first of them in which too little is left."""
+    """Return the first memory limit that has too little free space, or None."""
     return next((room for room in rooms if room.left < min(room.limit // _TENTH, _ENOUGH)), None)
 
 
 class Memory:
-    """This process's."""
+    """Checks whether this process is running out of memory."""
 
     __slots__ = ("_groups", "_short", "_told", "_until")
 
@@ -46,7 +46,7 @@ class Memory:
         self._told = -_TELL_EVERY
 
     def short(self) -> bool:
-        """Is there too little left for another connection? Said in the log, too."""
+        """Return whether memory is too low for another connection. That is also logged, at a limited rate."""
         now = time.monotonic()
         if now >= self._until:
             self._until = now + _HOLDS
@@ -67,20 +67,21 @@ class Memory:
             )
 
 
-#: A worker is a process.
+#: One instance is enough, because a process has one worker.
 own = Memory()
 
 
 class Closable(Protocol):
-    """The ends of connections that a worker knows (table.ends)."""
+    """The connection ends that a worker knows (table.ends)."""
 
     def __len__(self) -> int: ...
     def forget_closed(self) -> None: ...
 
 
 class GivingBack:
-    """When most of many connections have been closed, has a new worker follow this one: the memory that Python had for
-    them stays in pieces, each held by some small thing that is in use.
+    """Asks the supervisor for a fresh worker when most of many connections have closed.
+
+    Python cannot return their memory to the system, because small objects that are still in use fragment it.
     """
 
     def __init__(self, events: Events, ends: Closable, supervisor: SupervisorLink) -> None:
@@ -88,7 +89,7 @@ class GivingBack:
         self._pause, self._waiting = FIRST, False
 
     def look(self) -> None:
-        """Connections may have been made."""
+        """Schedule a sweep if there are many connections. Call this after connections may have been made."""
         if not self._waiting and len(self._ends) >= MANY:
             self._waiting = True
             self._events.call_later(self._pause, self._see)
@@ -96,7 +97,7 @@ class GivingBack:
     def _see(self) -> None:
         self._waiting = False
         before = len(self._ends)
-        with suppress(OSError):  # the kernel cannot tell just now
+        with suppress(OSError):  # the kernel cannot list sockets right now
             self._ends.forget_closed()
         if len(self._ends) < before // 4:
             self._supervisor.tell(messages.Renew())

@@ -1,7 +1,7 @@
-"""Whose network namespace a socket belongs to: that of its making, whoever has it now.
+"""Classifies a socket by the network namespace in which it was created, regardless of which process has it now.
 
-The switch's own sockets are of the host's. Programs have a namespace each, and may make more: `unshare -n`,
-bubblewrap, the sandboxes of browsers and build tools.
+The switch's own sockets belong to the host's namespace. Each program has its own, and may create *nested* ones, as
+`unshare -n`, bubblewrap and the sandboxes of browsers and build tools do.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ _REMEMBERED = 4096
 
 
 class NestedNamespace(Failure):
-    """The socket is of a namespace that the program has made: `calls.nested` answers there.
+    """The socket belongs to a nested namespace, so `calls.nested` should handle the call.
 
-    Where that cannot be, as for a call that waited meanwhile, it is an error of the program's.
+    Where that is not possible, as for a call that was parked, the program gets ENETUNREACH.
     """
 
     def __init__(self) -> None:
@@ -39,7 +39,7 @@ def _of_host() -> bytes:
 
 
 def is_nested(sock: View) -> bool:
-    """Is the socket of a namespace that a program has made?"""
+    """Return whether the socket belongs to a namespace that a program created."""
     namespace = namespace_of(sock)
     nested = made_by_programs.get(namespace)
     if nested is None:
@@ -50,14 +50,17 @@ def is_nested(sock: View) -> bool:
 
 
 def is_of_host(sock: View) -> bool:
-    """Is it a socket that connect() put in, or that the program was given by others? NestedNamespace."""
+    """Return whether the socket belongs to the host or an engine: connect() installed it, or the program inherited it.
+
+    Raises NestedNamespace if it belongs to a nested namespace.
+    """
     if is_nested(sock):
         raise NestedNamespace
     return _is_outside(namespace_of(sock))
 
 
 def is_switchs(sock: View) -> bool:
-    """Whether the socket was made in the switch's own namespace."""
+    """Return whether the socket was created in the switch's own namespace."""
     return namespace_of(sock) == _of_host()
 
 
@@ -66,7 +69,7 @@ def _is_outside(namespace: bytes) -> bool:
 
 
 def _has_device(sock: View) -> bool:
-    """The switch's device is in the namespace of every program, also of one that another worker serves."""
+    """Return whether the socket's namespace has the switch's device, as that of every program of any worker does."""
     try:
         fcntl.ioctl(sock.fileno(), _SIOCGIFINDEX, bytearray(_IFREQ.pack(DEVICE.encode())))
     except OSError:

@@ -1,4 +1,7 @@
-"""Sockets to ask the kernel with: what would TCP say to this option?"""
+"""Finds out how TCP would treat a socket option, by trying it on a real TCP socket.
+
+The result is used to emulate that option on the Unix sockets that replace a program's TCP sockets.
+"""
 
 from __future__ import annotations
 
@@ -11,28 +14,26 @@ from typing import Final
 
 from appswitch.linux.sockopt import TCP_ULP
 
-#: The longest value of an option that the kernel gives here.
+#: The maximum size of an option's value.
 LARGEST = 1024
-#: Options of TCP whose setting depends on more than the value: modules and rules of the host.
+#: Whether these TCP options can be set also depends on the host's modules and rules, so they are not cached.
 _VARIABLE = (TCP_CONGESTION, TCP_ULP)
 _REMEMBERED = 1024
 _LONGEST_REMEMBERED = 32
 
 
 class OptionOracle:
-    """Real TCP sockets of this host's loopback, connected or listening, to ask the kernel with."""
+    """Holds reference sockets on this host's loopback, one connected and one listening for each family."""
 
     def __init__(self) -> None:
         self._sockets: dict[tuple[int, bool], tuple[socket.socket, ...]] = {}
         self._answers: Final[dict[tuple[int, bool, int, int, bytes, int], bytes]] = {}
 
     def set(self, family: int, listening: bool, level: int, name: int, value: bytes, uid: int) -> bytes | None:
-        """What an option reads after this user has set it on a socket with the defaults; OSError as the kernel has it.
+        """Set an option as `uid` on a socket with default settings, and return the value that it then reads.
 
-        None: it can only be set.
-
-        Programs set the same few on each connection, and a question costs a new reference: what TCP itself has
-        taken once it takes again.
+        Returns None for a write-only option. Raises the kernel's OSError. Each trial costs a new reference socket, and
+        programs set the same few options on every connection, so results for TCP's own level are cached.
         """
         key = (family, listening, level, name, value, uid)
         answer = self._answers.get(key)
@@ -53,13 +54,14 @@ class OptionOracle:
         return answer
 
     def get(self, family: int, listening: bool) -> socket.socket:
+        """Return a reference socket with default settings."""
         found = self._sockets.get((family, listening))
         if found is None:
             found = self._sockets[family, listening] = _make(family, listening)
         return found[0]
 
     def _discard(self, family: int, listening: bool) -> None:
-        """An option was set on it: the next question needs one with the defaults."""
+        """Close a reference socket that was modified, because the next trial needs default settings."""
         for sock in self._sockets.pop((family, listening), ()):
             sock.close()
 
@@ -73,7 +75,7 @@ def _read(reference: socket.socket, level: int, name: int) -> bytes | None:
 
 @contextlib.contextmanager
 def acting_as(uid: int) -> Iterator[None]:
-    """The kernel is asked with the rights of the program's user, not of root's switch."""
+    """Run the block with the privileges of the program's user, rather than those of root's switch."""
     if uid == os.geteuid():
         yield
         return
@@ -85,6 +87,7 @@ def acting_as(uid: int) -> Iterator[None]:
 
 
 def _make(family: int, listening: bool) -> tuple[socket.socket, ...]:
+    """Return a new reference socket, followed by its peer if it is connected."""
     server = socket.socket(family, SOCK_STREAM)
     server.bind(("127.0.0.1" if family == AF_INET else "::1", 0))
     server.listen(8)

@@ -1,4 +1,4 @@
-"""What `appswitch run` and `appswitch up` ask of the trap handler, as plain values."""
+"""The options of a program (`appswitch run`) and the settings of a worker (`appswitch up`), as plain values."""
 
 from __future__ import annotations
 
@@ -19,13 +19,16 @@ SECCOMP, PTRACE, KERNEL = ProgramSpec.generator.choices[1:]
 
 
 def unix_is_wanted(by_client: str, by_service: str, roomy: bool) -> bool:
-    """Is a connection on this host to be a Unix pair, if it can? `roomy`: such a pair takes as much as TCP does."""
+    """Return whether a connection on this host should use a Unix pair, given both sides' `--transport`.
+
+    `auto_prefers_unix` means that a pair is safe here, and buffers as much as TCP does.
+    """
     asked = (by_client, by_service)
     return TCP not in asked and by_service != KERNEL_LISTENER and (UNIX in asked or roomy)
 
 
 class WaitFor(NamedTuple):
-    """A service that a program's connects wait for. `port` 0: any. `vip`: the address made of the name."""
+    """A service for which a program's connects wait. A `port` of 0 means any. `vip` is derived from the name."""
 
     name: str
     port: int
@@ -34,11 +37,11 @@ class WaitFor(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ProgramOptions:
-    """A `ProgramSpec`'s options once they are validated and resolved, as workers use them and the keeper stores them.
+    """A `ProgramSpec`'s options after validation, as workers use them and the keeper stores them.
 
-    `wait_for`: services to which its connects wait, each at most `wait_timeout` seconds. `expose`: where its services
-    are to be reached from outside; `publish`: the same `at` gateways. `link`: the name that each alias stands for.
-    `generator`: the one in use, never `auto`.
+    Connects to the services in `wait_for` wait for up to `wait_timeout` seconds each. `expose` has the ports of this
+    host that lead to the program, and `publish` those of the gateways in `at`. `link` maps aliases to names.
+    `generator` is the one in use, never `auto`.
     """
 
     transport: str = ProgramSpec.transport.default
@@ -56,11 +59,13 @@ class ProgramOptions:
     generator: str = SECCOMP
 
     def linked(self, name: str) -> str:
-        """What a name stands for in this program."""
+        """Return the name that an alias stands for in this program, or the name itself."""
         return self.link.get(name, name)
 
     def message(self) -> dict[str, Any]:
-        """As the supervisor tells it to a worker. What released versions lack is left out if it is the default."""
+        """Encode the options for a worker. Fields that released versions lack are omitted if they have their
+        default.
+        """
         message = {each.name: getattr(self, each.name) for each in fields(self)} | {
             "health": self.health and list(self.health),
             "wait_for": [[name, port, vip.hex()] for name, port, vip in self.wait_for],
@@ -75,7 +80,7 @@ class ProgramOptions:
 
     @classmethod
     def of(cls, message: dict[str, Any]) -> ProgramOptions:
-        """From what was told."""
+        """Decode the result of `message`."""
         if message.get("health"):
             message = message | {"health": Check(*message["health"])}
         waits = tuple(WaitFor(name, port, bytes.fromhex(vip)) for name, port, vip in message["wait_for"])
@@ -88,9 +93,9 @@ class ProgramOptions:
 
 @dataclass(frozen=True, slots=True)
 class WorkerSettings:
-    """Of one trap worker. Paths are below the run directory, which is also its working directory.
+    """The settings of one worker. Its files are below the run directory, which is also its working directory.
 
-    `listeners_per_user`: at a time, but for root's and the switch's own user's. `on_demand`: it exits when idle.
+    `listeners_per_user` does not apply to root or the switch's owner. A worker that is `on_demand` exits when idle.
     """
 
     run_dir: str
@@ -114,7 +119,7 @@ class WorkerSettings:
 
     @property
     def others_ends(self) -> list[str]:
-        """The other workers'."""
+        """The paths of the other workers' files of connection ends."""
         return [f"{self.run_dir}/state/ends-{index}" for index in range(self.workers) if index != self.index]
 
     @property

@@ -1,4 +1,4 @@
-"""From which ports a program's are chosen: ip_local_port_range of its namespace (ip(7)), and IP_LOCAL_PORT_RANGE."""
+"""Chooses a program's ephemeral ports, within ip_local_port_range (ip(7)) and the socket's IP_LOCAL_PORT_RANGE."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.sockopt import IP_LOCAL_PORT_RANGE
 from appswitch.linux.view import View
 
-#: With the namespace's answer for whoever opened it there.
+#: An open file shows the range of the namespace in which it was opened.
 _FILE = "/proc/sys/net/ipv4/ip_local_port_range"
 _CLONE_NEWNET = 0x40000000
 LOCAL_PORT_RANGE = (IPPROTO_IP, IP_LOCAL_PORT_RANGE)
@@ -22,11 +22,11 @@ TRIES = 64
 
 
 def open_range(socket: int) -> int:
-    """The file of the socket's namespace; our own where that may not be entered: programs begin with the host's."""
+    """Open the range file in the socket's namespace, or else in ours: programs start with the host's range."""
     found: list[int] = []
 
     def enter() -> None:
-        """In a thread of its own, which ends there: the worker stays where it is."""
+        """Open the file from a short-lived thread, so that the worker's own namespace does not change."""
         try:
             place = fcntl.ioctl(socket, SIOCGSKNS)
             try:
@@ -44,7 +44,7 @@ def open_range(socket: int) -> int:
 
 
 def ports(file: int, sock: View, asked: bool) -> tuple[int, int]:
-    """The first and the last port for this socket; `asked`: IP_LOCAL_PORT_RANGE was set on it, which narrows them."""
+    """Return the first and last port for this socket. `narrowed` means that IP_LOCAL_PORT_RANGE was set on it."""
     first, last = map(int, os.pread(file, 64, 0).split())
     if asked:
         raw: bytes = sock.getsockopt(*LOCAL_PORT_RANGE, 4)
@@ -54,7 +54,7 @@ def ports(file: int, sock: View, asked: bool) -> tuple[int, int]:
 
 
 def some(first: int, last: int) -> Iterator[int]:
-    """Ports to try, by chance; of a few each once."""
+    """Yield random ports to try. In a small range, each port is yielded once."""
     if last - first < TRIES:
         yield from random.sample(range(first, last + 1), last + 1 - first)
     else:

@@ -1,4 +1,4 @@
-"""One program under AppSwitch, as its trap worker knows it: its generator, its threads' descriptors, its answers."""
+"""A worker's view of one program: access to its threads' descriptors and memory, and replies to its trapped calls."""
 
 from __future__ import annotations
 
@@ -30,35 +30,35 @@ _FDINFO_KEPT = 64
 
 Borrowed = View
 
-#: Did a program make this namespace? By the cookie that no other ever has; for `namespaces`.
+#: Whether a program created a namespace, by the namespace's cookie, which is never reused. `namespaces` fills it.
 made_by_programs: dict[bytes, bool] = {}
 
 
 def cookie_of(sock: View) -> int:
-    """SO_COOKIE: the socket's name for as long as the system runs."""
+    """Return SO_COOKIE, which identifies the socket until the next boot."""
     raw: bytes = sock.getsockopt(SOL_SOCKET, SO_COOKIE, 8)
     return int.from_bytes(raw, "little")
 
 
 def namespace_of(sock: View | socket) -> bytes:
-    """SO_NETNS_COOKIE: the name of the network namespace that the socket was made in (Linux 5.14)."""
+    """Return SO_NETNS_COOKIE (Linux 5.14), which identifies the network namespace in which the socket was created."""
     found: bytes = sock.getsockopt(SOL_SOCKET, SO_NETNS_COOKIE, 8)
     return found
 
 
 def read_options(sock: View, options: Iterable[tuple[int, int]]) -> dict[tuple[int, int], bytes]:
-    """The values of those that the socket has, by level and name."""
+    """Return the values of those options that the socket supports, by level and name."""
     found = {}
     for level, name in options:
         try:
             found[level, name] = sock.getsockopt(level, name, 64)
         except OSError:
-            continue  # setting it was refused, too
+            continue  # setting it must have failed too
     return found
 
 
 class Failure(Exception):
-    """The call is to be answered with this errno."""
+    """Raised by a handler to fail the trapped call with an errno."""
 
     def __init__(self, code: int) -> None:
         super().__init__(os.strerror(code))
@@ -66,11 +66,13 @@ class Failure(Exception):
 
 
 class Program:
-    """`number` is the switch's id for the program; `acceptors` are TCP listeners inside its namespace, by the family of
-    what they accept and whether that came by IPv4.
+    """One program, with all its processes.
+
+    `number` is the switch's id for it. `acceptors` are TCP listeners inside its namespace, which the TCP transport
+    connects to. They are keyed by address family and by whether they accept IPv4.
     """
 
-    # Those that the compiled core reads at each call.
+    # The compiled core reads these on every call, and slots are faster.
     __slots__ = ("__dict__", "_fdinfo", "_groups", "_namespace", "_pidfds", "accepted", "acceptors", "epolls",
                  "generator", "identity", "number", "options", "refused", "touched")  # fmt: skip
 
@@ -95,20 +97,21 @@ class Program:
             self.acceptors[int(sock.family), "." in sock.getsockname()[0]] = sock
         self._namespace = namespace_of(next(iter(self.acceptors.values())))
         made_by_programs[self._namespace] = False
-        #: Options set at trapped levels on sockets not yet connected, by cookie: to be copied by connect().
+        #: The trapped options that were set on unconnected sockets, by cookie. connect() copies them to the
+        #: replacement.
         self.touched: OrderedDict[int, set[tuple[int, int]]] = OrderedDict()
-        #: Native sockets whose connect() was in progress and then refused, for the next connect() to say so.
+        #: Native sockets whose connect() was in progress and then refused. The next connect() reports that.
         self.refused: set[int] = set()
-        #: Sockets bound to a port of our choice by a call that was interrupted before it could be answered.
+        #: Sockets that we bound to an ephemeral port for a call that was interrupted before its answer.
         self.bound_unheard: set[int] = set()
-        #: Sockets whose bind(2) the relay has been told of, and is to be made when its call comes again.
+        #: Sockets whose bind() the relay has acknowledged. It is made when the call is repeated.
         self.announced: set[int] = set()
-        #: Sockets whose bind(2) the relay was told of first, and until when it has time (monotonic).
+        #: Sockets whose bind() waits for the relay, each with its deadline on the monotonic clock.
         self.announcing: dict[int, float] = {}
-        #: Connections accepted in namespaces of the program's own making for a call that was interrupted, and whose
-        #: they are, by the listener's cookie.
+        #: Connections that were accepted in a nested namespace for an interrupted call, each with its peer's address,
+        #: by the listener's cookie.
         self.untaken: dict[int, tuple[int, bytes]] = {}
-        #: Its epoll in `accepted_sockets`, which closes it; -1 until it is needed.
+        #: The program's epoll in `accepted_sockets`, which also closes it, or -1 until it is needed.
         self.accepted = -1
         self._port_range = -1
         self._pidfds: OrderedDict[int, int] = OrderedDict()
@@ -116,7 +119,7 @@ class Program:
         self.epolls = Epolls(self.group)
         self._fdinfo: dict[tuple[int, int], int] = {}
         self.engine: EngineNetwork | None = None
-        #: With whose rights options are set for it.
+        #: The user whose privileges apply when options are set for the program.
         self.acting_uid = identity.uid
 
     def close(self) -> None:
@@ -133,7 +136,7 @@ class Program:
             sock.close()
 
     def forget_threads(self) -> None:
-        """Close what is only kept to be quick."""
+        """Close the cached descriptors of the program's threads."""
         for fd in (*self._pidfds.values(), *self._fdinfo.values()):
             os.close(fd)
         self._pidfds.clear()
@@ -142,10 +145,10 @@ class Program:
     # the caller's descriptors and memory ------------------------------------------------------------
 
     def copy(self, call: Call, number: int) -> int:
-        """Our own descriptor for the caller's `number`; Failure EBADF when it has none.
+        """Duplicate the caller's descriptor `number`. Raises Failure(EBADF) if it is not open.
 
-        Memory read before this was the caller's own: the pidfd is known to have been taken for a thread that
-        waits for us, and would fail with ESRCH if that thread had ended and its id been used again.
+        Success also proves that memory read earlier was the caller's: the pidfd was opened for a thread that waits for
+        us, and fails with ESRCH if that thread has exited and its id was reused.
         """
         tid = call.tid
         handle = self._pidfds.get(tid)
@@ -174,30 +177,32 @@ class Program:
             raise Failure(error.errno) if error.errno == errno.EBADF else error from None
 
     def borrow(self, call: Call, number: int) -> Borrowed:
-        """A view of a copy of the caller's descriptor, to be released by the borrower; not always a socket."""
+        """Return a view of a copy of the caller's descriptor, which need not be a socket. The caller must release
+        it.
+        """
         copy = self.copy(call, as_int(number))
         try:
             return view(copy)
-        except OSError:  # no descriptor is left to make one with
+        except OSError:  # no descriptor is available for the view
             os.close(copy)
             raise
 
     def owns(self, sock: View) -> bool:
-        """Is it a socket of the program's own network namespace, not one of the host's or of a namespace it made?"""
+        """Return whether a socket belongs to the program's own namespace, rather than to the host's or a nested one."""
         return namespace_of(sock) == self._namespace
 
-    # A call that a signal interrupts is over at once, and the program goes on using that memory: what was read may
-    # be something else, and a write may hit what is no buffer any more. Therefore the question, each time.
+    # A signal ends a trapped call immediately, and the program then reuses that memory. Data that was read may be
+    # something else, and a write may corrupt it. So every access checks that the call is still pending.
 
     def read(self, call: Call, address: int, length: int) -> bytes:
-        """Exactly so many bytes; OSError EFAULT when they are not there, ENOENT when the call is gone."""
+        """Read exactly `length` bytes. Raises OSError: EFAULT for a bad address, ENOENT if the call was cancelled."""
         data = procmem.read(call.tid, address, length)
         if not self.generator.valid(call):
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
         return data
 
     def read_value(self, call: Call, address: int, length: int) -> bytes:
-        """What setsockopt(2) is given: an int is enough where memory ends, for of most the kernel reads no more."""
+        """Read a value for setsockopt(2). If the mapping ends early, an int suffices: most options need no more."""
         try:
             return self.read(call, address, length)
         except OSError:
@@ -207,32 +212,32 @@ class Program:
             return self.read(call, address, there)
 
     def write(self, call: Call, address: int, data: bytes) -> None:
-        """OSError EFAULT when there is no such memory, ENOENT when the call is gone."""
+        """Write to the caller's memory. Raises OSError: EFAULT for a bad address, ENOENT if the call was cancelled."""
         self.generator.write(call, address, data)
 
     def write_sized(self, call: Call, address: int, size_address: int, data: bytes) -> None:
-        """As the kernel returns addresses: truncated to the caller's size, the true size written back."""
+        """Write an address as the kernel does: truncated to the caller's buffer, with the true size written back."""
         size = as_int(int.from_bytes(procmem.read(call.tid, size_address, 4), "little"))
         if size < 0:
             raise Failure(errno.EINVAL)
         self.write_two(call, address, data[:size], size_address, len(data).to_bytes(4, "little"))
 
     def write_two(self, call: Call, address: int, data: bytes, address2: int, data2: bytes) -> None:
-        """As `write`, at two places in one step."""
+        """Like `write`, but to two addresses in one step."""
         self.generator.write(call, address, data, address2, data2)
 
     def status_flags(self, call: Call, number: int) -> int:
-        """The open flags of the caller's descriptor, O_NONBLOCK and O_CLOEXEC among them."""
+        """Return the open flags of the caller's descriptor, including O_NONBLOCK and O_CLOEXEC."""
         return procfs.open_flags(self.description(call, number))
 
     def description(self, call: Call, number: int) -> bytes:
-        """What /proc tells of the caller's descriptor (linux/procfs.py)."""
+        """Return the fdinfo of the caller's descriptor (linux/procfs.py)."""
         key = (call.tid, number)
         file = self._fdinfo.get(key)
         if file is not None:
             try:
                 return procfs.description(file)
-            except FileNotFoundError:  # that thread has ended, and another has its id
+            except FileNotFoundError:  # that thread has exited, and its id was reused
                 os.close(self._fdinfo.pop(key))
         file = self._fdinfo[key] = procfs.open_fdinfo(*key)
         if len(self._fdinfo) > _FDINFO_KEPT:
@@ -240,7 +245,7 @@ class Program:
         return procfs.description(file)
 
     def group(self, tid: int) -> int:
-        """The process of a thread."""
+        """Return the process id of a thread."""
         found = self._groups.get(tid)
         if found is None:
             if len(self._groups) >= _GROUPS_KEPT:
@@ -249,7 +254,7 @@ class Program:
         return found
 
     def holders(self, call: Call, inode: int) -> list[tuple[int, int]]:
-        """(process, number) of every descriptor of the socket, in the caller's process and in others of its program."""
+        """Return (process, number) for every descriptor of a socket, in all processes of the program."""
         link = f"socket:[{inode}]"
         group = self.group(call.tid)
         found = [(group, n) for n in procfs.descriptors_of_kind(call.tid, link)]
@@ -260,7 +265,7 @@ class Program:
         return found
 
     def threads(self) -> list[int]:
-        """Every thread in the program's namespace."""
+        """Return every thread in the program's network namespace."""
         place = fcntl.ioctl(next(iter(self.acceptors.values())).fileno(), SIOCGSKNS)
         namespace = os.fstat(place).st_ino
         os.close(place)
@@ -272,7 +277,7 @@ class Program:
         ]
 
     def port_range(self) -> int:
-        """The file that tells from which ports its own are chosen."""
+        """Return an open file that shows the program's ephemeral port range."""
         if self._port_range < 0:
             self._port_range = open_range(next(iter(self.acceptors.values())).fileno())
         return self._port_range
@@ -280,6 +285,7 @@ class Program:
     # options set before connect() ---------------------------------------------------------------------
 
     def touch(self, cookie: int, level: int, name: int) -> None:
+        """Remember that an option was set on an unconnected socket."""
         self.touched.setdefault(cookie, set()).add((level, name))
         if len(self.touched) > _TOUCHED_KEPT:
             self.touched.popitem(last=False)
@@ -290,7 +296,7 @@ class Program:
         self.refused.add(cookie)
 
     def touched_options(self, cookie: int, sock: Borrowed) -> dict[tuple[int, int], bytes]:
-        """What was set at trapped levels on a native socket, and took."""
+        """Return the current values of the options that `touch` recorded for a socket, and forget the record."""
         return read_options(sock, self.touched.pop(cookie, ()))
 
     # answers ----------------------------------------------------------------------------------------
@@ -302,27 +308,30 @@ class Program:
         return self.generator.reply(call, 0, code)
 
     def proceed(self, call: Call) -> bool:
-        """The kernel does it natively, on a socket of the program's own empty namespace or on none of ours."""
+        """Let the kernel execute the call. That is safe for sockets of the program's empty namespace, and for other
+        files.
+        """
         return self.generator.proceed(call)
 
     def replace(self, call: Call, ours: int, number: int, cloexec: bool) -> None:
         self.generator.replace(call, ours, number, cloexec)
 
     def exchange(self, call: Call, number: int, old: int, new: int) -> None:
-        """Put `new` at the caller's `number` and at every other of its process that has `old`, also in its epolls."""
+        """Replace `old` by `new` at the caller's `number`, at its duplicates in that process, and in its epolls."""
         numbers = [number, *(n for n in procfs.same_socket(call.tid, old) if n != number)]
         flags = [bool(self.status_flags(call, n) & os.O_CLOEXEC) for n in numbers]
         for n, cloexec in zip(numbers, flags, strict=True):
             self.replace(call, new, n, cloexec)
-        # after that, so that nothing has changed when the call was cancelled; `old` is ours, and its items still there
+        # The epolls come second, so that a cancelled call changes nothing. Our copy of `old` keeps its items alive.
         for n in numbers:
             self.epolls.move(call, n, old, new)
 
     def hand_over(self, call: Call, ours: int, cloexec: bool) -> None:
+        """Give the caller a new descriptor, and answer the call with its number."""
         self.generator.hand_over(call, ours, cloexec)
 
     def tcp_cookies(self) -> set[int] | None:
-        """The TCP sockets in the program's namespace; None when that cannot be told now, or is kept from us."""
+        """Return the cookies of the TCP sockets in the program's namespace, or None if they cannot be listed."""
         try:
             return sock_diag.tcp_cookies(self.diag)
         except OSError:
@@ -330,6 +339,6 @@ class Program:
 
 
 def as_int(value: int) -> int:
-    """An argument as the kernel takes an int."""
+    """Convert a system call argument to a signed 32-bit int, as the kernel does."""
     value &= 0xFFFFFFFF
     return value - (1 << 32) if value & 0x80000000 else value

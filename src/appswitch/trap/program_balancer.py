@@ -1,4 +1,4 @@
-"""Balancing for clients that are programs of this host."""
+"""Orders a service's instances for a program of this host, and caches the orders for the compiled core."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from appswitch.peer.hosts import Hosts
 from appswitch.peer.open_connections import OpenConnections
 from appswitch.trap.program import Program
 
-#: Rotations that are remembered, and rows in all orders of one.
+#: The maximum number of cached rotations, and of rows in all orders of one rotation.
 _MAX_ROTATIONS, _MAX_ROWS = 512, 1024
 
 
@@ -32,19 +32,21 @@ class Rotation(NamedTuple):
 
 
 class ProgramBalancer(Balancer):
+    """A balancer that also fills in the rotations that the compiled core reads."""
+
     def __init__(self, hosts: Hosts, connections: OpenConnections) -> None:
         super().__init__(hosts, connections)
-        #: By the program's number and the id of its decision.
+        #: The rotations by program number and by the id() of its routing decision.
         self._rotations: Final[dict[tuple[int, int], Rotation]] = {}
 
     def order(self, reach: Reach, program: Program) -> Sequence[Service]:
-        """For a program's connect()."""
+        """Return the instances in the order in which this program's connect() tries them."""
         rows, check = reach.instances, program.options.health
         if check is not None and check.kind == COMMAND and is_loopback(reach.destination):
-            # `curl localhost` is to check this instance, and no other
+            # A health check such as `curl localhost` must reach this instance, and no other.
             rows = [row for row in rows if not row.remote and row.program == program.number] or rows
         silent = bool(self._hosts.silent())
-        # All can be drained only where a program reaches its own address (model.routing.resolve).
+        # All instances can be drained only if a program connects to its own address (model.routing.resolve).
         ordered = self.order_for(rows, program.identity.vip, program.number) or rows
         if len(reach.instances) > 1 and not silent:
             _, service, orders, _ = self._rotation(reach, program, rows, ordered)

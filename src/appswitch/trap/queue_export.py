@@ -1,7 +1,7 @@
-"""Shows `policy apply --cut` the connections that no program has accepted yet. Both sides of the exchange are here.
+"""Lets `policy apply --cut` inspect the connections that no program has accepted yet. This file has both sides.
 
-Only a worker can look into an accept queue: it takes each connection out and puts it back at the end, which keeps the
-order. The asking process gets copies, so nothing is lost if it dies.
+Only a worker can see into an accept queue: it takes each connection out and puts it back at the end, which preserves
+the order. The requesting process gets copies, so nothing is lost if it dies.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from appswitch.trap.worker import Worker
 
 TIMEOUT = 10.0
 _BATCH = 64
-#: The server's program, and the Note.
+#: One queued connection on the wire: the server's program, and the Note with its addresses.
 _ITEM = struct.Struct("=IB16sH16sHQ")
 _DONE = b"."
 
@@ -34,14 +34,15 @@ Queued = tuple[int, int, Note]
 
 
 def socket_name(worker: int) -> str:
-    """In the switch's state directory."""
+    """Return the name of a worker's socket in the switch's state directory."""
     return f"queues-{worker}"
 
 
 def fetch(state_dir: str, worker: int, listener: int | None = None, length: int = 0) -> Iterator[Queued]:
-    """The `length` connections in the queue of `listener`, a descriptor. Without one, those that wait for room.
+    """Yield the `length` connections in the queue of the descriptor `listener`, or else those that wait for queue
+    space.
 
-    Raises OSError if the worker does not show all of them.
+    Raises OSError if the worker does not send all of them.
     """
     with ExitStack() as stack:
         directory = os.open(state_dir, os.O_PATH)  # its path may be too long for a socket address
@@ -65,7 +66,7 @@ def fetch(state_dir: str, worker: int, listener: int | None = None, length: int 
 
 
 class QueueExport:
-    """The worker's side. It never blocks; on any failure it hangs up, and the other side reports that."""
+    """The worker's side. It never blocks. On any failure it closes the connection, which the other side reports."""
 
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
@@ -80,7 +81,8 @@ class QueueExport:
 
     def _admit(self, fd: int, _address: object) -> None:
         client = socket.socket(fileno=fd)
-        # The directory keeps other users out. An accepted socket is in the caller's namespace, which exposes programs.
+        # The directory keeps other users out. An accepted socket is in its caller's namespace, so this rejects
+        # programs.
         if len({sock.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8) for sock in (client, self._sock)}) > 1:
             client.close()
             return
@@ -109,6 +111,7 @@ class QueueExport:
                 os.close(fd)
 
     def _rotate(self, fd: int, length: int) -> Generator[Queued, None, None]:
+        """Yield each connection in a listener's queue, and put it back afterwards."""
         worker, sock = self._worker, view(fd)
         if (listener := worker.listeners.of(cookie_of(sock), sock)) is None:
             raise OSError(errno.EINVAL, "not a listener")
@@ -124,14 +127,16 @@ class QueueExport:
 
 
 def _require_spare_descriptors() -> None:
-    """Raises OSError unless a connection, its copy and a carrier fit: a connection taken without them would be lost."""
+    """Raise OSError unless three descriptors are free. Without them, a connection taken from the queue would be
+    lost.
+    """
     with ExitStack() as stack:
         for _ in range(3):
             stack.callback(os.close, os.eventfd(0))
 
 
 def _send_batch(client: socket.socket, items: Iterator[Queued]) -> bool:
-    """Returns False if none were left."""
+    """Send the next batch of connections. Returns False if there were none."""
     data, copies = [], []
     try:
         for fd, program, note in islice(items, _BATCH):

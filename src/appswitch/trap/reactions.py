@@ -1,4 +1,4 @@
-"""Who attends to what happens to a worker's listeners and connects (worker.Reactions)."""
+"""Connects a worker's events to their handlers in the higher layers, which `worker` cannot import."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from appswitch.trap.transports import remote
 
 
 class ListenerReactions:
-    """Those of one worker."""
+    """Implements `worker.Reactions` for one worker."""
 
     def __init__(self) -> None:
         self.arrivals, self.published = Arrivals(), PublishedPorts()

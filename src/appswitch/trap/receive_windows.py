@@ -1,6 +1,6 @@
-"""A listener's SO_RCVBUF, shared with other workers: the client's worker makes the handshake (`transports.tcp`).
+"""Shares a listener's SO_RCVBUF with other workers, because the client's worker makes the handshake (`transports.tcp`).
 
-The value is the target of a symbolic link below the run directory, which is the current one.
+The value is stored as the target of a symbolic link below the run directory, which is the current directory.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ OPTION = (SOL_SOCKET, SO_RCVBUF)
 
 
 def publish(cookie: int, options: Options) -> None:
-    """Does nothing if the listener has the default size."""
+    """Publish a listener's receive buffer size, unless it has the default."""
     if OPTION in options:
         withdraw(cookie)
-        with suppress(OSError):  # the disk is full: its connections may be slow
+        with suppress(OSError):  # the disk is full, so its connections may be slow
             os.symlink(options[OPTION].hex(), _path(cookie))
 
 

@@ -1,6 +1,8 @@
-"""A worker's side of `model.relay_messages`: it tells the relay of UDP ports, and asks it about other hosts' listeners.
+"""A worker's client for the relay (`model.relay_messages`): it reports UDP ports, and asks about other hosts'
+listeners.
 
-Nothing here waits or fails. Without an answer (no relay, other hosts silent) the caller's own time-out decides.
+Nothing here blocks or fails. If no answer comes, because the relay or other hosts are down, the caller's timeout
+applies.
 """
 
 from __future__ import annotations
@@ -14,14 +16,14 @@ from appswitch.model import relay_messages
 from appswitch.model.relay_messages import NUMBER, Answer, Bound, Message, WhoListens, WillBind
 from appswitch.trap.events import Events
 
-#: Questions without an answer that are remembered.
+#: The maximum number of unanswered requests that are remembered.
 _MOST = 1024
 
 Heard = Callable[[bool], None]
 
 
 class RelayClient:
-    """The current directory must be the run directory."""
+    """Sends requests to the relay. The current directory must be the run directory."""
 
     def __init__(self, events: Events) -> None:
         self._events = events
@@ -29,19 +31,19 @@ class RelayClient:
         self._heard: dict[bytes, Heard] = {}
 
     def ask(self, destination: bytes, port: int, heard: Heard) -> None:
-        """Have `heard` called with whether any host has a listener there; or never."""
+        """Ask whether any host has a listener at this address. `on_answer` may never be called."""
         self._send(WhoListens(destination, port, self._expect(heard)))
 
     def announce(self, program: int, port: int, heard: Heard) -> None:
-        """Tell the relay of a bind(2) of UDP that is about to be made; `heard` is called when it is ready, or never."""
+        """Announce a UDP bind() before it is made. `on_answer` is called when the relay is ready, if ever."""
         self._send(WillBind(program, port, self._expect(heard)))
 
     def udp_bound(self, program: int, cookie: int, announced: int = 0) -> None:
-        """Have the relay look what the program has bound; `announced`: the port, if `announce` told of it."""
+        """Ask the relay to rescan the program's UDP sockets. `announced` is the port, if `announce` was used for it."""
         self._send(Bound(program, cookie, announced))
 
     def _expect(self, heard: Heard) -> bytes:
-        """The number for a new question."""
+        """Register a callback, and return the id of its request."""
         if len(self._heard) >= _MOST:
             del self._heard[next(iter(self._heard))]
         number = os.urandom(NUMBER)
@@ -49,7 +51,7 @@ class RelayClient:
         return number
 
     def _send(self, message: Message) -> None:
-        with suppress(OSError):  # no relay, a busy one, or no descriptor left
+        with suppress(OSError):  # the relay is down or busy, or no descriptor is available
             if self._socket is None:
                 self._socket = self._open()
             self._socket.sendto(relay_messages.encode(message), socket.MSG_NOSIGNAL, relay_messages.SOCKET)
@@ -57,7 +59,7 @@ class RelayClient:
     def _open(self) -> socket.socket:
         with ExitStack() as on_failure:
             sock = on_failure.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK))
-            sock.bind("")  # for answers: an abstract name that the kernel chooses (unix(7), autobind)
+            sock.bind("")  # answers need an address, so autobind an abstract one (unix(7))
             self._events.watch(sock.fileno(), self._on_answer)
             on_failure.pop_all()
         return sock

@@ -1,8 +1,8 @@
-"""The dialer (`peer.dialer`) on a program's socket, for instances on other hosts.
+"""Runs the dialer (`peer.dialer`) on a program's socket, to connect to instances on other hosts.
 
-All of it happens on one socket of the host's network, so that a program which has that socket already need not be
-told; it may be a blocking one, for nothing here waits. The caller's header goes out with the SYN (RFC 7413's interface,
-without its cookie), so that it costs no round trip; where it cannot, it goes out before anything of the program's.
+All attempts reuse one socket of the host's network, so a failover is invisible to a program that already has it. The
+socket may be blocking, because nothing here waits. The identity header is sent in the SYN (RFC 7413 without its
+cookie), which saves a round trip. Where that is not possible, it is sent before any of the program's data.
 """
 
 from __future__ import annotations
@@ -27,19 +27,21 @@ from appswitch.trap.events import Events
 from appswitch.trap.handshakes import Handshakes
 from appswitch.trap.waiting_calls import WaitingCall
 
-#: So often a connect() that nobody waits for is looked at before it is forgotten.
+#: How many times a connect() on which no call waits is polled before it is forgotten.
 _LOOKS = 20
 
 Address = tuple[bytes, int]
 
 
 def host_family(family: int, rows: Sequence[Service]) -> int:
-    """What the host's socket is to be: of the program's family unless an instance can only be reached otherwise."""
+    """Return the family for the host's socket: the program's, unless an instance needs IPv6."""
     return AF_INET6 if any(":" in row.real[0] for row in rows) else family
 
 
 class RemoteConnect(Dialer):
-    """One connect(): `client` and `server` are the virtual addresses, `rows` the instances in their order."""
+    """One connect() to other hosts. `client` and `server` are the virtual addresses, and `rows` the ordered
+    instances.
+    """
 
     #: Borrowed for the duration of a call: a lasting copy would keep the socket open after the program closes it.
     _sock: _socket.socket
@@ -59,23 +61,23 @@ class RemoteConnect(Dialer):
         self._counters = counters
         self._client, self.target, self._tags, self._party = client, server, tags, party
         self.family = host_family(family, rows)
-        #: The program has the socket: whatever goes out next may be its own.
+        #: Whether the program already has the socket, so that its own data may be sent next.
         self.given = False
         #: SO_ERROR has reported success while the next instance was still being tried.
         self.promised = False
-        #: The socket was made non-blocking here.
+        #: Whether this class made the socket non-blocking.
         self.set_nonblocking = False
         self.waiting: WaitingCall | None = None
-        #: The part of the header that must go out before anything else does.
+        #: The part of the header that must be sent before any other data.
         self.unsent = b""
         self._early = False
 
     def is_free(self) -> bool:
-        """Does no call wait for it? One that was cancelled waits no more."""
+        """Return whether no call waits for this connect. A cancelled call does not count."""
         return self.waiting is None or not self.waiting.is_made()
 
     def to_be_looked_at(self) -> bool:
-        """Is it worth knowing how this fares, though nobody waits for it?"""
+        """Return whether to sample this connect's outcome, to learn whether the path drops data in the SYN."""
         return self._early and self._hosts.peer(self.row.real[0]).to_be_looked_at(self.began)
 
     def start(self, sock: _socket.socket) -> State:
@@ -83,29 +85,31 @@ class RemoteConnect(Dialer):
         return self.next()
 
     def take_over(self, unsent: bytes) -> None:
-        """The compiled core has begun with the first instance: the SYN took the header, but for this rest."""
+        """Continue a connect that the compiled core started with the first instance. `unsent` did not fit in the
+        SYN.
+        """
         self._begin(self._rows.pop(0))
         self._early, self.unsent = True, unsent
 
     def resume(self, row: Service, began: float) -> None:
-        """The compiled core has sent the whole header to this instance, and given the program the socket."""
+        """Continue a connect whose header the compiled core has sent to `row`, and whose socket the program has."""
         self._rows = [other for other in self._rows if other is not row]
         self._begin(row)
         self.began, self._early, self.given = began, True, True
 
     def look(self, sock: _socket.socket) -> int | None:
-        """Poll. Returns 0 when connected, the errno when all instances have failed, and None in between."""
+        """Poll the socket. Returns 0 if connected, the errno if all instances have failed, and otherwise None."""
         self._sock = sock
         state = self.poll()
         return None if state is State.CONNECTING else self.code if state is State.FAILED else 0
 
     def established(self, sock: _socket.socket) -> None:
-        """The caller found it connected. Raises OSError if it no longer is, and does not fail over."""
+        """Finish a connect that the caller found established. Raises OSError, without failover, if it no longer is."""
         self._complete_header(sock)
         self._connected()
 
     def _is_eligible(self, row: Service) -> bool:
-        return self._hosts.reaches(row)  # the cluster may have been left meanwhile
+        return self._hosts.reaches(row)  # this host may have left the cluster meanwhile
 
     def _open(self) -> bool:
         if self.attempts > 1:
@@ -119,7 +123,7 @@ class RemoteConnect(Dialer):
             except OSError as error:
                 if error.errno != errno.EOPNOTSUPP or self.given:
                     raise
-                self._early = False  # net.ipv4.tcp_fastopen lacks its bit 0
+                self._early = False  # bit 0 of net.ipv4.tcp_fastopen is not set
         if not self._early:
             fcntl.fcntl(sock.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
             self.set_nonblocking = True
@@ -147,10 +151,10 @@ class RemoteConnect(Dialer):
 
 
 class RemoteConnects:
-    """Those on sockets that programs have, by the socket's cookie, as long as there is something to do about them.
+    """The unfinished connects on sockets that programs already have, by socket cookie.
 
-    Looked at now and then, so that a silent instance is passed over even when no call waits. What has failed is left
-    as it is until the program asks.
+    They are polled periodically, so that an unresponsive instance is skipped even if no call waits. A failed socket is
+    left as it is until the program asks for the result.
     """
 
     def __init__(self, events: Events, handshakes: Handshakes) -> None:
@@ -166,7 +170,9 @@ class RemoteConnects:
         return None if found is None else found[0]
 
     def add(self, cookie: int, trial: RemoteConnect, copy: Callable[[], int]) -> None:
-        """`copy` gives a descriptor of the program's socket, -1 when the program has it no more."""
+        """Track a connect. `copy` returns a descriptor for the program's socket, or -1 once the program has closed
+        it.
+        """
         self._by_cookie[cookie] = trial, copy
         self._events.call_at(trial.began + CONNECT_TIMEOUT, lambda: self._look(cookie, trial, _LOOKS))
 
@@ -189,7 +195,7 @@ class RemoteConnects:
             try:
                 if not tcp.has_failed(sock):
                     outcome = trial.look(sock)
-                    # one that is being tried after another's failure: the program may have heard of that, and ask
+                    # After a failover it stays tracked, because the program may have seen the error and ask about it.
                     done = done or outcome == 0 or (outcome is None and not trial.more and trial.attempts == 1)
             finally:
                 sock.close()

@@ -1,6 +1,6 @@
-"""The native sockets of listeners, which hold their ports in the program's namespace.
+"""Tracks the native sockets that reserve listeners' ports in a program's namespace.
 
-The supervisor keeps copies of them for the worker after this one.
+A listener's native socket is the TCP socket that the program bound. The supervisor holds a copy for the next worker.
 """
 
 from __future__ import annotations
@@ -17,23 +17,24 @@ from appswitch.trap.waiting_calls import Pending
 
 
 class ReservedPorts:
-    """A port is free only when the supervisor, too, has closed its copy."""
+    """Tracks the supervisor's copies, because a port is free only when the supervisor has also closed its copy."""
 
     def __init__(self, events: Events, pending: Pending, supervisor: SupervisorLink) -> None:
         self._events = events
         self._pending = pending
         self._supervisor = supervisor
         supervisor.use(events)
-        #: Of dropped listeners that the supervisor still holds copies of: program, port, who waits for it.
+        #: The dropped listeners whose copies the supervisor still holds: the program, the port, and callbacks that
+        #: wait.
         self._leaving: dict[str, tuple[int, int, list[Callable[[], None]]]] = {}
 
     def keep(self, program: Program, listener: Listener) -> None:
-        """Have the supervisor keep the port taken for the worker after this one, in a cluster the real one, too."""
+        """Give the supervisor copies of a listener's native socket and, in a cluster, of its real port."""
         assert program.number == listener.program
         self.keep_again(listener)
 
     def keep_again(self, listener: Listener) -> None:
-        """The same when the real port, or its epoch, has changed."""
+        """Send the copies again, after the real port or its epoch has changed."""
         fds, windows = [listener.native], listener.windows
         if isinstance(windows, LastingWindows):
             fds += [listener.real, windows.fd]
@@ -42,23 +43,23 @@ class ReservedPorts:
             windows.let_go()
 
     def forget(self, key: str, program: int, port: int) -> None:
-        """Have the supervisor close its copies of a native socket, which hold this port."""
+        """Ask the supervisor to close its copies of the native socket that holds this port."""
         self._leaving[key] = (program, port, [])
         self._supervisor.forget(key)
 
     def forgotten(self, key: str) -> None:
-        """The supervisor has closed its copies of what was kept under this key."""
+        """Resume the calls that waited for the supervisor to close the copies under this key."""
         leaving = self._leaving.pop(key, None)
         if leaving is not None:
             for resume in leaving[2]:
                 self._events.guard(resume)
 
     def hold(self, program: Program, port: int) -> bool:
-        """Does the copy of a closed listener still hold this port of the program?"""
+        """Return whether the copy of a closed listener still holds this port of the program."""
         return bool(self._at(program, port))
 
     def when_free(self, program: Program, port: int, call: Call, resume: Callable[[], object]) -> None:
-        """Resume a call once no copy of a closed listener of the program holds this port: at once, as a rule."""
+        """Resume a call once no copy of a closed listener holds this port. Usually that is immediately."""
         holding = self._at(program, port)
         if not holding:
             resume()
@@ -71,5 +72,5 @@ class ReservedPorts:
 
 
 def key_of(cookie: int) -> str:
-    """Under which the supervisor keeps a listener's native socket."""
+    """Return the key under which the supervisor stores a listener's native socket."""
     return f"native-{cookie}"

@@ -1,7 +1,7 @@
-"""Whom a connection that is a Unix pair could kill.
+"""Decides whether a Unix pair could kill a program with SIGPIPE.
 
-The first write after the other side has closed gives SIGPIPE there; over TCP the second does, and what the other side
-said last can be read before. So `--transport auto` takes a Unix pair only where both sides outlive the signal.
+On a Unix pair, the first write after the peer has closed raises SIGPIPE. Over TCP only the second does, and the peer's
+last data can be read before that. So `--transport auto` uses a Unix pair only if both sides survive the signal.
 """
 
 from __future__ import annotations
@@ -18,21 +18,23 @@ from appswitch.trap.program import Program
 from appswitch.trap.sockets import Listener
 from appswitch.trap.worker import Worker
 
-#: In a row of the table: its program leaves the transport to us, and would not outlive the signal.
+#: A row's transport if its program asked for `auto`, but would be killed by the signal.
 AUTO_TCP = "auto-tcp"
 _THREADS_KEPT = 256
 _UNKNOWN = Dispositions(0, 0)
 
 
 def asked_for(transport: str) -> str:
-    """What the program of a row with this transport was started with, for people."""
+    """Return the `--transport` that the program of a row with this transport was started with."""
     return options.AUTO if transport == AUTO_TCP else transport
 
 
 @lru_cache(maxsize=4096)
 def _of(tid: int, _place: int) -> Dispositions:
-    """`_place`: where in memory the thread makes its calls. After exec that is elsewhere (ASLR), and so it is after
-    another process has got its id.
+    """Return a thread's signal dispositions, cached.
+
+    `_call_site` is the address from which the thread calls. It changes after an exec (ASLR) or a reuse of the thread's
+    id, which invalidates the cache entry.
     """
     try:
         return dispositions(tid)
@@ -42,14 +44,15 @@ def _of(tid: int, _place: int) -> Dispositions:
 
 @lru_cache(maxsize=4096)
 def kills(tid: int, place: int) -> bool:
-    """Does the signal end the caller? As of its first call: asking again costs next to nothing."""
+    """Return whether SIGPIPE would kill the caller, as of its first call from this address."""
     return _of(tid, place).are_default(signal.SIGPIPE)
 
 
 def at_listen(call: Call, asked: str) -> str:
-    """The transport for the row of a listener, from what its program was started with.
+    """Return the transport for a new listener's row, given the program's `--transport`.
 
-    Who attends to children may pass its connections on to programs of any kind: its accept() tells more.
+    A program that handles SIGCHLD may pass connections to arbitrary children, so it gets TCP until `at_accept` knows
+    more.
     """
     found = _of(call.tid, call.ip)
     sure = not found.are_default(signal.SIGPIPE) and found.are_default(signal.SIGCHLD)
@@ -57,7 +60,7 @@ def at_listen(call: Call, asked: str) -> str:
 
 
 def at_accept(worker: Worker, program: Program, call: Call, listener: Listener, flags: int) -> None:
-    """Who accepts may be another process than the one that called listen(), or another program since."""
+    """Update a listener's transport for the accepting process, which may differ from the one that called listen()."""
     if listener.accepted_by.get(call.tid) == call.ip:
         return
     if len(listener.accepted_by) >= _THREADS_KEPT:
@@ -67,7 +70,7 @@ def at_accept(worker: Worker, program: Program, call: Call, listener: Listener, 
     if row.transport not in (options.AUTO, AUTO_TCP) or worker.listeners.get(listener.cookie) is not listener:
         return
     found = _of(call.tid, call.ip)
-    # As inetd(8) does: it waits for its children, and the connection stays open when they become another program.
+    # This is how inetd(8) behaves: it reaps its children, and they inherit the connection across exec.
     inherited = not flags & SOCK_CLOEXEC and not found.are_default(signal.SIGCHLD)
     passes_on = inherited and listener.holder[0] in (0, program.group(call.tid))
     if passes_on or found.are_default(signal.SIGPIPE):

@@ -1,4 +1,4 @@
-"""What a worker knows of listeners, and how it carries options from one socket to another."""
+"""The `Listener` record, and functions that copy options from a program's socket to its replacement."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ from appswitch.model.service import Service
 from appswitch.table.ends import Options
 from appswitch.trap.waiting_calls import WaitingCall
 
-#: Options that are trapped to be carried over, and which a Unix socket then keeps and answers by itself.
+#: Trapped options that a Unix socket supports itself, so that they need only be copied.
 KEPT_BY_UNIX = {(SOL_SOCKET, name) for name in (SO_REUSEADDR, SO_OOBINLINE, SO_PRIORITY, SO_RCVLOWAT, *SO_OF_ALL)}
-#: The kernel gives back twice what was set (socket(7)).
+#: getsockopt() returns twice the value that was set (socket(7)).
 _DOUBLED = {(SOL_SOCKET, SO_SNDBUF), (SOL_SOCKET, SO_RCVBUF)}
-#: What they name is in the program's namespace; the socket may be one of the host's.
+#: These name a device in the program's namespace, but the replacement may belong to the host's.
 _OF_PLACE = {(SOL_SOCKET, SO_BINDTODEVICE), (SOL_SOCKET, SO_BINDTOIFINDEX)}
-#: TCP_FASTOPEN_CONNECT would hold the SYN back until the program sends. IPV6_V6ONLY would bar hosts reached by IPv4.
+#: TCP_FASTOPEN_CONNECT would delay the SYN until the program sends. IPV6_V6ONLY would exclude IPv4 hosts.
 _NOT_CARRIED = {(IPPROTO_TCP, 30), (IPPROTO_IPV6, IPV6_V6ONLY)}
 
 
 def set_again(sock: _socket.socket, options: Options) -> None:
-    """Set on a socket what getsockopt() gave for another one; what it does not take stays as it is."""
+    """Apply option values that were read from another socket. Options that the socket rejects are skipped."""
     for (level, name), value in options.items():
         if (level, name) in _OF_PLACE:
             continue
@@ -45,18 +45,18 @@ def set_again(sock: _socket.socket, options: Options) -> None:
         try:
             sock.setsockopt(level, name, value)
         except OSError:
-            continue  # such as options that only a bound or connected socket takes
+            continue  # for example, an option that needs a bound or connected socket
 
 
 def carry(options: Options, new: _socket.socket) -> None:
-    """Set a program's options on a socket of the host's that is to reach another host."""
+    """Copy a program's options to a socket that connects to another host."""
     set_again(new, {key: value for key, value in options.items() if key not in _NOT_CARRIED})
 
 
 class Admitted(NamedTuple):
-    """A header that has passed all checks, and what these rested on: the row, and the table's version.
+    """A header that has passed all checks, with the row and the table version that they were based on.
 
-    `source`: the IPv4 address that it must come from, as a number; 0 if any will do.
+    `source` is the IPv4 address, as a number, from which the header must come, or 0 for any.
     """
 
     header: Header
@@ -67,19 +67,7 @@ class Admitted(NamedTuple):
 
 @dataclass(slots=True)
 class Listener:
-    """A program's listening socket: the Unix listener that stands in for it, and its row in the table.
-
-    `native`: our copy of the socket that the program bound; it keeps the port taken in the program's namespace.
-    `before`: the cookie of the listener that it succeeds, which was shut down; other processes may still have that one.
-    `real`: the host's TCP listener. `holder`: process and number of the descriptor that was replaced.
-    `waiting`: threads parked in accept(), the first to come first; `handle`, `number`: the watch that reports arrivals
-    to them, once.
-    `held`: while they wait, `number` is a copy of the Unix listener: as natively, a call that waits keeps it open.
-    `windows`: which headers of other hosts have come to it since its epoch was chosen.
-    `admitted`: by their patterns. Of a header like these the compiled core checks the MAC and the counter alone.
-    `acceptor`: accepts at `real`. `former`: at its port outside the tunnel, for a while after the cluster turns secure.
-    `accepted_by`: threads that have called accept(), and from where; `kills`: a Unix pair could kill one (sigpipe.py).
-    """
+    """A program's listening socket: the Unix listener that replaces it, and its row in the service table."""
 
     cookie: int
     native_cookie: int

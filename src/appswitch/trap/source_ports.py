@@ -1,4 +1,4 @@
-"""The virtual source ports of clients that have not bound one."""
+"""Allocates the virtual source ports of clients that have not bound one."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ _KEPT = 65_536
 
 
 class SourcePorts:
-    """Counted, so that two connections of one address rarely share one (RFC 6056, 3.3). No two workers share any."""
+    """Hands out ports sequentially, so that connections from one address rarely share one (RFC 6056, 3.3).
+
+    Each worker uses a disjoint set of ports.
+    """
 
     def __init__(self, worker: int, workers: int) -> None:
         self._ours = range(_FIRST + worker, _LAST + 1, workers)
@@ -20,7 +23,7 @@ class SourcePorts:
     def next(self, source: bytes) -> int:
         ports = self._of.get(source)
         if ports is None:
-            if len(self._of) >= _KEPT:  # 127.0.0.0/8 alone has more addresses
+            if len(self._of) >= _KEPT:  # 127.0.0.0/8 alone has more addresses than this
                 self._of.clear()
             rest = self._ours[random.randrange(len(self._ours)) :]
             ports = self._of[source] = chain(rest, chain.from_iterable(repeat(self._ours)))

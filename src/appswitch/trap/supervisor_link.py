@@ -1,4 +1,4 @@
-"""A worker's side of the line to its supervisor, which keeps copies of what must survive a worker."""
+"""A worker's connection to the supervisor, which holds copies of the descriptors that must survive a worker."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ from appswitch.trap.events import Events
 
 log = logging.getLogger("appswitch.worker")
 
-#: There is room for the message when the supervisor has read others.
+#: These errors are temporary: the message can be sent once the supervisor has read earlier ones.
 _FULL = (errno.EAGAIN, errno.ENOBUFS, errno.ETOOMANYREFS, errno.ENOMEM)
 
 
 class SupervisorLink:
-    """Sending never waits: what a busy supervisor has no room for is sent as soon as it has, in order."""
+    """Sends and receives messages. Sending never blocks: messages are queued in order while the supervisor is busy."""
 
     def __init__(self, control: socket.socket) -> None:
         self._control = control
         self._events: Events | None = None
-        #: What is still to be sent, with copies of its descriptors.
+        #: The unsent messages, with copies of their descriptors.
         self._queue: deque[tuple[bytes, list[int]]] = deque()
 
     def use(self, events: Events) -> None:
-        """What tells that there is room."""
+        """Set the event loop that reports when the socket is writable."""
         self._events = events
 
     def fileno(self) -> int:
@@ -47,15 +47,15 @@ class SupervisorLink:
                 self._await_room()
 
     def keep(self, key: str, number: int, fds: list[int]) -> None:
-        """Have copies of these descriptors of program `number` held for the worker after this one."""
+        """Ask the supervisor to hold copies of these descriptors of program `number` for the next worker."""
         self.tell(messages.Keep(key, fds, number))
 
     def forget(self, key: str) -> None:
-        """Have the copies closed; answered by `Forgotten` when they are."""
+        """Ask the supervisor to close the copies. It replies with `Forgotten` when it has."""
         self.tell(messages.Forget(key))
 
     def _send(self, data: bytes, fds: list[int]) -> bool:
-        """False when there is no room now."""
+        """Try to send a message. Returns False if the socket's buffer is full."""
         try:
             send_with_fds(self._control, data, fds, socket.MSG_DONTWAIT)
         except OSError as error:
@@ -66,7 +66,8 @@ class SupervisorLink:
 
     def _await_room(self) -> None:
         assert self._events is not None
-        events, line = self._events, os.dup(self._control.fileno())  # the line's own number is watched for its words
+        # The original descriptor is already watched for reading.
+        events, line = self._events, os.dup(self._control.fileno())
 
         def go_on(_: int) -> None:
             while self._queue and self._send(*self._queue[0]):

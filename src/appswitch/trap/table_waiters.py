@@ -1,4 +1,4 @@
-"""Who waits for the table to change: its version is looked at every 50 ms while anybody does, else never."""
+"""Resumes connects that wait for a service to appear. The table's version is polled only while one is waiting."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ Look = Callable[[], bool]
 
 Key = tuple[int, bytes, int]
 """Thread, virtual IP and port."""
-#: Interrupted calls that are remembered.
+#: The maximum number of entries in each dictionary. Interrupted calls may never remove theirs.
 _KEPT = 1024
-#: Seconds for which nobody is waited for again at a place where nobody came.
+#: Seconds for which connects do not wait again for a port that did not appear.
 _NOBODY = 10.0
 
 
 class TableWaiters:
-    """Who waits for the table to change, and since when.
+    """The connects that wait for the table to change, and their deadlines.
 
-    `held`: by socket cookie, the addresses to which connects wait, or would if a signal had not ended the call.
+    `held` has the destination of each such connect by socket cookie, including those that a signal has interrupted.
     """
 
     def __init__(self, events: Events, table: Table) -> None:
@@ -41,7 +41,7 @@ class TableWaiters:
         self.held: Final[dict[int, bytes]] = {}
 
     def until(self, key: Key, now: float, seconds: float) -> float:
-        """Until when this thread waits: a call that a signal interrupts goes on where it was."""
+        """Return this thread's deadline. A call that is restarted after a signal keeps its original one."""
         deadline = self._deadlines.get(key, 0.0)
         if deadline <= now:
             _make_room(self._deadlines)
@@ -49,7 +49,7 @@ class TableWaiters:
         return deadline
 
     def until_known(self, vip: bytes, port: int, now: float, seconds: float) -> float:
-        """Until when news of this place are waited for, once in a while: what refuses is not to cost that each time."""
+        """Return the deadline for an unknown port's row. It is rarely renewed, so that refused connects stay fast."""
         deadline = self._nobody.get((vip, port), 0.0)
         if deadline + _NOBODY <= now:
             _make_room(self._nobody)
@@ -57,11 +57,11 @@ class TableWaiters:
         return deadline
 
     def somebody_came(self, vip: bytes, port: int) -> None:
-        """Who comes there later is waited for, too."""
+        """Reset a port's deadline because its row arrived, so that its next listener is waited for too."""
         self._nobody.pop((vip, port), None)
 
     def somebody_is_there(self, vip: bytes, port: int, deadline: float) -> None:
-        """News of this place will come: they are waited for until then."""
+        """Extend a port's deadline, because its host has confirmed that it has a listener."""
         self._nobody[vip, port] = deadline
 
     def hold(self, cookie: int, raw: bytes) -> None:
@@ -69,14 +69,14 @@ class TableWaiters:
         self.held[cookie] = raw
 
     def add(self, look: Look) -> None:
-        """Have `look` called when the table has changed, for as long as it says so."""
+        """Call `check` after each change of the table, for as long as it returns True."""
         self._looks.append(look)
-        self._seen = -1  # something may have changed since it looked
+        self._seen = -1  # the table may have changed since the caller read it
         if not self._armed:
             self._arm()
 
     def forget(self, cookie: int, key: Key | None = None) -> None:
-        """It is answered, or asked for anew."""
+        """Forget a connect that was answered or restarted."""
         self.held.pop(cookie, None)
         if key is not None:
             self._deadlines.pop(key, None)

@@ -1,4 +1,4 @@
-"""A program that runs has new tags: so have its listeners' rows, and its next connections."""
+"""Applies new tags to a running program."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from appswitch.trap.worker import Worker
 
 
 def retag(worker: Worker, program: Program, tags: Tags) -> None:
+    """Use the tags for the program's future connections, and write them to its listeners' rows."""
     program.identity = replace(program.identity, tags=tags)
     worker.decisions.forget()
     for row in worker.table.services(program.number, TCP):
@@ -21,5 +22,5 @@ def retag(worker: Worker, program: Program, tags: Tags) -> None:
                 worker.table.put_service(listener.row)
             except OSError as error:
                 worker.table_failed(error)
-            if program.engine is not None:  # a group closes ports at the engine's address
+            if program.engine is not None:  # a group tag closes the container's ports at its engine's address
                 worker.listeners.changed(listener.row)

@@ -1,7 +1,8 @@
-"""Calls that wait: parked by thread, for the kernel does not tell of a cancelled call, but its thread makes another.
+"""Parks trapped calls that cannot be answered yet.
 
-Also the shared list of threads whose call this worker has received and not answered: whoever takes over from a
-dead worker makes exactly these threads repeat their calls, and who finds one stuck sees by whose.
+They are keyed by thread: the kernel does not report a cancelled call, but its thread eventually makes another. A mapped
+file lists the threads whose calls are unanswered. A dead worker's successor restarts exactly those calls, and the
+watchdog uses the file to find the program that blocks a worker.
 """
 
 from __future__ import annotations
@@ -24,27 +25,27 @@ from appswitch.trap.events import Events
 from appswitch.trap.program import Program
 
 _SLOTS = 1 << 16
-#: Bytes of the file that have room on disk from the beginning.
+#: The bytes of that file whose disk space is reserved from the start.
 RESERVED = 1 << 14
 _TID = 0xFFFFFFFF
-#: Calls that were interrupted, or whose worker died, and that may never come again: the longest ago are forgotten.
+#: The number of slots for bind() calls in progress. Interrupted calls may never return, so the oldest are overwritten.
 _BINDINGS = 64
 _TIMEVAL = struct.Struct("qq")
 
 
 def deadline_of(sock: View, option: int) -> float:
-    """When a call that begins now gives up by the socket's SO_SNDTIMEO or SO_RCVTIMEO (socket(7)); inf: never."""
+    """Return the deadline of a call that starts now, from SO_SNDTIMEO or SO_RCVTIMEO (socket(7)), or infinity."""
     seconds, micros = _TIMEVAL.unpack(sock.getsockopt(SOL_SOCKET, option, _TIMEVAL.size))
     return float(time.monotonic() + seconds + micros / 1e6) if seconds or micros else math.inf
 
 
 @dataclass(slots=True, eq=False)
 class WaitingCall:
-    """A call that has no answer yet; `Pending.park` makes one.
+    """A parked call, created by `Pending.park`.
 
-    It ends once: by `answer`, by `resume`, at its deadline, or `cancelled`. It is cancelled when a signal is found to
-    have interrupted it, when its thread waits in another call, and when its program ends. In each case its timer and
-    watches go and its clean-ups run, before the program hears anything.
+    It ends exactly once: by `answer`, by `resume`, at its deadline, or by `cancel`. It is cancelled when a signal turns
+    out to have interrupted it, when its thread blocks in another call, and when its program exits. In every case its
+    timer and watches are removed and its clean-ups run before the program gets an answer.
     """
 
     program: Program
@@ -57,7 +58,9 @@ class WaitingCall:
     cancelled: bool = False
 
     def until(self, deadline: float, late: int | Callable[[], object]) -> None:
-        """At this time of the monotonic clock fail with an errno, or resume; in place of an earlier deadline."""
+        """Set or replace the monotonic deadline. `on_timeout` is an errno to fail with, or a function to resume
+        with.
+        """
         self._stop_timer()
         if deadline < math.inf:
             self._timer = self._pending.events.call_at(
@@ -65,29 +68,29 @@ class WaitingCall:
             )
 
     def watch(self, fd: int, ready: Callable[[], object], events: int = select.EPOLLIN) -> None:
-        """Call back whenever a descriptor is ready while the call is being made."""
+        """Call `ready` whenever a descriptor is ready while the call is pending."""
         handle = self._pending.events.watch(fd, lambda _: self.is_made() and ready(), events)
         self.at_end(lambda: self._pending.events.unwatch(fd, handle))
 
     def at_end(self, clean_up: Callable[[], object]) -> None:
-        """The last one given runs first."""
+        """Add a clean-up that runs when the wait ends. Clean-ups run in reverse order."""
         self._clean_ups = (clean_up, *self._clean_ups)
 
     def is_made(self) -> bool:
-        """Does its thread still wait for the answer? If not, it is cancelled now."""
+        """Return whether the thread still waits for the answer. If it does not, the call is cancelled now."""
         if not self.done and not self.program.generator.valid(self.call):
             self.cancel()
         return not self.done
 
     def answer(self, code: int = 0) -> bool:
-        """With an errno, or with 0; False when nobody hears it."""
+        """Answer with an errno, or with 0. Returns False if the call was no longer pending."""
         if self.done:
             return False
         with self:
             return self.program.fail(self.call, code) if code else self.program.reply(self.call)
 
     def resume(self, go_on: Callable[[], object]) -> None:
-        """If the call is still being made, `go_on` answers it or parks it anew."""
+        """Run `handler` if the call is still pending. It must answer the call, or park it again."""
         if self.is_made():
             with self:
                 go_on()
@@ -99,7 +102,7 @@ class WaitingCall:
                 pass
 
     def __enter__(self) -> None:
-        """The wait is over: the block answers. Until its end a worker after this one would have the call made again."""
+        """End the wait. The block answers the call, and until it ends, a successor would restart the call."""
         self.done = True
         del self._pending.by_thread[self.call.tid]
         self._stop_timer()
@@ -116,9 +119,9 @@ class WaitingCall:
 
 
 class Pending:
-    """The unanswered calls' threads, and their programs (in the upper half), in a file that outlives the worker.
+    """The unanswered calls of a worker, mirrored in a file that outlives it.
 
-    Slot 0: the call in hand.
+    Each 64-bit slot has a program's number in the upper half and a thread id in the lower. Slot 0 is the current call.
     """
 
     def __init__(self, path: str, events: Events) -> None:
@@ -131,14 +134,15 @@ class Pending:
         self._slots: Final = memoryview(mmap.mmap(fd, _SLOTS * 8)).cast("Q")
         self._fd = fd
         self._free: Final = list(range(_SLOTS - 1, 0, -1))
-        found = memoryview(os.pread(fd, 8 * _SLOTS, 0)).cast("Q")  # by the mapping holes would take room, too
+        # Reading holes through the mapping would allocate disk space.
+        found = memoryview(os.pread(fd, 8 * _SLOTS, 0)).cast("Q")
         slots = [slot for slot, call in enumerate(found) if call]
         for slot in slots:
             self._slots[slot] = 0
         self._left_over = sorted({found[slot] & _TID for slot in slots})
 
     def left_over(self) -> list[int]:
-        """The threads that a predecessor left without an answer; told once."""
+        """Return the threads that the previous worker left unanswered. Later calls return an empty list."""
         tids, self._left_over = self._left_over, []
         return tids
 
@@ -149,9 +153,9 @@ class Pending:
         self._slots[0] = 0
 
     def park(self, program: Program, call: Call) -> WaitingCall:
-        """Leave the call unanswered until an event resumes it.
+        """Leave a call unanswered until an event resumes it.
 
-        When all 65,535 slots are taken, or the disk is full, it gets none, and is not recovered after a crash.
+        If all 65,535 slots are taken, or the disk is full, the call gets no slot, and is not recovered after a crash.
         """
         if (before := self.by_thread.get(call.tid)) is not None:
             before.cancel()
@@ -163,12 +167,12 @@ class Pending:
         return waiting
 
     def forget_program(self, program: Program) -> None:
-        """It has ended."""
+        """Cancel the parked calls of a program that has exited."""
         for waiting in [waiting for waiting in self.by_thread.values() if waiting.program is program]:
             waiting.cancel()
 
     def _grow(self) -> bool:
-        """Twice the room on disk; False when there is none."""
+        """Double the file's reserved disk space. Returns False if the disk is full."""
         try:
             reserve(self._fd, 16 * self._room)
         except OSError:
@@ -177,16 +181,17 @@ class Pending:
         return True
 
     def vacate(self, slot: int) -> None:
-        """The call that had this slot needs no answer any more."""
+        """Free the slot of a call that has ended."""
         if slot:
             self._slots[slot] = 0
             self._free.append(slot)
 
 
 class Binding:
-    """Sockets on which a worker makes bind(2) for a program, by cookie, in a file that outlives the worker.
+    """The cookies of the sockets that the worker is binding for programs, in a file that outlives it.
 
-    When it dies between that and the answer, the call comes again, and finds the socket bound.
+    If the worker dies between the bind() and its answer, the call is repeated, and must accept that the socket is
+    bound.
     """
 
     def __init__(self, path: str) -> None:
@@ -194,31 +199,31 @@ class Binding:
         with open(path, "r+b") as file:
             self._slots = memoryview(mmap.mmap(file.fileno(), _BINDINGS * 8)).cast("Q")
         self._last = 0
-        #: The ephemeral ports that were bound recently, with their virtual IPs, oldest first. Not kept in the file.
+        #: The recently bound ephemeral ports with their virtual IPs, oldest first. They are not stored in the file.
         self.recent_ports: dict[tuple[bytes, int], None] = {}
 
     def begin(self, cookie: int) -> None:
         free = (slot for slot in range(_BINDINGS) if not self._slots[slot])
-        self._last = next(free, (self._last + 1) % _BINDINGS)  # of calls that never came again
+        self._last = next(free, (self._last + 1) % _BINDINGS)  # if all are taken, overwrite one of an abandoned call
         self._slots[self._last] = cookie
 
     def is_begun(self, cookie: int) -> bool:
         return cookie in self._slots
 
     def end(self, cookie: int) -> None:
-        """The program has been answered."""
+        """Forget a socket whose bind() has been answered."""
         for slot in range(_BINDINGS):
             if self._slots[slot] == cookie:
                 self._slots[slot] = 0
 
 
 def unanswered(path: str) -> dict[int, int]:
-    """The threads whose calls a worker has not answered, and their programs."""
+    """Return the threads whose calls a worker has not answered, each with its program."""
     with open(path, "rb") as file:
         return {slot & _TID: slot >> 32 for slot in memoryview(file.read()).cast("Q") if slot}
 
 
 def in_hand(path: str) -> int:
-    """The program whose call the worker is answering; 0 when there is none."""
+    """Return the program whose call a worker is currently handling, or 0."""
     with open(path, "rb") as file:
         return memoryview(file.read(8)).cast("Q")[0] >> 32

@@ -1,6 +1,6 @@
-"""What a trap worker knows and can do: the handlers in `calls` and the `transports` work on it.
+"""The state of a worker, which the handlers in `calls` and the `transports` share.
 
-Nothing here may block: not on a program's descriptor, not on another process.
+Nothing here may block, either on a program's descriptor or on another process.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ from appswitch.trap.waiting_calls import Binding, Pending
 
 log = logging.getLogger("appswitch.worker")
 
-#: The table's descriptors of ours come after this number.
+#: The service table's descriptors are opened above this number.
 _TABLE_ABOVE = 1000
 _TCP_CLOSE, _TCP_LISTEN = 7, 10
 #: Seconds without a failure before the next one of its kind is logged.
@@ -66,13 +66,13 @@ Handler = Callable[["Worker", Program, Call], None]
 
 
 class Connecting(Protocol):
-    """A connect() under way whose outcome a further, blocking connect() waits for."""
+    """A connect() in progress, whose outcome a second, blocking connect() can wait for."""
 
     def park(self, program: Program, call: Call, sock: Borrowed) -> None: ...
 
 
 class Background(Protocol):
-    """A `transports.background.BackgroundConnect`. An attempt is a `transports.attempt.Attempt`."""
+    """The interface of `transports.background.BackgroundConnect`. `attempt` is a `transports.attempt.Attempt`."""
 
     program: Program
     promised: bool
@@ -85,29 +85,29 @@ class Background(Protocol):
 
 
 class Reactions(Protocol):
-    """What the layers above do when something happens to a listener or a connect."""
+    """The handlers in higher layers that the worker calls for events of listeners and connects."""
 
     def queue_ready(self, worker: Worker, listener: Listener, /) -> None:
-        """Calls that wait on it can go on."""
+        """Resume the calls that are blocked on a listener."""
 
     def real_port_acceptor(self, worker: Worker, listener: Listener, /) -> Acceptor:
         """Return a new acceptor for the listener's real port."""
 
     def row_changed(self, worker: Worker, row: Service, /) -> None:
-        """Its row was put into the table, or taken out."""
+        """Handle a row that was added to the table, or removed."""
 
     def note_late(self, worker: Worker, carrier: int, /) -> None:
-        """A connection was taken from its queue before the worker that made it had said what it is."""
+        """Handle a connection that was dequeued before its sender had written the note with its addresses."""
 
     def handshake_escalated(self, worker: Worker, handshake: Handshake, /) -> None:
-        """A connect that the compiled core has begun needs Python."""
+        """Take over a connect that the compiled core started."""
 
 
 class Worker:
-    """The parts of one worker."""
+    """Holds the components of one worker, and reports the failures of its handlers."""
 
     def __init__(self, supervisor: SupervisorLink, settings: WorkerSettings, reactions: Reactions) -> None:
-        os.chdir(settings.run_dir)  # listeners are named by short relative paths: sun_path holds 108 bytes
+        os.chdir(settings.run_dir)  # listeners need short relative paths, because sun_path holds 108 bytes
         self.settings = settings
         self.table: Final = _open_table(settings.table)
         self.counters: Final = Counters(settings.counters)
@@ -141,13 +141,13 @@ class Worker:
         self.listeners.at_rest = GivingBack(self.events, self.ends, supervisor).look
         self.backlog_waiters: Final = BacklogWaiters(self.events)
         self.table_waiters: Final = TableWaiters(self.events, self.table)
-        #: Connections that wait for room in a listener's queue, by the cookie of the client's end.
+        #: The connections that wait for space in a listener's queue, by the cookie of the client's socket.
         self.connecting: Final[dict[int, Connecting]] = {}
         self.handshakes: Final = Handshakes(
             self.events, partial(sock_diag.tcp_connecting, self.diag), partial(reactions.handshake_escalated, self)
         )
         self.remote_connects: Final = RemoteConnects(self.events, self.handshakes)
-        #: By the cookie of the placeholder.
+        #: The background connects, by the cookie of the placeholder socket that the program holds.
         self.background: Final[dict[int, Background]] = {}
         #: The queue of `messages.Splice` to the gateway process, once the supervisor has sent it.
         self.splices: SupervisorLink | None = None
@@ -168,24 +168,24 @@ class Worker:
         self.virtual = Virtual(settings.virtual_range, is_routed)
 
     def know_others(self, workers: int) -> None:
-        """There are more workers now."""
+        """Apply a larger number of workers."""
         self.settings = replace(self.settings, workers=workers)
         self.source_ports = SourcePorts(self.settings.index, workers)
         self.alone = self.listeners.alone = not self.settings.others_ends
 
     def handle(self, handler: Handler, program: Program, call: Call) -> None:
-        """Have a call answered; whatever goes wrong, it is answered."""
+        """Run a handler. The call gets an answer even if the handler raises."""
         try:
             handler(self, program, call)
         except Exception as error:
             self.failed(program, call, error)
 
     def failed(self, program: Program, call: Call, error: Exception) -> None:
-        """Answer a call whose handler has raised this."""
+        """Answer a call whose handler has raised `error`."""
         if isinstance(error, Failure):
             program.fail(call, error.errno)
         elif isinstance(error, OSError):
-            # the thread has gone, or lied about its memory or descriptors
+            # Usually the thread has exited, or passed an invalid address or descriptor.
             if error.errno in (errno.ENOSPC, errno.EIO):
                 self.table_failed(error)
             elif error.errno not in _OF_THE_CALLER and not self.is_short(error):
@@ -198,7 +198,7 @@ class Worker:
             program.fail(call, errno.ENOBUFS)
 
     def is_short(self, error: OSError) -> bool:
-        """Is it that this process has no descriptor left? Then it gives back what it can do without, and says so."""
+        """Return whether `error` means that descriptors have run out. If so, close the cached ones, and log it."""
         if error.errno not in (errno.EMFILE, errno.ENFILE):
             return False
         for program in self.programs.values():
@@ -208,7 +208,7 @@ class Worker:
         return True
 
     def table_failed(self, error: Exception) -> None:
-        """Say that nothing can be written, if that was not said lately."""
+        """Count a failed write to the table, and log it unless that was done recently."""
         self.counters.add("faults")
         if self._is_new_failure("table"):
             log.error("the service table cannot be written (%s): listen() fails until something is deleted", error)
@@ -235,20 +235,23 @@ class Worker:
         return self.egress_gateways.order(program.number, program.identity.vip, destination, self.hosts.silent())
 
     def forget_program(self, program: Program) -> None:
-        """Its last process has ended. Its ends are left to the sweep: it may have passed them to other programs."""
+        """Clean up after a program's last process has exited. Its ends stay, because other programs may have them."""
         del self.programs[program.number]
         self.listeners.drop_program(program)
         self.pending.forget_program(program)
         for connect in [connect for connect in self.background.values() if connect.program is program]:
-            connect.splice()  # it may have written before it exited
+            connect.splice()  # it may have written data before it exited
             connect.close()
         self.accepted.forget_program(program.number)
         self.source_ports.forget(program.identity.vip)
 
-    # ends of connections ----------------------------------------------------------------------------
+    # connection ends --------------------------------------------------------------------------------
 
     def end_of(self, cookie: int, sock: Borrowed) -> End | None:
-        """The end that this socket is, also when another worker's program passed it on. NestedNamespace."""
+        """Return the end for this socket, even if another worker's program passed it on, or None.
+
+        Raises NestedNamespace if the socket belongs to a namespace that the program created.
+        """
         end = self.ends.get(cookie)
         if end is None and not self.alone and self._is_an_end(sock):
             end = self.ends.find(cookie, self.settings.others_ends)
@@ -267,7 +270,7 @@ class Worker:
 
 
 _OF_THE_CALLER = (errno.ESRCH, errno.ENOENT, errno.EFAULT, errno.EBADF, errno.ENOTSOCK)
-#: What a handler's OSError may show to the program; anything else becomes ENOBUFS, which every socket call can give.
+#: The errors of a handler that a program may see. Any other becomes ENOBUFS, which every socket call can return.
 _ERRNOS = {
     errno.EBADF,
     errno.ENOTSOCK,
@@ -279,10 +282,10 @@ _ERRNOS = {
 
 
 def _open_table(path: str) -> Table:
-    """The table on descriptor numbers that programs seldom have, for epoll.move must never lend those.
+    """Open the table on descriptor numbers that programs rarely use, because `epoll.move` must never borrow them.
 
-    By the record locks on its lock file LMDB knows who else is there: without ours the next to open the table would
-    begin it anew.
+    Closing one would drop our record locks on LMDB's lock file, and the next process to open the table would then reset
+    it.
     """
     last = min(_TABLE_ABOVE, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4)
     fillers = [os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)]
