@@ -94,7 +94,7 @@ static void wake_backlog_waiters(Object listener)
 {
     Object backlog_waiters = FINAL(GET(core.worker, backlog_waiters));
     if (length(FINAL(GET(backlog_waiters, _waiting))))
-        METHOD(backlog_waiters, made, GET(listener, cookie));
+        METHOD(backlog_waiters, wake_one, GET(listener, cookie));
 }
 
 /* Return whether accept() cannot block for more than a tick. Another worker may empty the queue before we do. */

@@ -35,7 +35,8 @@ void accept_arrival(Object arrivals, Object listener)
     ssize_t available = recv(own(sock), data, sizeof data, MSG_PEEK | MSG_DONTWAIT);
     size_t size = available > 0 ? header_check(data, (size_t)available, listener, ipv4_of(&from), &note) : 0;
     if (!size) {
-        METHOD(arrivals, admit, core.worker, listener, PYTHON(arrival, integer(disown(sock))), address_object(&from));
+        METHOD(arrivals, admit, core.worker, listener, PYTHON(wrap_socket, integer(disown(sock))),
+               address_object(&from));
         return;
     }
     if (recv(sock, data, size, MSG_DONTWAIT) != (ssize_t)size)
@@ -49,7 +50,7 @@ void accept_arrival(Object arrivals, Object listener)
     if (waiter) {
         give_to_waiter(listener, waiter, sock, &note);
     } else if ((carrier = carrier_open(row)) < 0 || !carrier_send(carrier, sock, &note)) {
-        METHOD(arrivals, bring, core.worker, listener, PYTHON(arrival, integer(disown(sock))), note_object(&note));
+        METHOD(arrivals, bring, core.worker, listener, PYTHON(wrap_socket, integer(disown(sock))), note_object(&note));
         return;
     }
     count(ARRIVED);

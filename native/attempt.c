@@ -47,7 +47,7 @@ void attempt_copy_options(const struct attempt *attempt, int ours)
 void attempt_set_addresses(struct attempt *attempt, enum kind kind)
 {
     Object source = GET(attempt->reach, source), source_ports = GET(core.worker, source_ports);
-    Object ports = lookup(GET(source_ports, _of), source);
+    Object ports = lookup(GET(source_ports, _by_address), source);
     struct note *note = &attempt->note;
     note->kind = (uint8_t)kind;
     note->client = name_from(source, ports ? keep(PyIter_Next(ports)) : METHOD(source_ports, next, source));

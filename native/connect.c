@@ -7,7 +7,7 @@ enum { DNS_PORT = 53 };
 bool memory_is_short(void)
 {
     Object memory = SUPPORT(memory);
-    return now() < as_float(GET(memory, _until)) ? IS(memory, _short) : is_true(UPKEEP(memory, short));
+    return now() < as_float(GET(memory, _until)) ? IS(memory, _low) : is_true(UPKEEP(memory, is_low));
 }
 
 /* Read the destination. It is read only once, so the caller cannot change it after the decision. */
@@ -39,7 +39,7 @@ static Object decide(Object program, struct name to)
 {
     Object destination = item(name_object(to), 0), port = integer(ntohs(to.port));
     if (IS(GET(program, options), wait_for))
-        destination = PYTHON(meant, core.worker, program, destination, port);
+        destination = PYTHON(wait_target, core.worker, program, destination, port);
     Object known =
         lookup(FINAL(GET(GET(core.worker, decisions), _known)), TUPLE(GET(program, number), destination, port));
     if (known) {

@@ -50,7 +50,7 @@ enum registered epoll_find(struct attempt *attempt)
     if (!known || as_int(item(known, 0)) != round)
         return UNKNOWN;
     Object candidates = item(known, 1);
-    if (length(candidates) > as_int(SUPPORT(EPOLLS_SEARCHED)))
+    if (length(candidates) > as_int(SUPPORT(MAX_EPOLLS_SEARCHED)))
         return IMMOVABLE;
     for (Py_ssize_t at = 0; at < length(candidates); at++) {
         Object candidate = item(candidates, at);
@@ -63,7 +63,7 @@ enum registered epoll_find(struct attempt *attempt)
     }
     if (!holder)
         return MOVABLE;
-    if (contains(GET(epolls, _large), holder) && is_true(METHOD(epolls, spares, holder)))
+    if (contains(GET(epolls, _large), holder) && is_true(METHOD(epolls, should_skip, holder)))
         return IMMOVABLE;
     int epoll = (int)as_int(item(holder, 1));
     if (contains(SUPPORT(never_lent), integer(attempt->number)) || !read_registration(attempt, epoll))

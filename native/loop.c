@@ -168,8 +168,8 @@ static void turn(void *argument)
     int count = epoll_wait(core.epoll, ready, MAX_EVENTS, serve_timers());
     if (count < 0 && errno == EINTR)
         return;
-    if (checked(count) && IS(core.events, _at_rest))
-        METHOD(core.events, _begin);
+    if (checked(count) && IS(core.events, _idle))
+        METHOD(core.events, _on_activity);
     for_each(loop, ready, count, run_callback);
     for_each(loop, ready, count, serve_program);
 }

@@ -43,7 +43,7 @@ static Object attach(Object arguments)
     core.buffer_size = (int)GET_INT(core.support, SEND_BUFFER);
     core.pass_rights = IS(buffers, pass_rights);
     core.buffers_suffice = IS(buffers, enough);
-    core.placeholder_fd = (int)GET_INT(core.events, _nothing);
+    core.placeholder_fd = (int)GET_INT(core.events, _placeholder);
     flows_attach();
     core.pid = getpid();
     core.uid = geteuid();

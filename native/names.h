@@ -13,12 +13,12 @@
         X(counters) X(decide) X(decisions) X(ends) X(events) X(failed) X(flows) X(handshakes) X(hosts) \
         X(last_reference) X(listeners) \
         X(option_oracle) X(peers) X(pending) X(receiver) X(remote_connects) X(source_ports) X(table) X(table_waiters) \
-    CLASS(Events) X(_at_rest) X(_begin) X(_callbacks) X(_epoll) X(_nothing) X(_serve_timers) X(_timers) X(guard) \
+    CLASS(Events) X(_idle) X(_on_activity) X(_callbacks) X(_epoll) X(_placeholder) X(_serve_timers) X(_timers) X(guard) \
         X(report) \
-    CLASS(Program) X(_fdinfo) X(_groups) X(_namespace) X(_pidfds) X(accepted) X(acceptors) X(acting_uid) X(copy) \
+    CLASS(TrappedProgram) X(_fdinfo) X(_groups) X(_namespace) X(_pidfds) X(accepted) X(acceptors) X(acting_uid) X(copy) \
         X(description) X(epolls) X(generator) X(group) X(identity) X(number) X(options) X(refused) X(touch) X(touched) \
     CLASS(SeccompGenerator) X(fd) \
-    CLASS(Epolls) X(_known) X(_large) X(_round) X(spares) \
+    CLASS(Epolls) X(_known) X(_large) X(_round) X(should_skip) \
     CLASS(ProgramOptions) X(transport) X(wait_for) \
     CLASS(Identity) X(tags) X(uid) \
     CREATED(Call) AT(Call, id, 0) AT(Call, tid, 1) AT(Call, flags, 2) AT(Call, nr, 3) AT(Call, arch, 4) \
@@ -38,9 +38,9 @@
     CLASS(Listeners) X(_by_cookie) X(_sweeping) X(accepting) X(sweep_soon) \
     CLASS(Listener) X(accepted_by) X(accepts) X(admitted) X(armed) X(cookie) X(family) X(handle) X(held) \
         X(inherited) X(number) X(options) X(real) X(row) X(waiting) X(windows) \
-    CLASS(Accepting) X(_lives) X(by_handle) X(forget_waiter) X(still_waited_for) \
+    CLASS(BlockedAccepts) X(_process_fds) X(by_handle) X(forget_waiter) X(has_waiters) \
     CLASS(AcceptedSockets) X(add) \
-    CLASS(Pending) X(_free) X(_room) X(_slots) X(by_thread) \
+    CLASS(PendingCalls) X(_free) X(_reserved_slots) X(_slots) X(by_thread) \
     CREATED(WaitingCall) X(_clean_ups) X(_pending) X(_slot) X(_timer) X(call) X(cancelled) X(done) X(program) \
     CLASS(Note) AT(Note, kind, 0) AT(Note, client, 1) AT(Note, client_port, 2) AT(Note, server, 3) \
         AT(Note, server_port, 4) \
@@ -62,22 +62,22 @@
     CLASS(Admitted) X(header) X(row) AT(Admitted, version, 2) AT(Admitted, source, 3) \
     CLASS(Header) X(client) X(sender) X(server) X(server_port) AT(Header, party, 9) \
     CLASS(Party) AT(Party, outside, 6) \
-    CLASS(BacklogWaiters) X(_waiting) X(made) \
+    CLASS(BacklogWaiters) X(_waiting) X(wake_one) \
     CLASS(TableWaiters) X(held) \
     CLASS(Counters) X(_values) \
-    CLASS(Memory) X(_short) X(_until) X(short) \
+    CLASS(MemoryMonitor) X(_low) X(_until) X(is_low) \
     CLASS(OptionOracle) X(_answers) \
-    CLASS(SourcePorts) X(_of) X(next) \
+    CLASS(SourcePorts) X(_by_address) X(next) \
     CLASS(Recorder) X(allowed) X(ended) X(entry_of) X(generation) X(totals) \
     CLASS(Entry) X(reference) X(total) \
     CLASS(Writer) X(_records) X(words) \
     CLASS(LastReference) X(_begin) X(fd) \
     CLASS(socket) X(fileno) \
     CLASS(frozenset) X(isdisjoint) \
-    CLASS(core_support) X(AUTO_TCP) X(COUNTERS) X(DELAYING) X(EPOLL_LARGE) X(EPOLLS_SEARCHED) X(RECEIVE_BUFFER) \
+    CLASS(core_support) X(AUTO_TCP) X(COUNTERS) X(DELAYING) X(EPOLL_LARGE) X(MAX_EPOLLS_SEARCHED) X(RECEIVE_BUFFER) \
         X(SEND_BUFFER) X(SHORTEST) X(TCP_ONLY) X(Call) X(End) X(Note) X(Reach) X(WaitingCall) X(acceptor_for) \
-        X(arrival) X(at_accept) X(exchange_dups) X(follow_remote) X(go_on_remote) X(host_family) X(inherit) X(kills) \
-        X(meant) X(memory) X(never_lent) X(pattern) X(put_back) X(real_address) X(remote_options) X(swap_dups) \
+        X(wrap_socket) X(at_accept) X(exchange_dups) X(follow_remote) X(continue_remote) X(host_family) X(inherit) X(dies_of_sigpipe) \
+        X(wait_target) X(memory) X(never_lent) X(pattern) X(put_back) X(real_address) X(remote_options) X(swap_dups) \
         X(to_waiting_call) X(unix_is_wanted) X(unix_options) X(wait_in_accept) X(SeccompGenerator) \
         X(ARRIVAL_MS) X(Handshake)
 

@@ -75,7 +75,7 @@ bool connect_remote(struct attempt *attempt)
     if (state == TCP_CLOSE || (size_t)sent < size) {
         Object object = call_object(call), note = note_object(&attempt->note);
         Object unsent = bytes_of(header + sent, size - (size_t)sent);
-        PYTHON(go_on_remote, core.worker, call->program, object, integer(disown(attempt->sock)), attempt->reach,
+        PYTHON(continue_remote, core.worker, call->program, object, integer(disown(attempt->sock)), attempt->reach,
                attempt->rows, note, integer(disown(ours)), unsent);
         return true;
     }

@@ -15,7 +15,7 @@ bool is_untimed(int listener)
 bool can_park(const struct call *call)
 {
     Object free = FINAL(GET(core.pending, _free));
-    return length(free) && as_int(item(free, length(free) - 1)) < GET_INT(core.pending, _room) &&
+    return length(free) && as_int(item(free, length(free) - 1)) < GET_INT(core.pending, _reserved_slots) &&
            !contains(FINAL(GET(core.pending, by_thread)), caller_thread(call));
 }
 
@@ -58,7 +58,8 @@ void listener_arm(Object listener)
 
 void waiter_park(const struct call *call, Object listener, int fd)
 {
-    if (!contains(FINAL(GET(core.accepting, _lives)), caller_process(call)) || !can_park(call) || !is_untimed(fd)) {
+    if (!contains(FINAL(GET(core.accepting, _process_fds)), caller_process(call)) || !can_park(call) ||
+        !is_untimed(fd)) {
         PYTHON(wait_in_accept, core.worker, listener, call->program, call_object(call), integer(fd));
         return;
     }
@@ -85,7 +86,7 @@ Object waiter_first(Object listener)
     struct call call = call_from(GET(waiter, program), GET(waiter, call));
     if (!IS(waiter, done) && call_is_pending(&call))
         return waiter;
-    METHOD(core.accepting, still_waited_for, listener); /* drops the cancelled calls */
+    METHOD(core.accepting, has_waiters, listener); /* drops the cancelled calls */
     return first_of(listener);
 }
 

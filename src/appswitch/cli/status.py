@@ -29,7 +29,7 @@ def main(values: Values) -> int:
     found, everything = listings.status(ask(values, GetStatus())), values.flag("--all")
     rows: list[tuple[str, object]] = [
         ("version", capabilities.release(found)),
-        *([("core", core.in_words(found["core"]["reason"]))] if "core" in found else []),
+        *([("core", core.describe(found["core"]["reason"]))] if "core" in found else []),
         *([("launcher", f"has started {found['launched']} programs")] if "launched" in found else []),
         ("run dir", found["run_dir"]),
         (

@@ -18,7 +18,7 @@ def main(values: Values) -> int:
     if values.one("--output") == "json":
         used = {"compiled": reason is None, "reason": reason}
         return show(json.dumps({"version": __version__, "core": core.document(), "launcher": used}))
-    for_people = f"\ncore: {core.in_words(core.why_not())}\nlauncher: {core.in_words(reason)}"
+    for_people = f"\ncore: {core.describe(core.unavailable_reason())}\nlauncher: {core.describe(reason)}"
     return show(f"appswitch {__version__}{for_people if os.isatty(1) else ''}")  # scripts rely on one line
 
 

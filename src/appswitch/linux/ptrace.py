@@ -52,7 +52,7 @@ def seccomp_data(tid: int) -> int | None:
 
 
 def interrupt(tid: int) -> bool:
-    """Have the thread leave the call that it is blocked in; True if `let_go` is to follow. False: gone, or traced."""
+    """Have the thread leave the call that it is blocked in; True if `release` is to follow. False: gone, or traced."""
     return bool(_ptrace(SEIZE, tid, None, None) >= 0 and _ptrace(INTERRUPT, tid, None, None) >= 0)
 
 

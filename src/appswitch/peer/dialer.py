@@ -50,7 +50,7 @@ class Dialer(ABC):
         self.state = State.IDLE
         self.attempts = 0
         #: When the current attempt began.
-        self.began = 0.0
+        self.started_at = 0.0
         #: The errno of the last failure.
         self.code = errno.ECONNREFUSED
         #: Receives the outcome of each attempt: an errno, or 0.
@@ -81,7 +81,7 @@ class Dialer(ABC):
 
     @property
     def deadline(self) -> float:
-        return self._extended_to or self.began + (CONNECT_TIMEOUT if self._rows else self._last_timeout)
+        return self._extended_to or self.started_at + (CONNECT_TIMEOUT if self._rows else self._last_timeout)
 
     def extend(self, seconds: float) -> None:
         """Give the current candidate this long from now."""
@@ -125,11 +125,11 @@ class Dialer(ABC):
         self._recorded = code
 
     def _begin(self, row: Service) -> None:
-        self.state, self.row, self.began = State.CONNECTING, row, self._clock()
+        self.state, self.row, self.started_at = State.CONNECTING, row, self._clock()
         self._recorded, self._extended_to = None, 0.0
         self.attempts += 1
         if row.remote:
-            self._hosts.dialing(row, self.began + 2 * CONNECT_TIMEOUT)
+            self._hosts.dialing(row, self.started_at + 2 * CONNECT_TIMEOUT)
 
     def _timed_out(self) -> None:
         if self.row.remote:

@@ -95,7 +95,7 @@ class Entry:
         """An attached program, from its document and descriptors."""
         name, vip, tags, uid, named, derived = document["identity"]
         identity = Identity(name, bytes.fromhex(vip), tuple((key, value) for key, value in tags), uid, named, derived)
-        options = ProgramOptions.of(document["options"])
+        options = ProgramOptions.from_message(document["options"])
         entry = cls(number, identity, options, tuple(document["argv"]), document["pid"], True, document["since"])
         entry.worker, entry.device = document["worker"], document["device"]
         entry.fenced, entry.hostname = document.get("fenced", ""), document.get("hostname")

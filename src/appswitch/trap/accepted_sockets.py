@@ -12,7 +12,7 @@ import select
 from contextlib import suppress
 
 from appswitch.linux import epoll
-from appswitch.trap.program import Program
+from appswitch.trap.program import TrappedProgram
 from appswitch.trap.supervisor_link import SupervisorLink
 
 _PREFIX = "accepted-"
@@ -36,16 +36,16 @@ class AcceptedSockets:
         #: Cookies of sockets that an older version accepted without tracking. They always count as open.
         self.untracked: set[int] = set()
 
-    def add(self, program: Program, fd: int, cookie: int) -> None:
+    def add(self, program: TrappedProgram, fd: int, cookie: int) -> None:
         """Track a socket. If resources are short it stays untracked, and may lose its record (`lost_ends`)."""
         with suppress(OSError):
             if program.accepted < 0:
                 with select.epoll() as created:
                     self.resume(program, os.dup(created.fileno()))
-                self._supervisor.keep(key_of(program.number), program.number, [program.accepted])
+                self._supervisor.store(key_of(program.number), program.number, [program.accepted])
             epoll.add(program.accepted, fd, select.EPOLLONESHOT, cookie)
 
-    def resume(self, program: Program, fd: int) -> None:
+    def resume(self, program: TrappedProgram, fd: int) -> None:
         """Take ownership of the program's epoll."""
         program.accepted = self._epolls[program.number] = fd
         link = self._link(program.number)

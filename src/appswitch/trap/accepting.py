@@ -10,12 +10,12 @@ from typing import Final
 
 from appswitch.linux.seccomp import Call
 from appswitch.trap.events import Events
-from appswitch.trap.program import Program
+from appswitch.trap.program import TrappedProgram
 from appswitch.trap.sockets import Listener
-from appswitch.trap.waiting_calls import Pending, WaitingCall
+from appswitch.trap.waiting_calls import PendingCalls, WaitingCall
 
 
-class Accepting:
+class BlockedAccepts:
     """The blocked accept() calls of one worker.
 
     `listeners` returns all known listeners. `on_readable` is called when a listener with blocked calls has a new
@@ -25,57 +25,57 @@ class Accepting:
     def __init__(
         self,
         events: Events,
-        pending: Pending,
+        pending: PendingCalls,
         listeners: Callable[[], Iterable[Listener]],
-        arrived: Callable[[Listener], object],
+        on_readable: Callable[[Listener], object],
     ) -> None:
         self._events = events
         self._pending = pending
         self._listeners = listeners
-        self._resume = arrived
+        self._on_readable = on_readable
         #: A pidfd for each process that has blocked in accept(), by pid.
-        self._lives: Final[dict[int, int]] = {}
+        self._process_fds: Final[dict[int, int]] = {}
         #: The listeners by event handle. The compiled core handles these events itself.
         self.by_handle: Final[dict[int, Listener]] = {}
 
     def watch(self, listener: Listener) -> None:
         """Reserve an event handle and a descriptor number for a new listener."""
-        listener.handle, listener.number = self._events.new_watch(lambda _: self._arrived(listener))
+        listener.handle, listener.number = self._events.new_watch(lambda _: self._on_event(listener))
         self.by_handle[listener.handle] = listener
 
     def unwatch(self, listener: Listener) -> None:
         self.by_handle.pop(listener.handle, None)
         self._events.end_watch(listener.handle, listener.number)
 
-    def _arrived(self, listener: Listener) -> None:
+    def _on_event(self, listener: Listener) -> None:
         listener.armed = False
-        self._resume(listener)
+        self._on_readable(listener)
 
-    def end_all(self, listener: Listener) -> None:
+    def fail_all(self, listener: Listener) -> None:
         """Fail all calls on a closed listener with EINVAL, as the kernel does."""
         while (waiter := self.next_waiter(listener)) is not None:
             waiter.answer(errno.EINVAL)
 
-    def forget_program(self, program: Program) -> None:
+    def forget_program(self, program: TrappedProgram) -> None:
         """Cancel the calls of a program that has exited. They may have been waiting on other programs' listeners."""
         for listener in self._listeners():
             for tid in [tid for tid, waiter in listener.waiting.items() if waiter.program is program]:
                 listener.waiting.pop(tid).cancel()
-            self.let_go(listener)
+            self.release(listener)
 
-    def wait(self, listener: Listener, program: Program, call: Call, fd: int, deadline: float) -> None:
+    def wait(self, listener: Listener, program: TrappedProgram, call: Call, fd: int, deadline: float) -> None:
         """Park an accept() until a connection arrives. `fd` is a copy of the listener."""
         waiter = listener.waiting[call.tid] = self._pending.park(program, call)
         if deadline < math.inf:
             waiter.until(deadline, errno.EAGAIN)
-            waiter.at_end(lambda: self._leave(listener, waiter))
+            waiter.at_end(lambda: self._remove_waiter(listener, waiter))
         self.arm(listener, fd)
-        self._watch_life(program, call.tid)
+        self._watch_exit(program, call.tid)
 
-    def _leave(self, listener: Listener, waiter: WaitingCall) -> None:
+    def _remove_waiter(self, listener: Listener, waiter: WaitingCall) -> None:
         if listener.waiting.get(waiter.call.tid) is waiter:
             del listener.waiting[waiter.call.tid]
-            self.let_go(listener)
+            self.release(listener)
 
     def arm(self, listener: Listener, fd: int) -> None:
         """Request one event for the next connection, and hold the listener open until `release`."""
@@ -88,28 +88,28 @@ class Accepting:
         self._events.arm(listener.handle, number)
         listener.armed = True
 
-    def let_go(self, listener: Listener) -> None:
+    def release(self, listener: Listener) -> None:
         """Close our copy of a listener unless calls wait on it, so that the program's close() really closes it."""
         if listener.held and not listener.waiting:
             listener.held = False
             self._events.vacate(listener.number)
 
-    def still_waited_for(self, listener: Listener) -> bool:
+    def has_waiters(self, listener: Listener) -> bool:
         """Return whether a call still waits on this listener, and drop the cancelled ones before it."""
         while listener.waiting:
             waiter = next(iter(listener.waiting.values()))
-            if waiter.is_made():
+            if waiter.is_pending():
                 return True
             listener.waiting.pop(waiter.call.tid, None)
-        self.let_go(listener)
+        self.release(listener)
         return False
 
     def next_waiter(self, listener: Listener) -> WaitingCall | None:
         """Remove and return the oldest call that still waits on this listener. The caller must answer it."""
-        if not self.still_waited_for(listener):
+        if not self.has_waiters(listener):
             return None
         waiter = listener.waiting.pop(next(iter(listener.waiting)))
-        self.let_go(listener)
+        self.release(listener)
         return waiter
 
     def forget_waiter(self, listener: Listener, tid: int) -> None:
@@ -122,20 +122,20 @@ class Accepting:
         """Drop cancelled calls, so that they do not hold their listeners open."""
         for listener in self._listeners():
             if listener.held:
-                self.still_waited_for(listener)
+                self.has_waiters(listener)
 
-    def _watch_life(self, program: Program, tid: int) -> None:
+    def _watch_exit(self, program: TrappedProgram, tid: int) -> None:
         """Watch for the caller's exit, so that a process that dies in accept() does not keep its listener open."""
-        group = program.group(tid)
-        if group in self._lives:
+        pid = program.group(tid)
+        if pid in self._process_fds:
             return
         try:
-            self._lives[group] = life = os.pidfd_open(group)
+            self._process_fds[pid] = process_fd = os.pidfd_open(pid)
         except OSError:
             return  # it has just exited
-        handle = self._events.watch(life, lambda _: self._ended(group, handle))
+        handle = self._events.watch(process_fd, lambda _: self._on_exit(pid, handle))
 
-    def _ended(self, group: int, handle: int) -> None:
+    def _on_exit(self, pid: int, handle: int) -> None:
         self._events.forget(handle)
-        os.close(self._lives.pop(group))
+        os.close(self._process_fds.pop(pid))
         self.forget_cancelled()

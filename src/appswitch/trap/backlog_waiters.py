@@ -11,7 +11,7 @@ from appswitch.peer.handoff import Note
 from appswitch.trap.events import Events
 
 #: Seconds after which a waiter retries by itself, because another worker may have served the accept().
-RETRY = 0.2
+RETRY_INTERVAL = 0.2
 
 
 class BacklogWaiters:
@@ -35,20 +35,20 @@ class BacklogWaiters:
             del self.held[end]
             callback()
 
-        self.when(row.cookie, release)
+        self.wait(row.cookie, release)
 
-    def when(self, cookie: int, callback: Callable[[], None]) -> None:
+    def wait(self, cookie: int, callback: Callable[[], None]) -> None:
         """Call `callback` when there may be space: after an accept() in this worker, or after RETRY_INTERVAL."""
         key = next(self._order)
         self._waiting.setdefault(cookie, {})[key] = callback
-        self._events.call_later(RETRY, lambda: self._try(cookie, key))
+        self._events.call_later(RETRY_INTERVAL, lambda: self._run_waiter(cookie, key))
 
-    def made(self, cookie: int) -> None:
+    def wake_one(self, cookie: int) -> None:
         """Wake the first waiter, because a connection was taken from this listener's queue."""
         if cookie in self._waiting:
-            self._events.call_at(0.0, lambda: self._try(cookie))
+            self._events.call_at(0.0, lambda: self._run_waiter(cookie))
 
-    def _try(self, cookie: int, key: int | None = None) -> None:
+    def _run_waiter(self, cookie: int, key: int | None = None) -> None:
         waiting = self._waiting.get(cookie)
         if waiting is None:
             return

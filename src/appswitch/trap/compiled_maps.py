@@ -9,8 +9,8 @@ from functools import partial
 from appswitch.linux.seccomp import Call
 from appswitch.table import changes, compiled
 from appswitch.table.store import Table
-from appswitch.trap.program import Program
-from appswitch.trap.waiting_calls import Pending, WaitingCall
+from appswitch.trap.program import TrappedProgram
+from appswitch.trap.waiting_calls import PendingCalls, WaitingCall
 
 
 class CompiledMaps:
@@ -19,7 +19,7 @@ class CompiledMaps:
     Once `watch` has been called, `updated` is called after each run of the compiler.
     """
 
-    def __init__(self, table: Table, pending: Pending) -> None:
+    def __init__(self, table: Table, pending: PendingCalls) -> None:
         self._table, self._pending = table, pending
         self.updated: Callable[[], object] = lambda: None
         self._watcher: changes.Watcher | None = None
@@ -30,7 +30,7 @@ class CompiledMaps:
             watcher = self._watcher = changes.Watcher(self._table.directory, compiled.DONE)
             self._pending.events.watch(watcher.fd, partial(self._on_done, watcher))
 
-    def reply_when_current(self, program: Program, call: Call) -> None:
+    def reply_when_current(self, program: TrappedProgram, call: Call) -> None:
         """Reply to a call once the maps reflect the current table, or after a timeout."""
         directory, version = self._table.directory, self._table.version()
         if not compiled.is_behind(directory, version):

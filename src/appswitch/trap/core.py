@@ -20,7 +20,7 @@ def checksum() -> int:
 
 
 @functools.cache
-def why_not() -> str | None:
+def unavailable_reason() -> str | None:
     """Return None if the core is loaded, and otherwise the reason and the remedy."""
     if features.left_out(features.CORE):
         return f"{features.ENVIRONMENT} names {features.CORE}"
@@ -39,9 +39,9 @@ def why_not() -> str | None:
 
 def document() -> dict[str, object]:
     """Return the core's status for JSON output."""
-    return {"compiled": why_not() is None, "reason": why_not()}
+    return {"compiled": unavailable_reason() is None, "reason": unavailable_reason()}
 
 
-def in_words(reason: str | None) -> str:
+def describe(reason: str | None) -> str:
     """Format a result of `unavailable_reason` for display."""
     return "compiled" if reason is None else f"Python, without the compiled one, because {reason}"

@@ -38,7 +38,7 @@ from appswitch.table.store import Table
 from appswitch.trap import epolls, handshakes, options, remote_connect, sigpipe, sockets, waiting_calls
 from appswitch.trap import memory as worker_memory
 from appswitch.trap.accepted_sockets import AcceptedSockets
-from appswitch.trap.accepting import Accepting
+from appswitch.trap.accepting import BlockedAccepts
 from appswitch.trap.backlog_waiters import BacklogWaiters
 from appswitch.trap.calls import accept, connect, listen, waiting
 from appswitch.trap.core_layout import verify as verify
@@ -48,7 +48,7 @@ from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.listeners import Listeners
 from appswitch.trap.option_oracle import OptionOracle
-from appswitch.trap.program import Program, as_int, read_options
+from appswitch.trap.program import TrappedProgram, as_int, read_options
 from appswitch.trap.program_balancer import ProgramBalancer, Rotation
 from appswitch.trap.source_ports import SourcePorts
 from appswitch.trap.table_waiters import TableWaiters
@@ -65,12 +65,12 @@ WaitingCall = waiting_calls.WaitingCall
 
 #: The classes that native/names.h lists, for `verify`.
 CLASSES = (
-    Worker, Events, Program, SeccompGenerator, epolls.Epolls, options.ProgramOptions, Identity, Call, Decisions,
+    Worker, Events, TrappedProgram, SeccompGenerator, epolls.Epolls, options.ProgramOptions, Identity, Call, Decisions,
     ProgramBalancer, Reach, Table, lmdb.Environment, lmdb.Transaction, Service, ends.Ends, End, Listeners,
-    sockets.Listener, Accepting, AcceptedSockets, waiting_calls.Pending, WaitingCall, Note, handoff.Buffers,
+    sockets.Listener, BlockedAccepts, AcceptedSockets, waiting_calls.PendingCalls, WaitingCall, Note, handoff.Buffers,
     handoff.Peers, handoff.Receiver, Hosts, Peer, remote_connect.RemoteConnects, connection.Sender, KeyRing, Key,
     Windows, Arrivals, Handshake, handshakes.Handshakes, Rotation, type(hashlib.sha256()),
-    sockets.Admitted, connection.Header, Party, BacklogWaiters, TableWaiters, counters.Counters, worker_memory.Memory,
+    sockets.Admitted, connection.Header, Party, BacklogWaiters, TableWaiters, counters.Counters, worker_memory.MemoryMonitor,
     OptionOracle, SourcePorts, Recorder, Entry, Writer, epoll.LastReference, _socket.socket, frozenset,
 )  # fmt: skip
 
@@ -86,21 +86,21 @@ ARRIVAL_MS = handoff.ARRIVAL_MS
 AUTO_TCP = sigpipe.AUTO_TCP
 DELAYING = tcp.DELAYING
 EPOLL_LARGE = epolls.EPOLL_LARGE
-EPOLLS_SEARCHED = epolls.EPOLLS_SEARCHED
+EPOLLS_SEARCHED = epolls.MAX_EPOLLS_SEARCHED
 RECEIVE_BUFFER = SOL_SOCKET, SO_RCVBUF
 SEND_BUFFER = handoff.SEND_BUFFER
 SHORTEST = listen.SHORTEST
 TCP_ONLY = unix.TCP_ONLY
 
 acceptor_for = tcp.acceptor_for
-arrival = socket_of
+wrap_socket = socket_of
 at_accept = sigpipe.at_accept
 exchange_dups = dups.exchange
 host_family = remote_connect.host_family
 inherit = accept.inherit
-kills = sigpipe.kills
-meant = waiting.meant
-memory = worker_memory.own
+dies_of_sigpipe = sigpipe.dies_of_sigpipe
+wait_target = waiting.meant
+memory = worker_memory.monitor
 never_lent = epoll.never_lent
 pattern = lru_cache(maxsize=4096)(connection.pattern)
 put_back = accept.put_back
@@ -116,17 +116,17 @@ def real_address(family: int, real: tuple[str, int]) -> bytes:
     return b"" if "%" in host else sockaddr.encode(AF_INET6 if ":" in host else family, pack(host), port)
 
 
-def unix_options(program: Program, cookie: int, old: int, new: int) -> Options:
+def unix_options(program: TrappedProgram, cookie: int, old: int, new: int) -> Options:
     """Copy a program's options from its TCP socket to a Unix socket, and return those that must be emulated."""
     return unix.carry(program.touched_options(cookie, view(old)), view(new))
 
 
 def remote_options(touched: Iterable[tuple[int, int]], old: int, new: int) -> None:
     """Copy a program's options to the socket that connects to another host."""
-    sockets.carry(read_options(view(old), touched), view(new))
+    sockets.copy_to_remote(read_options(view(old), touched), view(new))
 
 
-def swap_dups(program: Program, call: Call, description: bytes, ours: int, holder: int) -> int:
+def swap_dups(program: TrappedProgram, call: Call, description: bytes, ours: int, holder: int) -> int:
     """Call `dups.swap`. `holder` is the epoll that has the socket under the caller's number, or -1."""
     item = epoll.Item(as_int(call.a0), 0, 0)
     registered = [(fcntl.fcntl(holder, fcntl.F_DUPFD_CLOEXEC, item.number + 1), item)] if holder >= 0 else []
@@ -136,9 +136,9 @@ def swap_dups(program: Program, call: Call, description: bytes, ours: int, holde
         epolls.release_items(registered)
 
 
-def go_on_remote(
+def continue_remote(
     worker: Worker,
-    program: Program,
+    program: TrappedProgram,
     call: Call,
     old: int,
     reach: Reach,
@@ -159,17 +159,17 @@ def go_on_remote(
 
 def follow_remote(
     worker: Worker,
-    program: Program,
+    program: TrappedProgram,
     call: Call,
     rows: Sequence[Service],
     end: End,
     new: int,
     nonblocking: bool,
     reach: Reach,
-    began: int,
+    started_at: int,
 ) -> None:
     """Follow a remote connect whose socket the program already has, but whose SYN is unanswered. Closes `new`."""
     with closing(_socket.socket(fileno=new)) as sock:
         worker.hosts.silent()  # drops expired entries, which would keep the core off its fast path
-        trial = remote.resumed(worker, program, reach, rows, end, began, time.monotonic())
-        remote.follow(worker, program, call, trial, sock, end, nonblocking=nonblocking)
+        dialer = remote.resumed(worker, program, reach, rows, end, started_at, time.monotonic())
+        remote.follow(worker, program, call, dialer, sock, end, nonblocking=nonblocking)

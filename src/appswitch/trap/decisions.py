@@ -7,7 +7,7 @@ from typing import Final
 from appswitch.model.routing.resolve import Decision
 from appswitch.table import routes
 from appswitch.table.store import Table
-from appswitch.trap.program import Program
+from appswitch.trap.program import TrappedProgram
 
 _KEPT = 10_000
 
@@ -21,7 +21,7 @@ class Decisions:
         #: the addresses whose changes may end it.
         self._known: Final[dict[tuple[int, bytes, int], tuple[int, Decision, tuple[bytes, ...]]]] = {}
 
-    def decide(self, program: Program, destination: bytes, port: int) -> Decision:
+    def decide(self, program: TrappedProgram, destination: bytes, port: int) -> Decision:
         """resolve → policy from the table; remembered until something of that virtual IP changes."""
         version = self._table.version()
         key = (program.number, destination, port)

@@ -21,10 +21,10 @@ class EndSweep:
 
     def choose(self, ends: Mapping[int, set[int]]) -> set[int]:
         """Return the programs to list now. `ends` has the cookies of each program's TCP ends."""
-        self._checked = {number: known for number, known in self._checked.items() if number in ends}
+        self._checked = {number: previous for number, previous in self._checked.items() if number in ends}
         for number in ends:
             self._checked.setdefault(number, set())
-        busy = {number for number, known in self._checked.items() if len(ends[number] - known) >= MIN_NEW_ENDS}
+        busy = {number for number, previous in self._checked.items() if len(ends[number] - previous) >= MIN_NEW_ENDS}
         chosen = busy | set([number for number in self._checked if number not in busy][:1])
         for number in chosen:
             del self._checked[number]

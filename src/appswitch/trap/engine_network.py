@@ -15,7 +15,7 @@ from appswitch.model.containers.container import Container
 from appswitch.model.exposure import Place
 
 #: The engines' namespaces by cookie, with one entry for each program. Their sockets count as the host's (`namespaces`).
-known: dict[bytes, list[EngineNetwork]] = {}
+by_cookie: dict[bytes, list[EngineNetwork]] = {}
 
 
 class EngineNetwork:
@@ -31,35 +31,35 @@ class EngineNetwork:
         finally:
             os.close(fd)
         self._cookie = self.diag.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8)
-        known.setdefault(self._cookie, []).append(self)
+        by_cookie.setdefault(self._cookie, []).append(self)
 
     def entered(self) -> AbstractContextManager[None]:
         """Return a context manager that runs its block inside the namespace."""
         return other_namespace.of_socket(self.diag.fileno())
 
-    def bind(self, place: Place) -> int:
+    def bind(self, endpoint: Place) -> int:
         """Return a TCP socket that is bound in the namespace. Raises OSError."""
-        family = socket.AF_INET6 if ":" in place.address else socket.AF_INET
+        family = socket.AF_INET6 if ":" in endpoint.address else socket.AF_INET
         with self.entered(), socket.socket(family) as sock:
             sock.setblocking(False)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # an exec may reuse a port that was just closed
             if family == socket.AF_INET6:
                 sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-            sock.bind((place.address, place.port))
+            sock.bind((endpoint.address, endpoint.port))
             return sock.detach()
 
     def close(self) -> None:
         self.diag.close()
-        known[self._cookie].remove(self)
-        if not known[self._cookie]:
-            del known[self._cookie]
+        by_cookie[self._cookie].remove(self)
+        if not by_cookie[self._cookie]:
+            del by_cookie[self._cookie]
 
 
 def tcp_cookies() -> set[int]:
     """Return the cookies of the TCP sockets in all engines' namespaces."""
-    found: set[int] = set()
-    for first, *_ in known.values():
+    cookies: set[int] = set()
+    for first, *_ in by_cookie.values():
         with suppress(OSError):
-            found |= sock_diag.tcp_cookies(first.diag)
-    return found
+            cookies |= sock_diag.tcp_cookies(first.diag)
+    return cookies

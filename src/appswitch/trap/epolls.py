@@ -14,13 +14,13 @@ from appswitch.linux import epoll, pidfd, procfs
 from appswitch.linux.seccomp import Call
 
 #: The maximum number of cached processes, and of cached large epolls.
-_KNOWN = 512
+_MAX_CACHED = 512
 #: If a process has more epolls than the first limit, its socket is not searched for, and TCP is used, which needs no
 #: move. The second limit applies to a search across processes.
-EPOLLS_SEARCHED, _SEARCHED_ONCE, _ANY_NUMBER = 16, 256, 1 << 30
+MAX_EPOLLS_SEARCHED, _MAX_EPOLLS_ACROSS_PROCESSES, _NO_LIMIT = 16, 256, 1 << 30
 #: An epoll counts as large if its fdinfo exceeds this many bytes (about 200 registrations). Reading it costs 2 µs per
 #: item, and blocks the program's threads. So a large epoll is skipped for the second number of connects.
-EPOLL_LARGE, _LARGE_SPARED = 16_000, 256
+EPOLL_LARGE, _LARGE_SKIPS = 16_000, 256
 
 
 class Epolls:
@@ -41,7 +41,7 @@ class Epolls:
         """Whether the program has created an epoll."""
         return self._round > 0
 
-    def made(self) -> None:
+    def on_create(self) -> None:
         """Note that the program is creating an epoll, so that its processes are scanned again."""
         self._round += 1
 
@@ -54,7 +54,7 @@ class Epolls:
             os.close(fd)
         self._copies.clear()
 
-    def holding(self, call: Call, number: int, ours: int, most: int = _ANY_NUMBER) -> list[tuple[int, int]] | None:
+    def containing(self, call: Call, number: int, ours: int, limit: int = _NO_LIMIT) -> list[tuple[int, int]] | None:
         """Return (thread, number) for each epoll in which the caller's socket is registered under `number`.
 
         Returns None if there are more than `limit` epolls to search.
@@ -62,42 +62,45 @@ class Epolls:
         if not self._round:
             return []
         group = self._group(call.tid)
-        seen, places = self._known.get(group, (0, []))
-        known, fresh = places, seen != self._round
-        if fresh:
-            if len(self._known) > _KNOWN:
+        scanned_round, candidates = self._known.get(group, (0, []))
+        known, rescanned = candidates, scanned_round != self._round
+        if rescanned:
+            if len(self._known) > _MAX_CACHED:
                 self._known.clear()
-            places = [(group, n) for n in procfs.descriptors_of_kind(call.tid, epoll.EVENTPOLL)]
-            self._known[group] = (self._round, places)
-        if len(places) > most:
+            candidates = [(group, n) for n in procfs.descriptors_of_kind(call.tid, epoll.EVENTPOLL)]
+            self._known[group] = (self._round, candidates)
+        if len(candidates) > limit:
             return None
-        if not fresh or set(known) <= set(places):
-            found, gone = self._ask(call, places, number, ours)
-            if fresh or not gone:
-                return found
+        if not rescanned or set(known) <= set(candidates):
+            matches, gone = self._search(call, candidates, number, ours)
+            if rescanned or not gone:
+                return matches
         # One of this process's epolls was closed or renumbered. Another process may have it through fork() or
         # SCM_RIGHTS.
         namespace = procfs.network_namespace(call.tid)
         others = [pid for pid in procfs.processes() if pid != group and procfs.network_namespace(pid) == namespace]
-        places = [(pid, n) for pid in (group, *others) for n in procfs.descriptors_of_kind(pid, epoll.EVENTPOLL)]
-        if len(places) > _SEARCHED_ONCE:
+        candidates = [(pid, n) for pid in (group, *others) for n in procfs.descriptors_of_kind(pid, epoll.EVENTPOLL)]
+        if len(candidates) > _MAX_EPOLLS_ACROSS_PROCESSES:
             return None
-        found, _ = self._ask(call, places, number, ours)
-        self._known[group] = (self._round, [place for place in places if place[0] == group or place in found])
-        return found
+        matches, _ = self._search(call, candidates, number, ours)
+        self._known[group] = (
+            self._round,
+            [location for location in candidates if location[0] == group or location in matches],
+        )
+        return matches
 
-    def _ask(
-        self, call: Call, places: list[tuple[int, int]], number: int, ours: int
+    def _search(
+        self, call: Call, candidates: list[tuple[int, int]], number: int, ours: int
     ) -> tuple[list[tuple[int, int]], bool]:
         """Return the epolls that contain the socket, and whether any candidate was no longer an epoll."""
-        group, gone, found = self._group(call.tid), False, []
-        for pid, n in places:
+        group, gone, matches = self._group(call.tid), False, []
+        for pid, n in candidates:
             tid = call.tid if pid == group else pid  # the main thread may have exited
             registered = epoll.registered(tid, n, number, ours)
             gone = gone or registered is None
             if registered:
-                found.append((tid, n))
-        return found, gone
+                matches.append((tid, n))
+        return matches, gone
 
     def movable(self, call: Call, number: int, ours: int) -> list[tuple[int, epoll.Item]] | None:
         """Return each registration of the caller's socket, as (a copy of the epoll's descriptor, the item).
@@ -105,39 +108,39 @@ class Epolls:
         Returns None if the socket may have a registration that cannot be moved: a fired EPOLLONESHOT, or one in a large
         epoll or among too many epolls. The caller owns the copies.
         """
-        places = self.holding(call, number, ours, EPOLLS_SEARCHED)
-        if not places:
-            return None if places is None else []
-        found: list[tuple[int, epoll.Item]] = []
+        candidates = self.containing(call, number, ours, MAX_EPOLLS_SEARCHED)
+        if not candidates:
+            return None if candidates is None else []
+        matches: list[tuple[int, epoll.Item]] = []
         inode = os.fstat(ours).st_ino
-        for place in places:
-            items = self._items(place, inode)
-            if items is None or not all(item.armed for item in items) or (copy := pidfd.copy_of(*place)) < 0:
-                release_items(found)
+        for location in candidates:
+            items = self._items(location, inode)
+            if items is None or not all(item.armed for item in items) or (copy := pidfd.copy_of(*location)) < 0:
+                release_items(matches)
                 return None
             # A copy must not have the item's own number, which the move needs.
-            found += [(fcntl.fcntl(copy, fcntl.F_DUPFD_CLOEXEC, item.number + 1), item) for item in items]
+            matches += [(fcntl.fcntl(copy, fcntl.F_DUPFD_CLOEXEC, item.number + 1), item) for item in items]
             os.close(copy)
-        return found
+        return matches
 
-    def _items(self, place: tuple[int, int], inode: int) -> list[epoll.Item] | None:
+    def _items(self, location: tuple[int, int], inode: int) -> list[epoll.Item] | None:
         """Return the socket's items in an epoll, or None if that epoll was large when it was last read."""
-        key = self._group(place[0]), place[1]
-        if self.spares(key):
+        key = self._group(location[0]), location[1]
+        if self.should_skip(key):
             return None
-        items, length = epoll.items(*place, inode)
+        items, length = epoll.items(*location, inode)
         if length > EPOLL_LARGE:
-            if len(self._large) > _KNOWN:
+            if len(self._large) > _MAX_CACHED:
                 self._large.clear()
-            self._large[key] = _LARGE_SPARED
+            self._large[key] = _LARGE_SKIPS
         return items
 
-    def spares(self, place: tuple[int, int]) -> bool:
+    def should_skip(self, location: tuple[int, int]) -> bool:
         """Return whether to skip this epoll because it is large, and count the skip."""
-        left = self._large.get(place, 0)
-        if left:
-            self._large[place] = left - 1
-        return left > 0
+        skips = self._large.get(location, 0)
+        if skips:
+            self._large[location] = skips - 1
+        return skips > 0
 
     def registrations(self, call: Call, number: int, ours: int) -> list[tuple[int, int, int]]:
         """Return (a copy of the epoll's descriptor, events, data) for each registration of the caller's socket.
@@ -147,26 +150,26 @@ class Epolls:
         self.close()
         if not self._round:
             return []
-        found = []
-        for place in self.holding(call, number, ours) or ():
-            item = epoll.registration(*place, number)
-            if item is not None and (copy := pidfd.copy_of(*place)) >= 0:
+        matches = []
+        for location in self.containing(call, number, ours) or ():
+            item = epoll.registration(*location, number)
+            if item is not None and (copy := pidfd.copy_of(*location)) >= 0:
                 if copy == number:  # the move needs this number
                     copy = os.dup(copy)
                     os.close(number)
                 self._copies.append(copy)
-                found.append((copy, *item))
-        return found
+                matches.append((copy, *item))
+        return matches
 
     def move(self, call: Call, number: int, old: int, new: int) -> None:
         """Replace `old` by `new` under this number in the caller's epolls. Both are our own descriptors."""
         if self._round:
-            for place, events, data in self.registrations(call, number, old):
-                epoll.move(place, number, old, new, events, data)
+            for location, events, data in self.registrations(call, number, old):
+                epoll.move(location, number, old, new, events, data)
 
 
-def release_items(found: list[tuple[int, epoll.Item]]) -> None:
+def release_items(matches: list[tuple[int, epoll.Item]]) -> None:
     """Close the epoll copies that `movable` returned."""
-    for copy, _ in found:
+    for copy, _ in matches:
         os.close(copy)
-    found.clear()
+    matches.clear()

@@ -20,8 +20,8 @@ from appswitch.table.counters import Counters
 log = logging.getLogger("appswitch.worker")
 
 #: Seconds after which a busy worker that has not completed a loop iteration counts as stuck (supervisor/watchdog.py).
-LATE = 1.0
-_WIND_EVERY = LATE / 2
+WATCHDOG_TIMEOUT = 1.0
+_WATCHDOG_RESET_INTERVAL = WATCHDOG_TIMEOUT / 2
 _FIRST_HANDLE = 1 << 24  # smaller handles are the descriptors of seccomp listeners
 
 
@@ -37,12 +37,12 @@ class Events(Timers):
         self._callbacks: Final[dict[int, Callable[[int], object]]] = {}
         self._handles = itertools.count(_FIRST_HANDLE)
         # This descriptor occupies the reserved number of a watch while no real file is placed there.
-        self._nothing = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
-        self._numbers = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2
+        self._placeholder = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
+        self._first_reserved_number = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2
         #: The watchdog's timerfd. It expires if an iteration takes too long, and is reset periodically while there is
         #: work.
         self.alarm = timerfd.create()
-        self._at_rest, self._wound = True, False
+        self._idle, self._watchdog_running = True, False
 
     # descriptors ------------------------------------------------------------------------------------
 
@@ -79,14 +79,14 @@ class Events(Timers):
 
         The file to watch is placed at that number. Raises OSError if no descriptor is available.
         """
-        number = fcntl.fcntl(self._nothing, fcntl.F_DUPFD_CLOEXEC, self._numbers)
+        number = fcntl.fcntl(self._placeholder, fcntl.F_DUPFD_CLOEXEC, self._first_reserved_number)
         handle = next(self._handles)
         self._callbacks[handle] = callback
         return handle, number
 
     def vacate(self, number: int) -> None:
         """Close the file at a watch's reserved number, and keep the number reserved."""
-        os.dup2(self._nothing, number, inheritable=False)
+        os.dup2(self._placeholder, number, inheritable=False)
 
     def end_watch(self, handle: int, number: int) -> None:
         """End a watch from `new_watch`. `number` is -1 if it was never created."""
@@ -109,8 +109,8 @@ class Events(Timers):
         programs'.
         """
         ready = self._epoll.poll(self._serve_timers() if self._timers else None, 64)
-        if self._at_rest and ready:
-            self._begin()
+        if self._idle and ready:
+            self._on_activity()
         for handle, events in ready:
             callback = self._callbacks.get(handle)
             if callback is not None:
@@ -123,23 +123,23 @@ class Events(Timers):
         return self.next_timeout()
 
     def _fire(self, callback: Callback) -> None:
-        if self._at_rest and callback != self._wind:
-            self._begin()
+        if self._idle and callback != self._reset_watchdog:
+            self._on_activity()
         self.guard(callback)
 
-    def _begin(self) -> None:
+    def _on_activity(self) -> None:
         """Leave the idle state, and start the watchdog's timer."""
-        self._at_rest = False
-        if not self._wound:
-            self._wind()
+        self._idle = False
+        if not self._watchdog_running:
+            self._reset_watchdog()
 
-    def _wind(self) -> None:
+    def _reset_watchdog(self) -> None:
         """Reset the watchdog's timer if there was work since the last reset, and otherwise stop it."""
-        self._wound = not self._at_rest
-        timerfd.wind(self.alarm, LATE if self._wound else 0)
-        if self._wound:
-            self._at_rest = True
-            self.call_later(_WIND_EVERY, self._wind)
+        self._watchdog_running = not self._idle
+        timerfd.wind(self.alarm, WATCHDOG_TIMEOUT if self._watchdog_running else 0)
+        if self._watchdog_running:
+            self._idle = True
+            self.call_later(_WATCHDOG_RESET_INTERVAL, self._reset_watchdog)
 
     def guard(self, function: Callable[..., object], *args: object) -> None:
         """Call a function. An exception is logged and counted, and the loop continues."""

@@ -29,7 +29,7 @@ from appswitch.trap.worker import Worker
 
 #: A message is one descriptor with the JSON of [listener's cookie, what it waits for, details...]. It waits for its
 #: header, for space in the queue, or for the note with its addresses. The format must stay stable across upgrades.
-_HEADER, _ROOM, _NOTE = "header", "room", "note"
+_HEADER, _QUEUE_SPACE, _NOTE = "header", "room", "note"
 #: A client of `--open` waits for a route, and has no listener yet.
 _ROUTE = "route"
 _PREFIX = "undelivered-"
@@ -54,7 +54,7 @@ def save(
                 for fd, data in items:
                     send_with_fds(writer, data, [fd])
             # The pid keeps a late `forget` of the previous key from dropping this one.
-            supervisor.keep(f"{_PREFIX}{number}-{os.getpid()}", number, [reader.fileno()])
+            supervisor.store(f"{_PREFIX}{number}-{os.getpid()}", number, [reader.fileno()])
 
 
 def _undelivered(
@@ -67,17 +67,17 @@ def _undelivered(
     held = [(fd, row, note) for fd, (row, note) in worker.backlog_waiters.held.items()]
     for fd, row, note in [*held, *published.held()]:
         if note.kind != UNIX:  # a Unix pair that is still connecting would also need its client's state
-            fields = [each.hex() if isinstance(each, bytes) else each for each in note]
-            yield listeners.get(row.cookie), fd, [_ROOM, *fields]
+            fields = [value.hex() if isinstance(value, bytes) else value for value in note]
+            yield listeners.get(row.cookie), fd, [_QUEUE_SPACE, *fields]
     for fd, path in worker.receiver.late_carriers.items():
         yield listeners.at_path(path), fd, [_NOTE]
 
 
-def take(supervisor: SupervisorLink, kept: dict[str, list[int]]) -> list[tuple[int, bytes]]:
+def take(supervisor: SupervisorLink, stored: dict[str, list[int]]) -> list[tuple[int, bytes]]:
     """Remove the connections that earlier workers saved from a program's `stored` descriptors, for `resume`."""
     items = []
-    for key in [key for key in kept if key.startswith(_PREFIX)]:
-        with socket.socket(fileno=kept.pop(key)[0]) as reader:
+    for key in [key for key in stored if key.startswith(_PREFIX)]:
+        with socket.socket(fileno=stored.pop(key)[0]) as reader:
             while (message := receive_with_fds(reader, socket.MSG_DONTWAIT, 1))[0]:
                 items += [(fd, message[0]) for fd in message[1]]
         supervisor.forget(key)
@@ -94,8 +94,8 @@ def resume(worker: Worker, arrivals: Arrivals, opened: OpenedPorts, fd: int, dat
         reset(socket_of(fd))
     elif details[0] == _NOTE:
         accept.announced_late(worker, fd)
-    elif details[0] == _ROOM:
-        note = Note._make(bytes.fromhex(each) if isinstance(each, str) else each for each in details[1:])
+    elif details[0] == _QUEUE_SPACE:
+        note = Note._make(bytes.fromhex(value) if isinstance(value, str) else value for value in details[1:])
         arrivals.bring(worker, listener, socket_of(fd), note)
     else:
         try:

@@ -21,11 +21,11 @@ from appswitch.model.service import Service
 from appswitch.peer.dialer import CONNECT_TIMEOUT
 from appswitch.table.ends import End
 from appswitch.trap.events import Events
-from appswitch.trap.program import Program
+from appswitch.trap.program import TrappedProgram
 from appswitch.trap.waiting_calls import WaitingCall
 
 #: Seconds after which a handshake is slow, and between checks for slow ones. Their sum is below CONNECT_TIMEOUT.
-SLOW, _CHECK_EVERY = 0.25, 0.5
+SLOW_AFTER, _CHECK_INTERVAL = 0.25, 0.5
 
 
 @dataclass(slots=True, eq=False)
@@ -37,7 +37,7 @@ class Handshake:
     """
 
     owner: Handshakes
-    program: Program
+    program: TrappedProgram
     call: Call
     process: int
     reach: Reach
@@ -88,12 +88,12 @@ class Handshakes:
 
     def check_soon(self) -> None:
         self.checking = True
-        self._timer.start(_CHECK_EVERY)
+        self._timer.start(_CHECK_INTERVAL)
 
     def _check(self) -> None:
         """Escalate the slow handshakes, and drop those that are too old for a failover."""
         now = time.monotonic()
-        old = list(takewhile(lambda each: now - each.started >= SLOW, self.by_cookie.values()))
+        old = list(takewhile(lambda candidate: now - candidate.started >= SLOW_AFTER, self.by_cookie.values()))
         try:
             connecting = self._connecting() if old else set()
         except OSError:

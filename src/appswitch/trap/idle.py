@@ -44,4 +44,4 @@ class IdleReport:
             turns = [(vip.hex(), port, turn) for (vip, port), turn in worker.balancer.turns.items()]
             with suppress(OSError):
                 self._turns.write_text(json.dumps(turns))
-            self._supervisor.tell(messages.Idle())
+            self._supervisor.send(messages.Idle())

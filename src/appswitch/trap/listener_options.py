@@ -15,7 +15,7 @@ from appswitch.linux.sockopt import SO_BUF_LOCK, SO_OOBINLINE, SO_RCVBUF, SO_RCV
 from appswitch.linux.view import View, release, view
 from appswitch.trap import receive_windows
 from appswitch.trap.program import read_options
-from appswitch.trap.sockets import KEPT_BY_UNIX, Listener, set_again
+from appswitch.trap.sockets import SUPPORTED_BY_UNIX, Listener, apply_options
 
 _INHERITED = (
     (SOL_SOCKET, socket.SO_KEEPALIVE, 4),
@@ -43,11 +43,11 @@ def inherited(sock: View) -> list[tuple[int, int, bytes]]:
     return [item for item in values if any(item[2])]
 
 
-def keep(listener: Listener, key: tuple[int, int], value: bytes) -> None:
+def save(listener: Listener, key: tuple[int, int], value: bytes) -> None:
     """Save an option that the program has set successfully after listen()."""
     if listener.native >= 0 and (key in _COMPARED or key in _BUFFERS):
         with closing(socket.socket(fileno=socket.dup(listener.native))) as native:
-            set_again(native, {key: value})
+            apply_options(native, {key: value})
 
 
 def recover(listener: Listener) -> None:
@@ -58,11 +58,13 @@ def recover(listener: Listener) -> None:
     try:
         with socket.socket(listener.family) as new:
             defaults = read_options(new, _COMPARED)
-        found = {key: value for key, value in read_options(native, _COMPARED).items() if value != defaults.get(key)}
+        options = {key: value for key, value in read_options(native, _COMPARED).items() if value != defaults.get(key)}
         locks = native.getsockopt(SOL_SOCKET, SO_BUF_LOCK)
-        found |= read_options(native, (key for key, bit in _BUFFERS.items() if locks & bit))
-        listener.inherited = inherited(native) + [(*key, found.pop(key)) for key in KEPT_BY_UNIX.intersection(found)]
+        options |= read_options(native, (key for key, bit in _BUFFERS.items() if locks & bit))
+        listener.inherited = inherited(native) + [
+            (*key, options.pop(key)) for key in SUPPORTED_BY_UNIX.intersection(options)
+        ]
     finally:
         release(native)
-    listener.options = found
-    receive_windows.publish(listener.cookie, found)
+    listener.options = options
+    receive_windows.publish(listener.cookie, options)

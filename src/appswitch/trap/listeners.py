@@ -29,15 +29,15 @@ from appswitch.model.states import DOWN, UP
 from appswitch.peer.hosts import Hosts
 from appswitch.table.store import Table
 from appswitch.trap import listener_options, receive_windows
-from appswitch.trap.accepting import Accepting
+from appswitch.trap.accepting import BlockedAccepts
 from appswitch.trap.events import Events
 from appswitch.trap.inbound import real_port
 from appswitch.trap.inbound.real_port import RealPorts
-from appswitch.trap.program import Failure, Program, cookie_of
+from appswitch.trap.program import Failure, TrappedProgram, cookie_of
 from appswitch.trap.reserved_ports import ReservedPorts, key_of
 from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
-from appswitch.trap.waiting_calls import Pending
+from appswitch.trap.waiting_calls import PendingCalls
 
 log = logging.getLogger("appswitch.worker")
 
@@ -45,16 +45,16 @@ log = logging.getLogger("appswitch.worker")
 SWEEP_AFTER = 1.0
 
 #: With this many new listeners since the last sweep, one runs immediately: a program may open and close them quickly.
-_SWEEP_AT = 128
+_SWEEP_THRESHOLD = 128
 #: The minimum seconds between sweeps for a user who is at the limit, and who may retry in a loop.
-_SWEEP_EVERY = 0.1
+_MIN_SWEEP_INTERVAL = 0.1
 #: Closed listeners are dropped in batches of this size, a millisecond or two each, so that calls are served in between.
-GO_AT_ONCE = 16
+DROP_BATCH = 16
 
 #: Seconds between log lines about one user exceeding the limit.
-_TELL_EVERY = 60.0
+_LOG_INTERVAL = 60.0
 
-Report = Callable[[Listener], object]
+ListenerCallback = Callable[[Listener], object]
 
 
 class Listeners:
@@ -68,14 +68,14 @@ class Listeners:
         self,
         table: Table,
         events: Events,
-        pending: Pending,
+        pending: PendingCalls,
         supervisor: SupervisorLink,
         diag: socket.socket,
         hosts: Hosts,
         *,
         alone: bool,
         per_user: int,
-        arrived: Report,
+        on_readable: ListenerCallback,
         new_acceptor: Callable[[Listener], Acceptor],
         changed: Callable[[Service], None],
     ) -> None:
@@ -83,21 +83,21 @@ class Listeners:
         owner's.
         """
         self._per_user, self._unlimited = per_user, {0, os.geteuid()}
-        self._of_user: Counter[int] = Counter()
-        self._told: dict[int, float] = {}
+        self._count_by_user: Counter[int] = Counter()
+        self._logged_at: dict[int, float] = {}
         self._table = table
         self._instances = itertools.count(time.monotonic_ns() & 0xFFFFFF)
         self._events = events
         self.reserved_ports = ReservedPorts(events, pending, supervisor)
         self.alone = alone
-        self.real_ports = RealPorts(table, events, hosts, new_acceptor, self.reserved_ports.keep_again)
+        self.real_ports = RealPorts(table, events, hosts, new_acceptor, self.reserved_ports.store_again)
         self.changed = changed
         #: Called shortly after calls that may have made connections.
-        self.at_rest: Callable[[], object] = lambda: None
+        self.after_activity: Callable[[], object] = lambda: None
         #: Called at the same time, to sample the accept queues.
-        self.at_sweep: Callable[[], object] = lambda: None
+        self.on_sweep: Callable[[], object] = lambda: None
         #: Whether sweeps continue without trapped calls, because a component needs to notice each close promptly.
-        self.vigilant = False
+        self.sweep_continuously = False
         self._diag = diag
         self._hosts = hosts
         self._by_cookie: Final[dict[int, Listener]] = {}
@@ -107,13 +107,13 @@ class Listeners:
         #: of the old socket may still appear in calls.
         self._natives: dict[int, Listener] = {}
         self._sweeping = False
-        self._sweep_at, self._swept = _SWEEP_AT, -_SWEEP_EVERY
+        self._sweep_threshold, self._swept_at = _SWEEP_THRESHOLD, -_MIN_SWEEP_INTERVAL
         #: Closed listeners that have not been dropped yet.
         self._closed: dict[int, Listener] = {}
         self._dropping = False
-        self.accepting: Final = Accepting(events, pending, self._all, arrived)
+        self.accepting: Final = BlockedAccepts(events, pending, self._all, on_readable)
         self.get = self._by_cookie.get
-        self.in_place_of = self._natives.get
+        self.replacement_for = self._natives.get
 
     # lookup -----------------------------------------------------------------------------------------
 
@@ -123,7 +123,7 @@ class Listeners:
         if listener is None and not self.alone:
             listener = self._guests.get(cookie)
             if listener is None and sock.getsockopt(socket.SOL_SOCKET, socket.SO_DOMAIN) == socket.AF_UNIX:
-                return self._take_in(cookie, sock)
+                return self._add_guest(cookie, sock)
         return listener
 
     def known(self, cookie: int) -> Listener | None:
@@ -133,24 +133,24 @@ class Listeners:
     def at_path(self, path: str) -> Listener | None:
         return next((item for item in self._all() if item.row.listener == path), None)
 
-    def at_port(self, program: Program, port: int) -> list[Listener]:
+    def at_port(self, program: TrappedProgram, port: int) -> list[Listener]:
         return [item for item in self._by_cookie.values() if item.program == program.number and item.name[1] == port]
 
     def _all(self) -> Iterator[Listener]:
         yield from self._by_cookie.values()
         yield from self._guests.values()
 
-    def _take_in(self, cookie: int, sock: View) -> Listener | None:
+    def _add_guest(self, cookie: int, sock: View) -> Listener | None:
         """Register a socket as a guest if the table has it as another worker's listener."""
         name = sock.getsockname()
         if isinstance(name, str) and name.startswith("l/"):  # no path of the program's own looks like this (listen.py)
             for row in self._table.services(proto=TCP):
                 if row.cookie == cookie:
-                    listener = self._guests[cookie] = self._of_row(row, [])
+                    listener = self._guests[cookie] = self._from_row(row, [])
                     return listener
         return None
 
-    def _of_row(self, row: Service, fds: list[int]) -> Listener:
+    def _from_row(self, row: Service, fds: list[int]) -> Listener:
         family = socket.AF_INET if row.bound.startswith(MAPPED) else socket.AF_INET6
         native_cookie = 0
         if fds:
@@ -171,55 +171,55 @@ class Listeners:
 
     # adding -----------------------------------------------------------------------------------------
 
-    def check_room(self, program: Program) -> None:
+    def check_limit(self, program: TrappedProgram) -> None:
         """Raise Failure(ENOBUFS) if the program's user has reached the limit of listeners."""
         uid = program.identity.uid
-        if len(self._by_cookie) >= self._sweep_at:
+        if len(self._by_cookie) >= self._sweep_threshold:
             self._forget_closed()
-        if uid in self._unlimited or self._of_user[uid] < self._per_user:
+        if uid in self._unlimited or self._count_by_user[uid] < self._per_user:
             return
         now = time.monotonic()
-        if now - self._swept >= _SWEEP_EVERY:
+        if now - self._swept_at >= _MIN_SWEEP_INTERVAL:
             self._forget_closed()
-            self.drop(*islice((item for item in self._closed.values() if item.row.uid == uid), GO_AT_ONCE))
-            if self._of_user[uid] < self._per_user:
+            self.drop(*islice((item for item in self._closed.values() if item.row.uid == uid), DROP_BATCH))
+            if self._count_by_user[uid] < self._per_user:
                 return
-        if now - self._told.get(uid, -_TELL_EVERY) >= _TELL_EVERY:
-            self._told[uid] = now
-            log.warning("user %d has %d listeners, which is the limit (--per-user)", uid, self._of_user[uid])
+        if now - self._logged_at.get(uid, -_LOG_INTERVAL) >= _LOG_INTERVAL:
+            self._logged_at[uid] = now
+            log.warning("user %d has %d listeners, which is the limit (--per-user)", uid, self._count_by_user[uid])
         raise Failure(errno.ENOBUFS)
 
-    def new_instance(self, program: Program) -> int:
+    def new_instance(self, program: TrappedProgram) -> int:
         """Return the instance number for a new listener of the program."""
         return instance_number(program.number, next(self._instances))
 
     def add(self, listener: Listener) -> None:
         """Register a program's new listener. Its row is not in the table yet."""
         self._by_cookie[listener.cookie] = listener
-        self._of_user[listener.row.uid] += 1
+        self._count_by_user[listener.row.uid] += 1
         self._natives[listener.native_cookie] = listener
         self.accepting.watch(listener)
         self.real_ports.open(listener)
         receive_windows.publish(listener.cookie, listener.options)
         self.sweep_soon()
 
-    def succeed(self, listener: Listener, before: int) -> None:
+    def mark_replacement(self, listener: Listener, before: int) -> None:
         """Note that a listener replaces the shut-down listener with the cookie `before`."""
-        listener.before = before
+        listener.replaced_cookie = before
         self._natives[before] = listener
 
-    def recover(self, program: Program, kept: dict[str, list[int]]) -> None:
+    def recover(self, program: TrappedProgram, stored: dict[str, list[int]]) -> None:
         """Rebuild a program's listeners from the table after the previous worker died.
 
         `stored` has the descriptors that the supervisor held. This worker now owns them.
         """
         live = self.live()
         for row in self._table.services(program.number, TCP):
-            fds = kept.pop(key_of(row.cookie), [])
-            listener = self._of_row(row, fds[:1])
+            fds = stored.pop(key_of(row.cookie), [])
+            listener = self._from_row(row, fds[:1])
             self.real_ports.inherit(listener, fds[1:])
             self._by_cookie[row.cookie] = listener
-            self._of_user[row.uid] += 1
+            self._count_by_user[row.uid] += 1
             self._natives[listener.native_cookie] = listener
             if row.cookie not in live:
                 self.drop(listener)
@@ -227,7 +227,7 @@ class Listeners:
                 listener_options.recover(listener)
                 self.real_ports.go_on(listener)
         # The rest belongs to an unanswered listen(), which will be repeated, or to a closed listener.
-        for key, (first, *rest) in kept.items():
+        for key, (first, *rest) in stored.items():
             with socket.socket(fileno=first) as native:
                 self.reserved_ports.forget(key, program.number, native.getsockname()[1])
             if rest:
@@ -246,12 +246,12 @@ class Listeners:
     def check_balance(self, row: Service) -> None:
         """Log a warning if a new instance asks for another balancing method. The first instance's method wins."""
         others = self._table.lookup(row.vip, row.port)[0]
-        if others and (rules := balance.method(others)) != row.balance:
+        if others and (method := balance.method(others)) != row.balance:
             log.warning(
                 "%s:%s is balanced by %s, as its first instance asked; --balance %s of program %s is ignored",
                 row.name or unpack(row.vip),
                 row.port,
-                rules,
+                method,
                 row.balance,
                 row.program,
             )
@@ -262,10 +262,10 @@ class Listeners:
         """Remove the rows, files, watches and descriptor copies of listeners that their programs have closed."""
         known = [listener for listener in listeners if self._by_cookie.pop(listener.cookie, None) is not None]
         for listener in known:
-            self._of_user[listener.row.uid] -= 1
+            self._count_by_user[listener.row.uid] -= 1
             self._natives.pop(listener.native_cookie, None)
-            self._natives.pop(listener.before, None)
-            self.accepting.end_all(listener)
+            self._natives.pop(listener.replaced_cookie, None)
+            self.accepting.fail_all(listener)
             self.accepting.unwatch(listener)
         self._withdraw(*known)
         for listener in known:
@@ -274,18 +274,18 @@ class Listeners:
                 listener.native = -1
             self.reserved_ports.forget(key_of(listener.cookie), listener.program, listener.name[1])
 
-    def _drop_by_and_by(self, listeners: Iterable[Listener]) -> None:
+    def _drop_in_batches(self, listeners: Iterable[Listener]) -> None:
         """Drop any number of listeners in batches, so that calls are answered meanwhile."""
         self._closed |= {listener.cookie: listener for listener in listeners}
         if self._closed and not self._dropping:
-            self._drop_some()
+            self._drop_batch()
 
-    def _drop_some(self) -> None:
-        some = [self._closed.pop(cookie) for cookie in list(islice(self._closed, GO_AT_ONCE))]
+    def _drop_batch(self) -> None:
+        batch = [self._closed.pop(cookie) for cookie in list(islice(self._closed, DROP_BATCH))]
         self._dropping = bool(self._closed)
         if self._dropping:
-            self._events.call_later(0, self._drop_some)
-        self.drop(*some)
+            self._events.call_later(0, self._drop_batch)
+        self.drop(*batch)
 
     def _withdraw(self, *listeners: Listener) -> None:
         """Make listeners unreachable, by removing their rows, files and real ports."""
@@ -314,21 +314,21 @@ class Listeners:
         else:
             self.drop(listener)
 
-    def drop_closed(self, program: Program, port: int) -> bool:
+    def drop_closed(self, program: TrappedProgram, port: int) -> bool:
         """Drop the program's closed listeners on a port without waiting for a sweep. Returns whether there were any."""
-        leaving = self.reserved_ports.hold(program, port)
-        mine = self.at_port(program, port)
-        if not mine:
-            return leaving
+        still_reserved = self.reserved_ports.is_held(program, port)
+        on_port = self.at_port(program, port)
+        if not on_port:
+            return still_reserved
         self.accepting.forget_cancelled()
         live = self.live()
-        closed = [listener for listener in mine if listener.cookie not in live]
+        closed = [listener for listener in on_port if listener.cookie not in live]
         self.drop(*closed)
-        return leaving or bool(closed)
+        return still_reserved or bool(closed)
 
-    def drop_program(self, program: Program) -> None:
+    def drop_program(self, program: TrappedProgram) -> None:
         """Drop the listeners of a program whose last process has exited."""
-        self._drop_by_and_by(item for item in self._by_cookie.values() if item.program == program.number)
+        self._drop_in_batches(item for item in self._by_cookie.values() if item.program == program.number)
         self.accepting.forget_program(program)
 
     def live(self) -> dict[int, bool]:
@@ -342,13 +342,13 @@ class Listeners:
 
     def _sweep(self) -> None:
         self._sweeping = False
-        self.at_rest()
-        self.at_sweep()
+        self.after_activity()
+        self.on_sweep()
         if not self._by_cookie and not self._guests:
             return
         self.accepting.forget_cancelled()
         self._forget_closed()
-        if self._hosts.node.host or self.vigilant:
+        if self._hosts.node.host or self.sweep_continuously:
             self.sweep_soon()  # only a sweep tells other hosts that a running program has closed a listener
 
     def _forget_closed(self) -> None:
@@ -362,5 +362,8 @@ class Listeners:
             self.accepting.unwatch(guest)
         closed = [listener for cookie, listener in self._by_cookie.items() if cookie not in live]
         self._withdraw(*(listener for cookie, listener in self._by_cookie.items() if live.get(cookie) is False))
-        self._drop_by_and_by(closed)
-        self._sweep_at, self._swept = 2 * (len(self._by_cookie) - len(self._closed)) + _SWEEP_AT, time.monotonic()
+        self._drop_in_batches(closed)
+        self._sweep_threshold, self._swept_at = (
+            2 * (len(self._by_cookie) - len(self._closed)) + _SWEEP_THRESHOLD,
+            time.monotonic(),
+        )

@@ -11,14 +11,14 @@ from appswitch.table.store import Table
 from appswitch.trap import engine_network
 from appswitch.trap.accepted_sockets import AcceptedSockets
 from appswitch.trap.end_sweep import EndSweep
-from appswitch.trap.program import Program
+from appswitch.trap.program import TrappedProgram
 
 
 class LiveEnds:
     """Asks the kernel for the open sockets of the worker's `programs`."""
 
     def __init__(
-        self, table: Table, diag: socket.socket, programs: Mapping[int, Program], accepted: AcceptedSockets
+        self, table: Table, diag: socket.socket, programs: Mapping[int, TrappedProgram], accepted: AcceptedSockets
     ) -> None:
         self._table, self._diag, self._programs, self._accepted = table, diag, programs, accepted
         self._sweep = EndSweep()

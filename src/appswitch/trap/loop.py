@@ -42,7 +42,7 @@ from appswitch.trap.inbound.opened_ports import OpenedPorts
 from appswitch.trap.kernel import inbound
 from appswitch.trap.kernel.programs import KernelGenerator, KernelPrograms
 from appswitch.trap.options import KERNEL, PTRACE, ProgramOptions, WorkerSettings
-from appswitch.trap.program import Program
+from appswitch.trap.program import TrappedProgram
 from appswitch.trap.queue_export import QueueExport
 from appswitch.trap.reactions import ListenerReactions
 from appswitch.trap.supervisor_link import SupervisorLink
@@ -54,25 +54,25 @@ from appswitch.trap.worker import Worker
 log = logging.getLogger("appswitch.worker")
 
 #: Seconds to wait for interrupted threads to stop, and between later attempts to detach from the rest.
-_RESTARTING, _LET_GO_EVERY = 0.05, 0.2
+_RESTART_TIMEOUT, _DETACH_RETRY_INTERVAL = 0.05, 0.2
 #: Exited programs are detached in batches of this size, a millisecond or two each, so that calls are served in between.
-_ENDED_AT_ONCE = 8
+_DETACH_BATCH = 8
 _BY_NUMBER = {NUMBERS[name]: handler for name, handler in HANDLERS.items() if name in NUMBERS}
 _TRAPPED = {*_BY_NUMBER, NUMBERS["socket"]}
 
 
-def _unknown(_: Worker, program: Program, call: Call) -> None:
+def _unknown(_: Worker, program: TrappedProgram, call: Call) -> None:
     program.fail(call, errno.ENOSYS)  # the filter is not ours, so another client of the control socket installed it
 
 
-class Loop:
+class WorkerLoop:
     """Serves the supervisor's messages and the programs' trapped calls."""
 
     def __init__(self, supervisor: SupervisorLink, settings: WorkerSettings) -> None:
         self._supervisor = supervisor
         reactions = ListenerReactions()
         self._ingress, self._arrivals = reactions.published, reactions.arrivals
-        if core.why_not() is None:
+        if core.unavailable_reason() is None:
             from appswitch.trap import _core
 
             reactions.arrivals.on_ready = partial(_core.arrive, reactions.arrivals)
@@ -83,12 +83,12 @@ class Loop:
         self._kernel = KernelPrograms(self._worker, supervisor)
         self._queue_export = QueueExport(self._worker)
         self._idle = IdleReport(self._worker, supervisor)
-        self._by_fd: dict[int, Program] = {}
+        self._by_fd: dict[int, TrappedProgram] = {}
         #: Event handles of the programs that are not in `_by_fd`, by program.
         self._watches: dict[int, int] = {}
         #: Programs that have exited, but are not detached yet.
-        self._ended: deque[Program] = deque()
-        self._kept: dict[int, dict[str, list[int]]] = {}
+        self._exited: deque[TrappedProgram] = deque()
+        self._stored: dict[int, dict[str, list[int]]] = {}
         #: Limits on how long the worker waits for each user's tracers.
         self._wait_budgets: dict[int, WaitBudget] = {}
         self._placeholders = reconnect.left_over(self._worker)
@@ -98,7 +98,7 @@ class Loop:
             if end.server and end.kind == TCP:
                 self._accepted_before.setdefault(end.program, []).append(end.cookie)
 
-    def end_at(self, fd: int) -> None:
+    def exit_on(self, fd: int) -> None:
         """Exit as soon as this descriptor is readable."""
         self._events.watch(fd, lambda _: self._exit())
 
@@ -110,13 +110,13 @@ class Loop:
 
     def run(self) -> NoReturn:
         self._events.watch(self._supervisor.fileno(), self._on_message)
-        self._supervisor.tell(messages.Alarm([self._events.alarm]))
+        self._supervisor.send(messages.Alarm([self._events.alarm]))
         self._idle.programs_changed()
-        if core.why_not() is None:
+        if core.unavailable_reason() is None:
             from appswitch.trap import _core
 
             _core.attach(self._worker, core_support)
-            _core.run(self._by_fd, self._answer, self._end)
+            _core.run(self._by_fd, self._answer, self._on_exit)
         self.run_in_python()
 
     def run_in_python(self) -> NoReturn:
@@ -131,10 +131,10 @@ class Loop:
                 if events & select.EPOLLIN:
                     self._trap(program)
                 elif events & select.EPOLLHUP:
-                    self._events.guard(self._end, program)
+                    self._events.guard(self._on_exit, program)
                 # POLLOUT alone means a call that a dead worker received. It will be repeated.
 
-    def _trap(self, program: Program) -> None:
+    def _trap(self, program: TrappedProgram) -> None:
         try:
             call = program.generator.receive()
         except OSError:
@@ -148,7 +148,7 @@ class Loop:
         self._answer(program, call)
         worker.pending.end()
 
-    def _answer(self, program: Program, call: Call) -> None:
+    def _answer(self, program: TrappedProgram, call: Call) -> None:
         handlers = self._kernel.handlers if program.options.generator == KERNEL else _BY_NUMBER
         self._worker.handle(handlers.get(call.nr, _unknown), program, call)
 
@@ -162,34 +162,34 @@ class Loop:
                 self._events.guard(connect.fail, errno.ECONNREFUSED)
             os._exit(0)
         except codec.MissingDescriptors:
-            self._worker.is_short(OSError(errno.EMFILE, os.strerror(errno.EMFILE)))
+            self._worker.handle_fd_shortage(OSError(errno.EMFILE, os.strerror(errno.EMFILE)))
             return
         match message:
             case messages.Keep(key, fds, number):
-                self._kept.setdefault(number, {})[key] = fds
+                self._stored.setdefault(number, {})[key] = fds
             case messages.AttachProgram():
                 self._attach(message)
             case messages.OpenPorts(number, places, ports):
-                for place, fd in zip(places, ports, strict=True):
-                    self._opened.add(number, place, fd)
+                for endpoint, fd in zip(places, ports, strict=True):
+                    self._opened.add(number, endpoint, fd)
                 if number not in self._worker.programs:  # it has exited meanwhile
                     self._opened.forget(number)
             case messages.SetTags(number, tags, request):
                 if (program := self._worker.programs.get(number)) is not None:
                     retag(self._worker, program, tags)
-                self._supervisor.tell(messages.Tagged(request))
+                self._supervisor.send(messages.Tagged(request))
             case messages.SetWorkerCount(count):
-                self._worker.know_others(count)
+                self._worker.set_worker_count(count)
             case messages.SetNode(node):
-                self._join(node)
-                self._supervisor.tell(messages.NodeApplied())
+                self._set_node(node)
+                self._supervisor.send(messages.NodeApplied())
             case messages.SpliceQueue(fd):
                 self._worker.splices = SupervisorLink(socket.socket(fileno=fd))
-                self._worker.splices.use(self._events)
+                self._worker.splices.set_events(self._events)
             case messages.Forgotten(key):
                 self._worker.listeners.reserved_ports.forgotten(key)
 
-    def _join(self, node: Node) -> None:
+    def _set_node(self, node: Node) -> None:
         """Apply this host's cluster membership, at the worker's start and on every change."""
         hosts = self._worker.hosts
         before = hosts.node
@@ -198,9 +198,9 @@ class Loop:
             self._worker.listeners.reopen()
 
     def _attach(self, message: messages.AttachProgram) -> None:
-        options = ProgramOptions.of(message.options)
+        options = ProgramOptions.from_message(message.options)
         generator = self._generator(options, message)
-        program = Program(message.number, message.identity, options, generator, message.diag, message.acceptors)
+        program = TrappedProgram(message.number, message.identity, options, generator, message.diag, message.acceptors)
         if message.trace is not None:
             self._trace(program, message.trace)
         if message.container is not None:
@@ -212,9 +212,9 @@ class Loop:
             self._kernel.attach(program, message.hooks, message.fallback)
         if message.again:
             self._recover(program)
-        self._offer(program, message)
+        self._start_serving(program, message)
         self._watch(program)
-        self._supervisor.tell(messages.Attached(program.number))
+        self._supervisor.send(messages.Attached(program.number))
 
     def _generator(self, options: ProgramOptions, message: messages.AttachProgram) -> Generator:
         if options.generator == PTRACE:
@@ -223,41 +223,41 @@ class Loop:
             return PtraceGenerator(message.listener, self._events, budget)
         return (KernelGenerator if options.generator == KERNEL else SeccompGenerator)(message.listener)
 
-    def _offer(self, program: Program, message: messages.AttachProgram) -> None:
+    def _start_serving(self, program: TrappedProgram, message: messages.AttachProgram) -> None:
         """Start a program's health checks, and publish its ports."""
         self._monitor.attach(program, -1 if message.runner is None else message.runner)
         ports = dict(zip(message.places, message.ports, strict=True))
-        for place in [place for place in ports if place.by_host]:
-            self._opened.add(program.number, place, ports.pop(place))
+        for endpoint in [endpoint for endpoint in ports if endpoint.by_host]:
+            self._opened.add(program.number, endpoint, ports.pop(endpoint))
         self._ingress.publish(self._worker, program, ports)
 
-    def _recover(self, program: Program) -> None:
+    def _recover(self, program: TrappedProgram) -> None:
         """Restore a program's listeners and connections after the previous worker died, and restart its open calls."""
-        program.epolls.made()  # only the previous worker saw its epoll_create() calls
-        kept = self._kept.pop(program.number, {})
-        self._recover_ends(program, kept)
-        undelivered = handover.take(self._supervisor, kept)
-        stand_ins = inbound.take_kept(kept)
-        self._worker.listeners.recover(program, kept)
+        program.epolls.on_create()  # only the previous worker saw its epoll_create() calls
+        stored = self._stored.pop(program.number, {})
+        self._recover_ends(program, stored)
+        undelivered = handover.take(self._supervisor, stored)
+        stand_ins = inbound.take_kept(stored)
+        self._worker.listeners.recover(program, stored)
         if program.options.generator == KERNEL:
             self._kernel.recover(program, stand_ins)
         retag(self._worker, program, program.identity.tags)  # the previous worker may have missed new tags
         self._events.guard(reconnect.recover, self._worker, program, self._placeholders)
         for fd, data in undelivered:
             self._events.guard(handover.resume, self._worker, self._arrivals, self._opened, fd, data)
-        self._make_again(self._worker.pending.left_over())
+        self._restart_calls(self._worker.pending.left_over())
         if program.generator.has_unanswered():
             # The previous worker died before it could record this call's thread.
-            self._make_again(program.threads())
+            self._restart_calls(program.threads())
 
-    def _recover_ends(self, program: Program, kept: dict[str, list[int]]) -> None:
+    def _recover_ends(self, program: TrappedProgram, stored: dict[str, list[int]]) -> None:
         worker = self._worker
-        if fds := kept.pop(accepted_sockets.key_of(program.number), None):
+        if fds := stored.pop(accepted_sockets.key_of(program.number), None):
             worker.accepted.resume(program, *fds)
         else:
             worker.accepted.untracked.update(self._accepted_before.get(program.number, ()))
         self._accepted_before.pop(program.number, None)
-        if fds := kept.pop(inheritance.key_of(program.number), None):
+        if fds := stored.pop(inheritance.key_of(program.number), None):
             ends, threads = inheritance.read(*fds)
             for end in ends:
                 if end.server and end.kind == TCP and program.accepted < 0:
@@ -265,30 +265,30 @@ class Loop:
                 if worker.ends.get(end.cookie) is None:
                     worker.ends.add(end)
                     worker.ends.note_closed(end.cookie, end.closed)
-            self._make_again(threads)
+            self._restart_calls(threads)
             self._supervisor.forget(inheritance.key_of(program.number))
 
-    def _make_again(self, tids: list[int]) -> None:
+    def _restart_calls(self, tids: list[int]) -> None:
         """Make threads repeat their trapped calls. A thread that was answered and has moved on is skipped."""
-        left = [tid for tid in tids if procfs.system_call(tid) in _TRAPPED and ptrace.interrupt(tid)]
-        until = time.monotonic() + _RESTARTING
-        while (left := [tid for tid in left if not ptrace.let_go(tid)]) and time.monotonic() < until:
+        remaining = [tid for tid in tids if procfs.system_call(tid) in _TRAPPED and ptrace.interrupt(tid)]
+        deadline = time.monotonic() + _RESTART_TIMEOUT
+        while (remaining := [tid for tid in remaining if not ptrace.let_go(tid)]) and time.monotonic() < deadline:
             time.sleep(0.001)
-        self._let_go(left)
+        self._detach_threads(remaining)
 
-    def _let_go(self, left: list[int]) -> None:
+    def _detach_threads(self, remaining: list[int]) -> None:
         """Keep trying to detach from threads that are blocked in the kernel, on memory that their program controls."""
-        left = [tid for tid in left if not ptrace.let_go(tid)]
-        if left:
-            self._events.call_later(_LET_GO_EVERY, lambda: self._let_go(left))
+        remaining = [tid for tid in remaining if not ptrace.let_go(tid)]
+        if remaining:
+            self._events.call_later(_DETACH_RETRY_INTERVAL, lambda: self._detach_threads(remaining))
 
-    def _trace(self, program: Program, fd: int) -> None:
+    def _trace(self, program: TrappedProgram, fd: int) -> None:
         try:
             program.generator = TracingGenerator(program, self._worker, Sink(fd))
         except OSError as error:
             log.error("program %d cannot be traced: %s", program.number, error)
 
-    def _watch(self, program: Program) -> None:
+    def _watch(self, program: TrappedProgram) -> None:
         """Start receiving a program's calls. The main loop, which may be the compiled core's, reads only plain
         seccomp.
         """
@@ -299,30 +299,30 @@ class Loop:
         else:
             self._watches[program.number] = self._events.watch(fd, partial(self._on_generator, program))
 
-    def _on_generator(self, program: Program, events: int) -> None:
+    def _on_generator(self, program: TrappedProgram, events: int) -> None:
         if events & select.EPOLLHUP:  # first, because a socket that has hung up is also readable
-            self._end(program)
+            self._on_exit(program)
         elif events & select.EPOLLIN:
             self._trap(program)
 
-    def _end(self, program: Program) -> None:
+    def _on_exit(self, program: TrappedProgram) -> None:
         """Schedule the detach of a program whose last process has exited. Many may exit together, so calls come
         first.
         """
         self._events.remove_listener(program.generator.fd)
         self._by_fd.pop(program.generator.fd, None)
-        self._ended.append(program)
-        if len(self._ended) == 1:
-            self._events.call_later(0, self._detach_some)
+        self._exited.append(program)
+        if len(self._exited) == 1:
+            self._events.call_later(0, self._detach_batch)
 
-    def _detach_some(self) -> None:
-        some = [self._ended.popleft() for _ in range(min(_ENDED_AT_ONCE, len(self._ended)))]
-        if self._ended:
-            self._events.call_later(0, self._detach_some)
-        for program in some:
+    def _detach_batch(self) -> None:
+        batch = [self._exited.popleft() for _ in range(min(_DETACH_BATCH, len(self._exited)))]
+        if self._exited:
+            self._events.call_later(0, self._detach_batch)
+        for program in batch:
             self._events.guard(self._detach, program)
 
-    def _detach(self, program: Program) -> None:
+    def _detach(self, program: TrappedProgram) -> None:
         if program.number in self._watches:
             self._events.forget(self._watches.pop(program.number))
         self._monitor.detach(program)
@@ -336,7 +336,7 @@ class Loop:
 
 def reserve_files(settings: WorkerSettings) -> None:
     """Create the files that a worker maps, and reserve their disk space, before it starts. Raises OSError."""
-    core.why_not()  # load it now, so that all workers share one version whatever is installed later
+    core.unavailable_reason()  # load it now, so that all workers share one version whatever is installed later
     Counters(settings.counters)
     reserve(settings.pending, waiting_calls.RESERVED)
     reserve(settings.ends, RESERVED)
@@ -347,8 +347,8 @@ def run(control: socket.socket, settings: WorkerSettings) -> NoReturn:
     # SIGTERM is read between calls, because it must not interrupt the handover of a socket (docs/transparency.md).
     terminated = signalfd.block_all(signal.SIGTERM)
     priority.favour_own()  # programs wait for the worker, which competes with busy processes
-    loop = Loop(SupervisorLink(control), settings)
-    loop.end_at(terminated)
+    loop = WorkerLoop(SupervisorLink(control), settings)
+    loop.exit_on(terminated)
     # The fast path creates no reference cycles, so collect rarely, and skip the objects that exist now.
     gc.freeze()
     gc.set_threshold(100_000, 50, 50)

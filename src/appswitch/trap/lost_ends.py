@@ -12,11 +12,11 @@ from appswitch.model.address import is_loopback, is_v4, pack
 from appswitch.peer.handoff import Peers
 from appswitch.table.ends import TCP, UNIX, End
 from appswitch.trap.namespaces import NestedNamespace, is_of_host
-from appswitch.trap.program import Borrowed, Program, cookie_of
+from appswitch.trap.program import Borrowed, TrappedProgram, cookie_of
 from appswitch.trap.worker import Worker
 
 
-def end_or_placeholder(worker: Worker, program: Program, sock: Borrowed) -> End | None:
+def end_or_placeholder(worker: Worker, program: TrappedProgram, sock: Borrowed) -> End | None:
     """Like `Worker.end_of`, but return a closed end without addresses for a connection whose record is lost."""
     try:
         return worker.end_of(cookie_of(sock), sock) or _placeholder(worker.peers, program, sock)
@@ -26,7 +26,7 @@ def end_or_placeholder(worker: Worker, program: Program, sock: Borrowed) -> End 
         return end
 
 
-def _placeholder(peers: Peers, program: Program, sock: Borrowed) -> End | None:
+def _placeholder(peers: Peers, program: TrappedProgram, sock: Borrowed) -> End | None:
     """Return an end without addresses if the switch made this connection, and otherwise None."""
     try:
         names = sock.getpeername(), sock.getsockname()

@@ -20,86 +20,88 @@ from appswitch.trap.supervisor_link import SupervisorLink
 log = logging.getLogger("appswitch.worker")
 
 #: Memory is low if less than a tenth of a limit is free, but 32 MiB is always enough.
-_TENTH, _ENOUGH = 10, 32 << 20
+_RESERVE_DIVISOR, _MAX_RESERVE = 10, 32 << 20
 #: Seconds for which a check is reused, which is a few hundred connections.
-_HOLDS = 0.05
+_CHECK_INTERVAL = 0.05
 #: Seconds between log lines.
-_TELL_EVERY = 60.0
+_LOG_INTERVAL = 60.0
 #: With this many connection ends, closed ones are swept after a delay in seconds. Each sweep takes about 10 ms, so the
 #: delay doubles up to the maximum.
-MANY, FIRST, _LAST = 8192, 10.0, 600.0
+MANY_ENDS, FIRST_SWEEP_DELAY, _MAX_SWEEP_DELAY = 8192, 10.0, 600.0
 
 
-def scarce(rooms: Iterable[Room]) -> Room | None:
+def first_low(limits: Iterable[Room]) -> Room | None:
     """Return the first memory limit that has too little free space, or None."""
-    return next((room for room in rooms if room.left < min(room.limit // _TENTH, _ENOUGH)), None)
+    return next(
+        (headroom for headroom in limits if headroom.left < min(headroom.limit // _RESERVE_DIVISOR, _MAX_RESERVE)), None
+    )
 
 
-class Memory:
+class MemoryMonitor:
     """Checks whether this process is running out of memory."""
 
-    __slots__ = ("_groups", "_short", "_told", "_until")
+    __slots__ = ("_groups", "_logged_at", "_low", "_until")
 
     def __init__(self) -> None:
         self._groups: list[str] | None = None
-        self._short, self._until = False, 0.0
-        self._told = -_TELL_EVERY
+        self._low, self._until = False, 0.0
+        self._logged_at = -_LOG_INTERVAL
 
-    def short(self) -> bool:
+    def is_low(self) -> bool:
         """Return whether memory is too low for another connection. That is also logged, at a limited rate."""
         now = time.monotonic()
         if now >= self._until:
-            self._until = now + _HOLDS
-            self._look(now)
-        return self._short
+            self._until = now + _CHECK_INTERVAL
+            self._check(now)
+        return self._low
 
-    def _look(self, now: float) -> None:
+    def _check(self, now: float) -> None:
         if self._groups is None:
             self._groups = memory.groups()
-        room = scarce(memory.rooms(self._groups))
-        self._short = room is not None
-        if room is not None and now - self._told >= _TELL_EVERY:
-            self._told = now
+        headroom = first_low(memory.rooms(self._groups))
+        self._low = headroom is not None
+        if headroom is not None and now - self._logged_at >= _LOG_INTERVAL:
+            self._logged_at = now
             log.error(
                 "memory is low (%d of %d MiB left): new connections are refused until some is freed",
-                room.left >> 20,
-                room.limit >> 20,
+                headroom.left >> 20,
+                headroom.limit >> 20,
             )
 
 
 #: One instance is enough, because a process has one worker.
-own = Memory()
+monitor = MemoryMonitor()
 
 
-class Closable(Protocol):
+class SweepableEnds(Protocol):
     """The connection ends that a worker knows (table.ends)."""
 
     def __len__(self) -> int: ...
     def forget_closed(self) -> None: ...
 
 
-class GivingBack:
+class MemoryReclaimer:
     """Asks the supervisor for a fresh worker when most of many connections have closed.
 
     Python cannot return their memory to the system, because small objects that are still in use fragment it.
     """
 
-    def __init__(self, events: Events, ends: Closable, supervisor: SupervisorLink) -> None:
+    def __init__(self, events: Events, ends: SweepableEnds, supervisor: SupervisorLink) -> None:
         self._events, self._ends, self._supervisor = events, ends, supervisor
-        self._pause, self._waiting = FIRST, False
+        self._delay, self._scheduled = FIRST_SWEEP_DELAY, False
 
-    def look(self) -> None:
+    def schedule(self) -> None:
         """Schedule a sweep if there are many connections. Call this after connections may have been made."""
-        if not self._waiting and len(self._ends) >= MANY:
-            self._waiting = True
-            self._events.call_later(self._pause, self._see)
+        if not self._scheduled and len(self._ends) >= MANY_ENDS:
+            self._scheduled = True
+            self._events.call_later(self._delay, self._sweep)
 
-    def _see(self) -> None:
-        self._waiting = False
+    def _sweep(self) -> None:
+        self._scheduled = False
         before = len(self._ends)
         with suppress(OSError):  # the kernel cannot list sockets right now
             self._ends.forget_closed()
         if len(self._ends) < before // 4:
-            self._supervisor.tell(messages.Renew())
-        self._pause = min(2 * self._pause, _LAST)
-        self.look()
+            self._supervisor.send(messages.Renew())
+        self._delay = min(2 * self._delay, _MAX_SWEEP_DELAY)
+        self.schedule()

@@ -15,11 +15,11 @@ from socket import socket
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux.view import View
 from appswitch.trap import engine_network
-from appswitch.trap.program import Failure, made_by_programs, namespace_of
+from appswitch.trap.program import Failure, namespace_of, nested_namespaces
 
 _SIOCGIFINDEX = 0x8933
 _IFREQ = struct.Struct("16s24x")
-_REMEMBERED = 4096
+_MAX_CACHED = 4096
 
 
 class NestedNamespace(Failure):
@@ -33,7 +33,7 @@ class NestedNamespace(Failure):
 
 
 @functools.cache
-def _of_host() -> bytes:
+def _host_namespace() -> bytes:
     with socket() as ours:
         return namespace_of(ours)
 
@@ -41,11 +41,11 @@ def _of_host() -> bytes:
 def is_nested(sock: View) -> bool:
     """Return whether the socket belongs to a namespace that a program created."""
     namespace = namespace_of(sock)
-    nested = made_by_programs.get(namespace)
+    nested = nested_namespaces.get(namespace)
     if nested is None:
-        if len(made_by_programs) >= _REMEMBERED:
-            made_by_programs.clear()
-        nested = made_by_programs[namespace] = not _is_outside(namespace) and not _has_device(sock)
+        if len(nested_namespaces) >= _MAX_CACHED:
+            nested_namespaces.clear()
+        nested = nested_namespaces[namespace] = not _is_outside(namespace) and not _has_device(sock)
     return nested
 
 
@@ -59,13 +59,13 @@ def is_of_host(sock: View) -> bool:
     return _is_outside(namespace_of(sock))
 
 
-def is_switchs(sock: View) -> bool:
+def is_in_switch_namespace(sock: View) -> bool:
     """Return whether the socket was created in the switch's own namespace."""
-    return namespace_of(sock) == _of_host()
+    return namespace_of(sock) == _host_namespace()
 
 
 def _is_outside(namespace: bytes) -> bool:
-    return namespace == _of_host() or namespace in engine_network.known
+    return namespace == _host_namespace() or namespace in engine_network.by_cookie
 
 
 def _has_device(sock: View) -> bool:

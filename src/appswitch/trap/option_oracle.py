@@ -15,11 +15,11 @@ from typing import Final
 from appswitch.linux.sockopt import TCP_ULP
 
 #: The maximum size of an option's value.
-LARGEST = 1024
+MAX_OPTION_SIZE = 1024
 #: Whether these TCP options can be set also depends on the host's modules and rules, so they are not cached.
-_VARIABLE = (TCP_CONGESTION, TCP_ULP)
-_REMEMBERED = 1024
-_LONGEST_REMEMBERED = 32
+_UNCACHEABLE = (TCP_CONGESTION, TCP_ULP)
+_MAX_CACHED = 1024
+_MAX_CACHED_SIZE = 32
 
 
 class OptionOracle:
@@ -47,18 +47,18 @@ class OptionOracle:
                 self._discard(family, listening)
             if answer is None:
                 return None
-            if level == IPPROTO_TCP and name not in _VARIABLE and len(value) <= _LONGEST_REMEMBERED:
-                if len(self._answers) >= _REMEMBERED:
+            if level == IPPROTO_TCP and name not in _UNCACHEABLE and len(value) <= _MAX_CACHED_SIZE:
+                if len(self._answers) >= _MAX_CACHED:
                     self._answers.clear()
                 self._answers[key] = answer
         return answer
 
     def get(self, family: int, listening: bool) -> socket.socket:
         """Return a reference socket with default settings."""
-        found = self._sockets.get((family, listening))
-        if found is None:
-            found = self._sockets[family, listening] = _make(family, listening)
-        return found[0]
+        sockets = self._sockets.get((family, listening))
+        if sockets is None:
+            sockets = self._sockets[family, listening] = _create_reference(family, listening)
+        return sockets[0]
 
     def _discard(self, family: int, listening: bool) -> None:
         """Close a reference socket that was modified, because the next trial needs default settings."""
@@ -68,7 +68,7 @@ class OptionOracle:
 
 def _read(reference: socket.socket, level: int, name: int) -> bytes | None:
     try:
-        return reference.getsockopt(level, name, LARGEST)
+        return reference.getsockopt(level, name, MAX_OPTION_SIZE)
     except OSError:
         return None
 
@@ -86,7 +86,7 @@ def acting_as(uid: int) -> Iterator[None]:
         os.seteuid(0)
 
 
-def _make(family: int, listening: bool) -> tuple[socket.socket, ...]:
+def _create_reference(family: int, listening: bool) -> tuple[socket.socket, ...]:
     """Return a new reference socket, followed by its peer if it is connected."""
     server = socket.socket(family, SOCK_STREAM)
     server.bind(("127.0.0.1" if family == AF_INET else "::1", 0))

@@ -18,13 +18,13 @@ ALLOW, GATEWAY, DENY = EGRESS = ProgramSpec.egress.choices
 SECCOMP, PTRACE, KERNEL = ProgramSpec.generator.choices[1:]
 
 
-def unix_is_wanted(by_client: str, by_service: str, roomy: bool) -> bool:
+def unix_is_wanted(client_transport: str, service_transport: str, auto_prefers_unix: bool) -> bool:
     """Return whether a connection on this host should use a Unix pair, given both sides' `--transport`.
 
     `auto_prefers_unix` means that a pair is safe here, and buffers as much as TCP does.
     """
-    asked = (by_client, by_service)
-    return TCP not in asked and by_service != KERNEL_LISTENER and (UNIX in asked or roomy)
+    requested = (client_transport, service_transport)
+    return TCP not in requested and service_transport != KERNEL_LISTENER and (UNIX in requested or auto_prefers_unix)
 
 
 class WaitFor(NamedTuple):
@@ -66,7 +66,7 @@ class ProgramOptions:
         """Encode the options for a worker. Fields that released versions lack are omitted if they have their
         default.
         """
-        message = {each.name: getattr(self, each.name) for each in fields(self)} | {
+        message = {option.name: getattr(self, option.name) for option in fields(self)} | {
             "health": self.health and list(self.health),
             "wait_for": [[name, port, vip.hex()] for name, port, vip in self.wait_for],
             "expose": [list(item) for item in self.expose],
@@ -79,7 +79,7 @@ class ProgramOptions:
         return {key: value for key, value in message.items() if value or key not in ("open", "link")}
 
     @classmethod
-    def of(cls, message: dict[str, Any]) -> ProgramOptions:
+    def from_message(cls, message: dict[str, Any]) -> ProgramOptions:
         """Decode the result of `message`."""
         if message.get("health"):
             message = message | {"health": Check(*message["health"])}

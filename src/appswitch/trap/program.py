@@ -22,16 +22,16 @@ from appswitch.trap.generators.base import Generator
 from appswitch.trap.options import ProgramOptions
 from appswitch.trap.port_range import open_range
 
-_INT = 4
-_THREADS_KEPT = 512
-_GROUPS_KEPT = 1 << 14
-_TOUCHED_KEPT = 4096
-_FDINFO_KEPT = 64
+_INT_SIZE = 4
+_MAX_PIDFDS = 512
+_MAX_CACHED_THREADS = 1 << 14
+_MAX_TRACKED_SOCKETS = 4096
+_MAX_FDINFO_FILES = 64
 
 Borrowed = View
 
 #: Whether a program created a namespace, by the namespace's cookie, which is never reused. `namespaces` fills it.
-made_by_programs: dict[bytes, bool] = {}
+nested_namespaces: dict[bytes, bool] = {}
 
 
 def cookie_of(sock: View) -> int:
@@ -42,19 +42,19 @@ def cookie_of(sock: View) -> int:
 
 def namespace_of(sock: View | socket) -> bytes:
     """Return SO_NETNS_COOKIE (Linux 5.14), which identifies the network namespace in which the socket was created."""
-    found: bytes = sock.getsockopt(SOL_SOCKET, SO_NETNS_COOKIE, 8)
-    return found
+    cookie: bytes = sock.getsockopt(SOL_SOCKET, SO_NETNS_COOKIE, 8)
+    return cookie
 
 
 def read_options(sock: View, options: Iterable[tuple[int, int]]) -> dict[tuple[int, int], bytes]:
     """Return the values of those options that the socket supports, by level and name."""
-    found = {}
+    values = {}
     for level, name in options:
         try:
-            found[level, name] = sock.getsockopt(level, name, 64)
+            values[level, name] = sock.getsockopt(level, name, 64)
         except OSError:
             continue  # setting it must have failed too
-    return found
+    return values
 
 
 class Failure(Exception):
@@ -65,7 +65,7 @@ class Failure(Exception):
         self.errno = code
 
 
-class Program:
+class TrappedProgram:
     """One program, with all its processes.
 
     `number` is the switch's id for it. `acceptors` are TCP listeners inside its namespace, which the TCP transport
@@ -96,21 +96,21 @@ class Program:
             sock.setblocking(False)
             self.acceptors[int(sock.family), "." in sock.getsockname()[0]] = sock
         self._namespace = namespace_of(next(iter(self.acceptors.values())))
-        made_by_programs[self._namespace] = False
+        nested_namespaces[self._namespace] = False
         #: The trapped options that were set on unconnected sockets, by cookie. connect() copies them to the
         #: replacement.
         self.touched: OrderedDict[int, set[tuple[int, int]]] = OrderedDict()
         #: Native sockets whose connect() was in progress and then refused. The next connect() reports that.
         self.refused: set[int] = set()
         #: Sockets that we bound to an ephemeral port for a call that was interrupted before its answer.
-        self.bound_unheard: set[int] = set()
+        self.bound_unanswered: set[int] = set()
         #: Sockets whose bind() the relay has acknowledged. It is made when the call is repeated.
         self.announced: set[int] = set()
         #: Sockets whose bind() waits for the relay, each with its deadline on the monotonic clock.
         self.announcing: dict[int, float] = {}
         #: Connections that were accepted in a nested namespace for an interrupted call, each with its peer's address,
         #: by the listener's cookie.
-        self.untaken: dict[int, tuple[int, bytes]] = {}
+        self.undelivered: dict[int, tuple[int, bytes]] = {}
         #: The program's epoll in `accepted_sockets`, which also closes it, or -1 until it is needed.
         self.accepted = -1
         self._port_range = -1
@@ -126,7 +126,7 @@ class Program:
         if self.engine is not None:
             self.engine.close()
         self.forget_threads()
-        for fd, _ in self.untaken.values():
+        for fd, _ in self.undelivered.values():
             os.close(fd)
         self.epolls.close()
         if self._port_range >= 0:
@@ -168,7 +168,7 @@ class Program:
             os.close(handle)
             raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))
         self._pidfds[tid] = handle
-        if len(self._pidfds) > _THREADS_KEPT:
+        if len(self._pidfds) > _MAX_PIDFDS:
             _, old = self._pidfds.popitem(last=False)
             os.close(old)
         try:
@@ -206,10 +206,10 @@ class Program:
         try:
             return self.read(call, address, length)
         except OSError:
-            there = -address % mmap.PAGESIZE
-            if not _INT <= there < length:
+            available = -address % mmap.PAGESIZE
+            if not _INT_SIZE <= available < length:
                 raise
-            return self.read(call, address, there)
+            return self.read(call, address, available)
 
     def write(self, call: Call, address: int, data: bytes) -> None:
         """Write to the caller's memory. Raises OSError: EFAULT for a bad address, ENOENT if the call was cancelled."""
@@ -240,35 +240,35 @@ class Program:
             except FileNotFoundError:  # that thread has exited, and its id was reused
                 os.close(self._fdinfo.pop(key))
         file = self._fdinfo[key] = procfs.open_fdinfo(*key)
-        if len(self._fdinfo) > _FDINFO_KEPT:
+        if len(self._fdinfo) > _MAX_FDINFO_FILES:
             os.close(self._fdinfo.pop(next(iter(self._fdinfo))))
         return procfs.description(file)
 
     def group(self, tid: int) -> int:
         """Return the process id of a thread."""
-        found = self._groups.get(tid)
-        if found is None:
-            if len(self._groups) >= _GROUPS_KEPT:
+        pid = self._groups.get(tid)
+        if pid is None:
+            if len(self._groups) >= _MAX_CACHED_THREADS:
                 self._groups.clear()
-            found = self._groups[tid] = pidfd.thread_group(tid)
-        return found
+            pid = self._groups[tid] = pidfd.thread_group(tid)
+        return pid
 
     def holders(self, call: Call, inode: int) -> list[tuple[int, int]]:
         """Return (process, number) for every descriptor of a socket, in all processes of the program."""
         link = f"socket:[{inode}]"
         group = self.group(call.tid)
-        found = [(group, n) for n in procfs.descriptors_of_kind(call.tid, link)]
+        descriptors = [(group, n) for n in procfs.descriptors_of_kind(call.tid, link)]
         namespace = procfs.network_namespace(call.tid)
         for pid in procfs.processes():
             if pid != group and procfs.network_namespace(pid) == namespace:
-                found += [(pid, n) for n in procfs.descriptors_of_kind(pid, link)]
-        return found
+                descriptors += [(pid, n) for n in procfs.descriptors_of_kind(pid, link)]
+        return descriptors
 
     def threads(self) -> list[int]:
         """Return every thread in the program's network namespace."""
-        place = fcntl.ioctl(next(iter(self.acceptors.values())).fileno(), SIOCGSKNS)
-        namespace = os.fstat(place).st_ino
-        os.close(place)
+        namespace_fd = fcntl.ioctl(next(iter(self.acceptors.values())).fileno(), SIOCGSKNS)
+        namespace = os.fstat(namespace_fd).st_ino
+        os.close(namespace_fd)
         return [
             tid
             for pid in procfs.processes()
@@ -287,11 +287,11 @@ class Program:
     def touch(self, cookie: int, level: int, name: int) -> None:
         """Remember that an option was set on an unconnected socket."""
         self.touched.setdefault(cookie, set()).add((level, name))
-        if len(self.touched) > _TOUCHED_KEPT:
+        if len(self.touched) > _MAX_TRACKED_SOCKETS:
             self.touched.popitem(last=False)
 
     def note_refused(self, cookie: int) -> None:
-        if len(self.refused) >= _TOUCHED_KEPT:
+        if len(self.refused) >= _MAX_TRACKED_SOCKETS:
             self.refused.clear()
         self.refused.add(cookie)
 

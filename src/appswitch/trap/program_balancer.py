@@ -13,7 +13,7 @@ from appswitch.model.service import Service
 from appswitch.peer.balancer import Balancer
 from appswitch.peer.hosts import Hosts
 from appswitch.peer.open_connections import OpenConnections
-from appswitch.trap.program import Program
+from appswitch.trap.program import TrappedProgram
 
 #: The maximum number of cached rotations, and of rows in all orders of one rotation.
 _MAX_ROTATIONS, _MAX_ROWS = 512, 1024
@@ -39,7 +39,7 @@ class ProgramBalancer(Balancer):
         #: The rotations by program number and by the id() of its routing decision.
         self._rotations: Final[dict[tuple[int, int], Rotation]] = {}
 
-    def order(self, reach: Reach, program: Program) -> Sequence[Service]:
+    def order(self, reach: Reach, program: TrappedProgram) -> Sequence[Service]:
         """Return the instances in the order in which this program's connect() tries them."""
         rows, check = reach.instances, program.options.health
         if check is not None and check.kind == COMMAND and is_loopback(reach.destination):
@@ -55,7 +55,7 @@ class ProgramBalancer(Balancer):
         return ordered
 
     def _rotation(
-        self, reach: Reach, program: Program, rows: Sequence[Service], ordered: Sequence[Service]
+        self, reach: Reach, program: TrappedProgram, rows: Sequence[Service], ordered: Sequence[Service]
     ) -> Rotation:
         key = program.number, id(reach)
         if key not in self._rotations:

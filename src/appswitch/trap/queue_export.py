@@ -77,7 +77,7 @@ class QueueExport:
         with suppress(OSError):  # a full disk must not keep a worker from starting
             self._sock.bind(path)
             self._sock.listen()
-            Acceptor(worker.events, self._sock.fileno(), self._admit, worker.is_short).start()
+            Acceptor(worker.events, self._sock.fileno(), self._admit, worker.handle_fd_shortage).start()
 
     def _admit(self, fd: int, _address: object) -> None:
         client = socket.socket(fileno=fd)

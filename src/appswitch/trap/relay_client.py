@@ -17,9 +17,9 @@ from appswitch.model.relay_messages import NUMBER, Answer, Bound, Message, WhoLi
 from appswitch.trap.events import Events
 
 #: The maximum number of unanswered requests that are remembered.
-_MOST = 1024
+_MAX_PENDING = 1024
 
-Heard = Callable[[bool], None]
+AnswerCallback = Callable[[bool], None]
 
 
 class RelayClient:
@@ -28,27 +28,27 @@ class RelayClient:
     def __init__(self, events: Events) -> None:
         self._events = events
         self._socket: socket.socket | None = None
-        self._heard: dict[bytes, Heard] = {}
+        self._callbacks: dict[bytes, AnswerCallback] = {}
 
-    def ask(self, destination: bytes, port: int, heard: Heard) -> None:
+    def ask(self, destination: bytes, port: int, on_answer: AnswerCallback) -> None:
         """Ask whether any host has a listener at this address. `on_answer` may never be called."""
-        self._send(WhoListens(destination, port, self._expect(heard)))
+        self._send(WhoListens(destination, port, self._expect(on_answer)))
 
-    def announce(self, program: int, port: int, heard: Heard) -> None:
+    def announce(self, program: int, port: int, on_answer: AnswerCallback) -> None:
         """Announce a UDP bind() before it is made. `on_answer` is called when the relay is ready, if ever."""
-        self._send(WillBind(program, port, self._expect(heard)))
+        self._send(WillBind(program, port, self._expect(on_answer)))
 
     def udp_bound(self, program: int, cookie: int, announced: int = 0) -> None:
         """Ask the relay to rescan the program's UDP sockets. `announced` is the port, if `announce` was used for it."""
         self._send(Bound(program, cookie, announced))
 
-    def _expect(self, heard: Heard) -> bytes:
+    def _expect(self, on_answer: AnswerCallback) -> bytes:
         """Register a callback, and return the id of its request."""
-        if len(self._heard) >= _MOST:
-            del self._heard[next(iter(self._heard))]
-        number = os.urandom(NUMBER)
-        self._heard[number] = heard
-        return number
+        if len(self._callbacks) >= _MAX_PENDING:
+            del self._callbacks[next(iter(self._callbacks))]
+        request_id = os.urandom(NUMBER)
+        self._callbacks[request_id] = on_answer
+        return request_id
 
     def _send(self, message: Message) -> None:
         with suppress(OSError):  # the relay is down or busy, or no descriptor is available
@@ -67,7 +67,7 @@ class RelayClient:
     def _on_answer(self, _events: int) -> None:
         assert self._socket is not None
         with suppress(OSError):
-            for _ in range(_MOST):
+            for _ in range(_MAX_PENDING):
                 answer = relay_messages.decode(self._socket.recv(relay_messages.BUFFER))
-                if isinstance(answer, Answer) and (heard := self._heard.pop(answer.number, None)) is not None:
-                    heard(answer.yes)
+                if isinstance(answer, Answer) and (on_answer := self._callbacks.pop(answer.number, None)) is not None:
+                    on_answer(answer.yes)

@@ -28,7 +28,7 @@ from appswitch.trap.handshakes import Handshakes
 from appswitch.trap.waiting_calls import WaitingCall
 
 #: How many times a connect() on which no call waits is polled before it is forgotten.
-_LOOKS = 20
+_MAX_POLLS = 20
 
 Address = tuple[bytes, int]
 
@@ -62,7 +62,7 @@ class RemoteConnect(Dialer):
         self._client, self.target, self._tags, self._party = client, server, tags, party
         self.family = host_family(family, rows)
         #: Whether the program already has the socket, so that its own data may be sent next.
-        self.given = False
+        self.handed_over = False
         #: SO_ERROR has reported success while the next instance was still being tried.
         self.promised = False
         #: Whether this class made the socket non-blocking.
@@ -70,15 +70,15 @@ class RemoteConnect(Dialer):
         self.waiting: WaitingCall | None = None
         #: The part of the header that must be sent before any other data.
         self.unsent = b""
-        self._early = False
+        self._header_in_syn = False
 
-    def is_free(self) -> bool:
+    def is_unattended(self) -> bool:
         """Return whether no call waits for this connect. A cancelled call does not count."""
-        return self.waiting is None or not self.waiting.is_made()
+        return self.waiting is None or not self.waiting.is_pending()
 
-    def to_be_looked_at(self) -> bool:
+    def should_sample(self) -> bool:
         """Return whether to sample this connect's outcome, to learn whether the path drops data in the SYN."""
-        return self._early and self._hosts.peer(self.row.real[0]).to_be_looked_at(self.began)
+        return self._header_in_syn and self._hosts.peer(self.row.real[0]).to_be_looked_at(self.started_at)
 
     def start(self, sock: _socket.socket) -> State:
         self._sock = sock
@@ -89,15 +89,15 @@ class RemoteConnect(Dialer):
         SYN.
         """
         self._begin(self._rows.pop(0))
-        self._early, self.unsent = True, unsent
+        self._header_in_syn, self.unsent = True, unsent
 
-    def resume(self, row: Service, began: float) -> None:
+    def resume(self, row: Service, started_at: float) -> None:
         """Continue a connect whose header the compiled core has sent to `row`, and whose socket the program has."""
         self._rows = [other for other in self._rows if other is not row]
         self._begin(row)
-        self.began, self._early, self.given = began, True, True
+        self.started_at, self._header_in_syn, self.handed_over = started_at, True, True
 
-    def look(self, sock: _socket.socket) -> int | None:
+    def check(self, sock: _socket.socket) -> int | None:
         """Poll the socket. Returns 0 if connected, the errno if all instances have failed, and otherwise None."""
         self._sock = sock
         state = self.poll()
@@ -116,15 +116,15 @@ class RemoteConnect(Dialer):
             self._counters.add("passed_over")
         sock, real = self._sock, self.row.real
         self.unsent = self._hosts.header(self.row, self._client, self.target, self._tags, self._party)
-        self._early = self.given or self._hosts.peer(real[0]).takes_early_data(self.began)
-        if self._early:
+        self._header_in_syn = self.handed_over or self._hosts.peer(real[0]).takes_early_data(self.started_at)
+        if self._header_in_syn:
             try:
                 self.unsent = tcp.fast_open(sock, real, self.unsent)
             except OSError as error:
-                if error.errno != errno.EOPNOTSUPP or self.given:
+                if error.errno != errno.EOPNOTSUPP or self.handed_over:
                     raise
-                self._early = False  # bit 0 of net.ipv4.tcp_fastopen is not set
-        if not self._early:
+                self._header_in_syn = False  # bit 0 of net.ipv4.tcp_fastopen is not set
+        if not self._header_in_syn:
             fcntl.fcntl(sock.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
             self.set_nonblocking = True
             tcp.connect(sock, real)
@@ -139,11 +139,11 @@ class RemoteConnect(Dialer):
         rest, self.unsent = self.unsent, b""
         if rest:
             tcp.send_header(sock, rest)
-        if self._early:
+        if self._header_in_syn:
             now = self._clock()
             # One retransmission is normal: most servers do not take the data from the SYN.
-            lost = now - self.began > CONNECT_TIMEOUT / 2 and tcp.retransmissions(sock) > 1
-            if self._hosts.peer(self.row.real[0]).early_data_sent(self.began, now, lost=lost):
+            lost = now - self.started_at > CONNECT_TIMEOUT / 2 and tcp.retransmissions(sock) > 1
+            if self._hosts.peer(self.row.real[0]).early_data_sent(self.started_at, now, lost=lost):
                 self._counters.add("early_data_lost")
 
     def _abort(self, error: OSError) -> None:
@@ -166,40 +166,40 @@ class RemoteConnects:
 
     def get(self, cookie: int) -> RemoteConnect | None:
         self._handshakes.escalate(cookie)
-        found = self._by_cookie.get(cookie)
-        return None if found is None else found[0]
+        entry = self._by_cookie.get(cookie)
+        return None if entry is None else entry[0]
 
-    def add(self, cookie: int, trial: RemoteConnect, copy: Callable[[], int]) -> None:
+    def add(self, cookie: int, dialer: RemoteConnect, copy: Callable[[], int]) -> None:
         """Track a connect. `copy` returns a descriptor for the program's socket, or -1 once the program has closed
         it.
         """
-        self._by_cookie[cookie] = trial, copy
-        self._events.call_at(trial.began + CONNECT_TIMEOUT, lambda: self._look(cookie, trial, _LOOKS))
+        self._by_cookie[cookie] = dialer, copy
+        self._events.call_at(dialer.started_at + CONNECT_TIMEOUT, lambda: self._poll(cookie, dialer, _MAX_POLLS))
 
     def forget(self, cookie: int) -> None:
         self._by_cookie.pop(cookie, None)
 
-    def _look_later(self, cookie: int, trial: RemoteConnect, looks: int) -> None:
-        self._events.call_later(CONNECT_TIMEOUT, lambda: self._look(cookie, trial, looks))
+    def _poll_later(self, cookie: int, dialer: RemoteConnect, polls_left: int) -> None:
+        self._events.call_later(CONNECT_TIMEOUT, lambda: self._poll(cookie, dialer, polls_left))
 
-    def _look(self, cookie: int, trial: RemoteConnect, looks: int) -> None:
-        if self.get(cookie) is not trial:
+    def _poll(self, cookie: int, dialer: RemoteConnect, polls_left: int) -> None:
+        if self.get(cookie) is not dialer:
             return
-        if not trial.is_free():
-            self._look_later(cookie, trial, looks)
+        if not dialer.is_unattended():
+            self._poll_later(cookie, dialer, polls_left)
             return
         fd = self._by_cookie[cookie][1]()
-        done = fd < 0 or looks == 0
+        done = fd < 0 or polls_left == 0
         if fd >= 0:
-            sock = _socket.socket(trial.family, socket.SOCK_STREAM, 0, fd)
+            sock = _socket.socket(dialer.family, socket.SOCK_STREAM, 0, fd)
             try:
                 if not tcp.has_failed(sock):
-                    outcome = trial.look(sock)
+                    outcome = dialer.check(sock)
                     # After a failover it stays tracked, because the program may have seen the error and ask about it.
-                    done = done or outcome == 0 or (outcome is None and not trial.more and trial.attempts == 1)
+                    done = done or outcome == 0 or (outcome is None and not dialer.more and dialer.attempts == 1)
             finally:
                 sock.close()
         if done:
             self.forget(cookie)
         else:
-            self._look_later(cookie, trial, looks - 1)
+            self._poll_later(cookie, dialer, polls_left - 1)

@@ -10,65 +10,65 @@ from collections.abc import Callable
 from appswitch.linux.seccomp import Call
 from appswitch.peer.replay_windows import LastingWindows
 from appswitch.trap.events import Events
-from appswitch.trap.program import Program
+from appswitch.trap.program import TrappedProgram
 from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
-from appswitch.trap.waiting_calls import Pending
+from appswitch.trap.waiting_calls import PendingCalls
 
 
 class ReservedPorts:
     """Tracks the supervisor's copies, because a port is free only when the supervisor has also closed its copy."""
 
-    def __init__(self, events: Events, pending: Pending, supervisor: SupervisorLink) -> None:
+    def __init__(self, events: Events, pending: PendingCalls, supervisor: SupervisorLink) -> None:
         self._events = events
         self._pending = pending
         self._supervisor = supervisor
-        supervisor.use(events)
+        supervisor.set_events(events)
         #: The dropped listeners whose copies the supervisor still holds: the program, the port, and callbacks that
         #: wait.
-        self._leaving: dict[str, tuple[int, int, list[Callable[[], None]]]] = {}
+        self._closing: dict[str, tuple[int, int, list[Callable[[], None]]]] = {}
 
-    def keep(self, program: Program, listener: Listener) -> None:
+    def store(self, program: TrappedProgram, listener: Listener) -> None:
         """Give the supervisor copies of a listener's native socket and, in a cluster, of its real port."""
         assert program.number == listener.program
-        self.keep_again(listener)
+        self.store_again(listener)
 
-    def keep_again(self, listener: Listener) -> None:
+    def store_again(self, listener: Listener) -> None:
         """Send the copies again, after the real port or its epoch has changed."""
         fds, windows = [listener.native], listener.windows
         if isinstance(windows, LastingWindows):
             fds += [listener.real, windows.fd]
-        self._supervisor.keep(key_of(listener.cookie), listener.program, fds)
+        self._supervisor.store(key_of(listener.cookie), listener.program, fds)
         if isinstance(windows, LastingWindows):
             windows.let_go()
 
     def forget(self, key: str, program: int, port: int) -> None:
         """Ask the supervisor to close its copies of the native socket that holds this port."""
-        self._leaving[key] = (program, port, [])
+        self._closing[key] = (program, port, [])
         self._supervisor.forget(key)
 
     def forgotten(self, key: str) -> None:
         """Resume the calls that waited for the supervisor to close the copies under this key."""
-        leaving = self._leaving.pop(key, None)
-        if leaving is not None:
-            for resume in leaving[2]:
+        closing = self._closing.pop(key, None)
+        if closing is not None:
+            for resume in closing[2]:
                 self._events.guard(resume)
 
-    def hold(self, program: Program, port: int) -> bool:
+    def is_held(self, program: TrappedProgram, port: int) -> bool:
         """Return whether the copy of a closed listener still holds this port of the program."""
-        return bool(self._at(program, port))
+        return bool(self._closing_at(program, port))
 
-    def when_free(self, program: Program, port: int, call: Call, resume: Callable[[], object]) -> None:
+    def when_free(self, program: TrappedProgram, port: int, call: Call, resume: Callable[[], object]) -> None:
         """Resume a call once no copy of a closed listener holds this port. Usually that is immediately."""
-        holding = self._at(program, port)
+        holding = self._closing_at(program, port)
         if not holding:
             resume()
             return
         waiting = self._pending.park(program, call)
         holding[-1][2].append(lambda: waiting.resume(resume))
 
-    def _at(self, program: Program, port: int) -> list[tuple[int, int, list[Callable[[], None]]]]:
-        return [leaving for leaving in self._leaving.values() if leaving[:2] == (program.number, port)]
+    def _closing_at(self, program: TrappedProgram, port: int) -> list[tuple[int, int, list[Callable[[], None]]]]:
+        return [closing for closing in self._closing.values() if closing[:2] == (program.number, port)]
 
 
 def key_of(cookie: int) -> str:

@@ -26,19 +26,19 @@ from appswitch.table.ends import Options
 from appswitch.trap.waiting_calls import WaitingCall
 
 #: Trapped options that a Unix socket supports itself, so that they need only be copied.
-KEPT_BY_UNIX = {(SOL_SOCKET, name) for name in (SO_REUSEADDR, SO_OOBINLINE, SO_PRIORITY, SO_RCVLOWAT, *SO_OF_ALL)}
+SUPPORTED_BY_UNIX = {(SOL_SOCKET, name) for name in (SO_REUSEADDR, SO_OOBINLINE, SO_PRIORITY, SO_RCVLOWAT, *SO_OF_ALL)}
 #: getsockopt() returns twice the value that was set (socket(7)).
 _DOUBLED = {(SOL_SOCKET, SO_SNDBUF), (SOL_SOCKET, SO_RCVBUF)}
 #: These name a device in the program's namespace, but the replacement may belong to the host's.
-_OF_PLACE = {(SOL_SOCKET, SO_BINDTODEVICE), (SOL_SOCKET, SO_BINDTOIFINDEX)}
+_DEVICE_OPTIONS = {(SOL_SOCKET, SO_BINDTODEVICE), (SOL_SOCKET, SO_BINDTOIFINDEX)}
 #: TCP_FASTOPEN_CONNECT would delay the SYN until the program sends. IPV6_V6ONLY would exclude IPv4 hosts.
-_NOT_CARRIED = {(IPPROTO_TCP, 30), (IPPROTO_IPV6, IPV6_V6ONLY)}
+_NOT_COPIED = {(IPPROTO_TCP, 30), (IPPROTO_IPV6, IPV6_V6ONLY)}
 
 
-def set_again(sock: _socket.socket, options: Options) -> None:
+def apply_options(sock: _socket.socket, options: Options) -> None:
     """Apply option values that were read from another socket. Options that the socket rejects are skipped."""
     for (level, name), value in options.items():
-        if (level, name) in _OF_PLACE:
+        if (level, name) in _DEVICE_OPTIONS:
             continue
         if (level, name) in _DOUBLED:
             value = (int.from_bytes(value[:4], "little") // 2).to_bytes(4, "little")
@@ -48,9 +48,9 @@ def set_again(sock: _socket.socket, options: Options) -> None:
             continue  # for example, an option that needs a bound or connected socket
 
 
-def carry(options: Options, new: _socket.socket) -> None:
+def copy_to_remote(options: Options, new: _socket.socket) -> None:
     """Copy a program's options to a socket that connects to another host."""
-    set_again(new, {key: value for key, value in options.items() if key not in _NOT_CARRIED})
+    apply_options(new, {key: value for key, value in options.items() if key not in _NOT_COPIED})
 
 
 class Admitted(NamedTuple):
@@ -75,21 +75,22 @@ class Listener:
     family: int
     name: tuple[bytes, int]
     row: Service
-    native: int
-    real: int
-    holder: tuple[int, int] = (0, -1)
+    native: int  # our copy of the socket that the program bound; it reserves the port in the program's namespace
+    real: int  # the real port: the host's TCP listener for clients on other hosts
+    holder: tuple[int, int] = (0, -1)  # the process and number of the descriptor that was replaced
     options: Options = field(default_factory=dict)
     inherited: list[tuple[int, int, bytes]] = field(default_factory=list)
-    waiting: dict[int, WaitingCall] = field(default_factory=dict)
-    acceptor: Acceptor | None = None
-    former: Acceptor | None = None
-    handle: int = 0
+    waiting: dict[int, WaitingCall] = field(default_factory=dict)  # the threads parked in accept(), oldest first
+    acceptor: Acceptor | None = None  # accepts at the real port
+    former: Acceptor | None = None  # accepts outside the tunnel, for a while after the cluster becomes secure
+    handle: int = 0  # with `number`, the one-shot watch that reports new connections to the waiting threads
     number: int = -1
-    before: int = 0
+    replaced_cookie: int = 0  # of the shut-down listener that this one replaces; other processes may still have it
     armed: bool = False
-    held: bool = False
-    windows: Windows = field(default_factory=Windows)
-    accepted_by: dict[int, int] = field(default_factory=dict)
-    kills: bool = False
+    held: bool = False  # whether `number` is a copy of the Unix listener, which a blocked accept() keeps open
+    windows: Windows = field(default_factory=Windows)  # replay protection for other hosts' headers in this epoch
+    accepted_by: dict[int, int] = field(default_factory=dict)  # the call site of each thread that has called accept()
+    sigpipe_is_fatal: bool = False  # whether a Unix pair could kill one of those threads (sigpipe.py)
     accepts: int = 0
+    #: Verified headers by pattern. For a matching header, the compiled core checks only the MAC and the counter.
     admitted: dict[bytes, Admitted] = field(default_factory=dict)

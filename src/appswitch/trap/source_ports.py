@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from itertools import chain, repeat
 
 _FIRST, _LAST = 32768, 60999
-_KEPT = 65_536
+_MAX_ADDRESSES = 65_536
 
 
 class SourcePorts:
@@ -17,17 +17,17 @@ class SourcePorts:
     """
 
     def __init__(self, worker: int, workers: int) -> None:
-        self._ours = range(_FIRST + worker, _LAST + 1, workers)
-        self._of: dict[bytes, Iterator[int]] = {}
+        self._ports = range(_FIRST + worker, _LAST + 1, workers)
+        self._by_address: dict[bytes, Iterator[int]] = {}
 
     def next(self, source: bytes) -> int:
-        ports = self._of.get(source)
+        ports = self._by_address.get(source)
         if ports is None:
-            if len(self._of) >= _KEPT:  # 127.0.0.0/8 alone has more addresses than this
-                self._of.clear()
-            rest = self._ours[random.randrange(len(self._ours)) :]
-            ports = self._of[source] = chain(rest, chain.from_iterable(repeat(self._ours)))
+            if len(self._by_address) >= _MAX_ADDRESSES:  # 127.0.0.0/8 alone has more addresses than this
+                self._by_address.clear()
+            rest = self._ports[random.randrange(len(self._ports)) :]
+            ports = self._by_address[source] = chain(rest, chain.from_iterable(repeat(self._ports)))
         return next(ports)
 
     def forget(self, source: bytes) -> None:
-        self._of.pop(source, None)
+        self._by_address.pop(source, None)

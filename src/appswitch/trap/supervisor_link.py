@@ -29,7 +29,7 @@ class SupervisorLink:
         #: The unsent messages, with copies of their descriptors.
         self._queue: deque[tuple[bytes, list[int]]] = deque()
 
-    def use(self, events: Events) -> None:
+    def set_events(self, events: Events) -> None:
         """Set the event loop that reports when the socket is writable."""
         self._events = events
 
@@ -39,22 +39,22 @@ class SupervisorLink:
     def receive(self) -> Message:
         return codec.receive(self._control)
 
-    def tell(self, message: Message) -> None:
+    def send(self, message: Message) -> None:
         data, fds = codec.encode(message)
-        if self._queue or not self._send(data, fds):
+        if self._queue or not self._try_send(data, fds):
             self._queue.append((data, [os.dup(fd) for fd in fds]))
             if len(self._queue) == 1:
-                self._await_room()
+                self._flush_when_writable()
 
-    def keep(self, key: str, number: int, fds: list[int]) -> None:
+    def store(self, key: str, number: int, fds: list[int]) -> None:
         """Ask the supervisor to hold copies of these descriptors of program `number` for the next worker."""
-        self.tell(messages.Keep(key, fds, number))
+        self.send(messages.Keep(key, fds, number))
 
     def forget(self, key: str) -> None:
         """Ask the supervisor to close the copies. It replies with `Forgotten` when it has."""
-        self.tell(messages.Forget(key))
+        self.send(messages.Forget(key))
 
-    def _send(self, data: bytes, fds: list[int]) -> bool:
+    def _try_send(self, data: bytes, fds: list[int]) -> bool:
         """Try to send a message. Returns False if the socket's buffer is full."""
         try:
             send_with_fds(self._control, data, fds, socket.MSG_DONTWAIT)
@@ -64,17 +64,17 @@ class SupervisorLink:
             log.error("cannot reach the supervisor: %s", error)
         return True
 
-    def _await_room(self) -> None:
+    def _flush_when_writable(self) -> None:
         assert self._events is not None
         # The original descriptor is already watched for reading.
-        events, line = self._events, os.dup(self._control.fileno())
+        events, fd_copy = self._events, os.dup(self._control.fileno())
 
-        def go_on(_: int) -> None:
-            while self._queue and self._send(*self._queue[0]):
+        def flush(_: int) -> None:
+            while self._queue and self._try_send(*self._queue[0]):
                 for fd in self._queue.popleft()[1]:
                     os.close(fd)
             if not self._queue:
-                events.unwatch(line, handle)
-                os.close(line)
+                events.unwatch(fd_copy, handle)
+                os.close(fd_copy)
 
-        handle = events.watch(line, go_on, select.EPOLLOUT)
+        handle = events.watch(fd_copy, flush, select.EPOLLOUT)

@@ -11,18 +11,18 @@ from appswitch.trap.events import Events
 
 log = logging.getLogger("appswitch.worker")
 
-_LOOK_EVERY = 0.05
+_POLL_INTERVAL = 0.05
 
-Look = Callable[[], bool]
-"""Looks at the table again; whether it goes on waiting."""
+Recheck = Callable[[], bool]
+"""Reads the table again, and returns whether the connect keeps waiting."""
 
 
 Key = tuple[int, bytes, int]
 """Thread, virtual IP and port."""
 #: The maximum number of entries in each dictionary. Interrupted calls may never remove theirs.
-_KEPT = 1024
+_MAX_ENTRIES = 1024
 #: Seconds for which connects do not wait again for a port that did not appear.
-_NOBODY = 10.0
+_NEGATIVE_CACHE_TIME = 10.0
 
 
 class TableWaiters:
@@ -33,45 +33,45 @@ class TableWaiters:
 
     def __init__(self, events: Events, table: Table) -> None:
         self._events, self._table = events, table
-        self._looks: list[Look] = []
-        self._seen = -1
+        self._checks: list[Recheck] = []
+        self._seen_version = -1
         self._armed = False
         self._deadlines: dict[Key, float] = {}
-        self._nobody: dict[tuple[bytes, int], float] = {}
+        self._port_deadlines: dict[tuple[bytes, int], float] = {}
         self.held: Final[dict[int, bytes]] = {}
 
-    def until(self, key: Key, now: float, seconds: float) -> float:
+    def deadline_for_thread(self, key: Key, now: float, seconds: float) -> float:
         """Return this thread's deadline. A call that is restarted after a signal keeps its original one."""
         deadline = self._deadlines.get(key, 0.0)
         if deadline <= now:
-            _make_room(self._deadlines)
+            _evict_oldest(self._deadlines)
             deadline = self._deadlines[key] = now + seconds
         return deadline
 
-    def until_known(self, vip: bytes, port: int, now: float, seconds: float) -> float:
+    def deadline_for_port(self, vip: bytes, port: int, now: float, seconds: float) -> float:
         """Return the deadline for an unknown port's row. It is rarely renewed, so that refused connects stay fast."""
-        deadline = self._nobody.get((vip, port), 0.0)
-        if deadline + _NOBODY <= now:
-            _make_room(self._nobody)
-            deadline = self._nobody[vip, port] = now + seconds
+        deadline = self._port_deadlines.get((vip, port), 0.0)
+        if deadline + _NEGATIVE_CACHE_TIME <= now:
+            _evict_oldest(self._port_deadlines)
+            deadline = self._port_deadlines[vip, port] = now + seconds
         return deadline
 
-    def somebody_came(self, vip: bytes, port: int) -> None:
+    def on_port_found(self, vip: bytes, port: int) -> None:
         """Reset a port's deadline because its row arrived, so that its next listener is waited for too."""
-        self._nobody.pop((vip, port), None)
+        self._port_deadlines.pop((vip, port), None)
 
-    def somebody_is_there(self, vip: bytes, port: int, deadline: float) -> None:
+    def extend_port_deadline(self, vip: bytes, port: int, deadline: float) -> None:
         """Extend a port's deadline, because its host has confirmed that it has a listener."""
-        self._nobody[vip, port] = deadline
+        self._port_deadlines[vip, port] = deadline
 
     def hold(self, cookie: int, raw: bytes) -> None:
-        _make_room(self.held)
+        _evict_oldest(self.held)
         self.held[cookie] = raw
 
-    def add(self, look: Look) -> None:
+    def add(self, check: Recheck) -> None:
         """Call `check` after each change of the table, for as long as it returns True."""
-        self._looks.append(look)
-        self._seen = -1  # the table may have changed since the caller read it
+        self._checks.append(check)
+        self._seen_version = -1  # the table may have changed since the caller read it
         if not self._armed:
             self._arm()
 
@@ -82,27 +82,27 @@ class TableWaiters:
             self._deadlines.pop(key, None)
 
     def _arm(self) -> None:
-        self._armed = bool(self._looks)
+        self._armed = bool(self._checks)
         if self._armed:
-            self._events.call_later(_LOOK_EVERY, self._look)
+            self._events.call_later(_POLL_INTERVAL, self._poll)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         version = self._table.version()
-        if version != self._seen:
-            self._seen = version
-            looks, self._looks = self._looks, []
-            self._looks += [look for look in looks if _goes_on(look)]
+        if version != self._seen_version:
+            self._seen_version = version
+            checks, self._checks = self._checks, []
+            self._checks += [check for check in checks if _still_waiting(check)]
         self._arm()
 
 
-def _make_room(kept: dict[Any, Any]) -> None:
-    if len(kept) >= _KEPT:
-        del kept[next(iter(kept))]
+def _evict_oldest(entries: dict[Any, Any]) -> None:
+    if len(entries) >= _MAX_ENTRIES:
+        del entries[next(iter(entries))]
 
 
-def _goes_on(look: Look) -> bool:
+def _still_waiting(check: Recheck) -> bool:
     try:
-        return look()
+        return check()
     except Exception:
         log.exception("error in the trap worker; continuing")
         return False

@@ -6,11 +6,11 @@ from dataclasses import replace
 
 from appswitch.model.identity import Tags
 from appswitch.model.service import TCP
-from appswitch.trap.program import Program
+from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
 
 
-def retag(worker: Worker, program: Program, tags: Tags) -> None:
+def retag(worker: Worker, program: TrappedProgram, tags: Tags) -> None:
     """Use the tags for the program's future connections, and write them to its listeners' rows."""
     program.identity = replace(program.identity, tags=tags)
     worker.decisions.forget()

@@ -22,14 +22,14 @@ from appswitch.linux.seccomp import Call
 from appswitch.linux.storage import reserve
 from appswitch.linux.view import View
 from appswitch.trap.events import Events
-from appswitch.trap.program import Program
+from appswitch.trap.program import TrappedProgram
 
 _SLOTS = 1 << 16
 #: The bytes of that file whose disk space is reserved from the start.
 RESERVED = 1 << 14
 _TID = 0xFFFFFFFF
 #: The number of slots for bind() calls in progress. Interrupted calls may never return, so the oldest are overwritten.
-_BINDINGS = 64
+_BIND_SLOTS = 64
 _TIMEVAL = struct.Struct("qq")
 
 
@@ -48,35 +48,35 @@ class WaitingCall:
     timer and watches are removed and its clean-ups run before the program gets an answer.
     """
 
-    program: Program
+    program: TrappedProgram
     call: Call
-    _pending: Pending
+    _pending: PendingCalls
     _slot: int
     _timer: int | None = None
     _clean_ups: tuple[Callable[[], object], ...] = ()
     done: bool = False
     cancelled: bool = False
 
-    def until(self, deadline: float, late: int | Callable[[], object]) -> None:
+    def until(self, deadline: float, on_timeout: int | Callable[[], object]) -> None:
         """Set or replace the monotonic deadline. `on_timeout` is an errno to fail with, or a function to resume
         with.
         """
         self._stop_timer()
         if deadline < math.inf:
             self._timer = self._pending.events.call_at(
-                deadline, lambda: self.answer(late) if isinstance(late, int) else self.resume(late)
+                deadline, lambda: self.answer(on_timeout) if isinstance(on_timeout, int) else self.resume(on_timeout)
             )
 
     def watch(self, fd: int, ready: Callable[[], object], events: int = select.EPOLLIN) -> None:
         """Call `ready` whenever a descriptor is ready while the call is pending."""
-        handle = self._pending.events.watch(fd, lambda _: self.is_made() and ready(), events)
+        handle = self._pending.events.watch(fd, lambda _: self.is_pending() and ready(), events)
         self.at_end(lambda: self._pending.events.unwatch(fd, handle))
 
     def at_end(self, clean_up: Callable[[], object]) -> None:
         """Add a clean-up that runs when the wait ends. Clean-ups run in reverse order."""
         self._clean_ups = (clean_up, *self._clean_ups)
 
-    def is_made(self) -> bool:
+    def is_pending(self) -> bool:
         """Return whether the thread still waits for the answer. If it does not, the call is cancelled now."""
         if not self.done and not self.program.generator.valid(self.call):
             self.cancel()
@@ -89,11 +89,11 @@ class WaitingCall:
         with self:
             return self.program.fail(self.call, code) if code else self.program.reply(self.call)
 
-    def resume(self, go_on: Callable[[], object]) -> None:
+    def resume(self, handler: Callable[[], object]) -> None:
         """Run `handler` if the call is still pending. It must answer the call, or park it again."""
-        if self.is_made():
+        if self.is_pending():
             with self:
-                go_on()
+                handler()
 
     def cancel(self) -> None:
         if not self.done:
@@ -111,14 +111,14 @@ class WaitingCall:
             self._pending.events.guard(clean_up)
 
     def __exit__(self, *_: object) -> None:
-        self._pending.vacate(self._slot)
+        self._pending.free_slot(self._slot)
 
     def _stop_timer(self) -> None:
         if self._timer is not None:
             self._pending.events.cancel(self._timer)
 
 
-class Pending:
+class PendingCalls:
     """The unanswered calls of a worker, mirrored in a file that outlives it.
 
     Each 64-bit slot has a program's number in the upper half and a thread id in the lower. Slot 0 is the current call.
@@ -130,16 +130,16 @@ class Pending:
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         os.ftruncate(fd, _SLOTS * 8)
         reserve(fd, RESERVED)
-        self._room = RESERVED // 8
+        self._reserved_slots = RESERVED // 8
         self._slots: Final = memoryview(mmap.mmap(fd, _SLOTS * 8)).cast("Q")
         self._fd = fd
         self._free: Final = list(range(_SLOTS - 1, 0, -1))
         # Reading holes through the mapping would allocate disk space.
-        found = memoryview(os.pread(fd, 8 * _SLOTS, 0)).cast("Q")
-        slots = [slot for slot, call in enumerate(found) if call]
+        stored = memoryview(os.pread(fd, 8 * _SLOTS, 0)).cast("Q")
+        slots = [slot for slot, call in enumerate(stored) if call]
         for slot in slots:
             self._slots[slot] = 0
-        self._left_over = sorted({found[slot] & _TID for slot in slots})
+        self._left_over = sorted({stored[slot] & _TID for slot in slots})
 
     def left_over(self) -> list[int]:
         """Return the threads that the previous worker left unanswered. Later calls return an empty list."""
@@ -152,21 +152,21 @@ class Pending:
     def end(self) -> None:
         self._slots[0] = 0
 
-    def park(self, program: Program, call: Call) -> WaitingCall:
+    def park(self, program: TrappedProgram, call: Call) -> WaitingCall:
         """Leave a call unanswered until an event resumes it.
 
         If all 65,535 slots are taken, or the disk is full, the call gets no slot, and is not recovered after a crash.
         """
-        if (before := self.by_thread.get(call.tid)) is not None:
-            before.cancel()
+        if (previous := self.by_thread.get(call.tid)) is not None:
+            previous.cancel()
         slot = 0
-        if self._free and (self._free[-1] < self._room or self._grow()):
+        if self._free and (self._free[-1] < self._reserved_slots or self._grow()):
             slot = self._free.pop()
             self._slots[slot] = program.number << 32 | call.tid
         waiting = self.by_thread[call.tid] = WaitingCall(program, call, self, slot)
         return waiting
 
-    def forget_program(self, program: Program) -> None:
+    def forget_program(self, program: TrappedProgram) -> None:
         """Cancel the parked calls of a program that has exited."""
         for waiting in [waiting for waiting in self.by_thread.values() if waiting.program is program]:
             waiting.cancel()
@@ -174,20 +174,20 @@ class Pending:
     def _grow(self) -> bool:
         """Double the file's reserved disk space. Returns False if the disk is full."""
         try:
-            reserve(self._fd, 16 * self._room)
+            reserve(self._fd, 16 * self._reserved_slots)
         except OSError:
             return False
-        self._room *= 2
+        self._reserved_slots *= 2
         return True
 
-    def vacate(self, slot: int) -> None:
+    def free_slot(self, slot: int) -> None:
         """Free the slot of a call that has ended."""
         if slot:
             self._slots[slot] = 0
             self._free.append(slot)
 
 
-class Binding:
+class PendingBinds:
     """The cookies of the sockets that the worker is binding for programs, in a file that outlives it.
 
     If the worker dies between the bind() and its answer, the call is repeated, and must accept that the socket is
@@ -195,24 +195,24 @@ class Binding:
     """
 
     def __init__(self, path: str) -> None:
-        reserve(path, _BINDINGS * 8)
+        reserve(path, _BIND_SLOTS * 8)
         with open(path, "r+b") as file:
-            self._slots = memoryview(mmap.mmap(file.fileno(), _BINDINGS * 8)).cast("Q")
+            self._slots = memoryview(mmap.mmap(file.fileno(), _BIND_SLOTS * 8)).cast("Q")
         self._last = 0
         #: The recently bound ephemeral ports with their virtual IPs, oldest first. They are not stored in the file.
         self.recent_ports: dict[tuple[bytes, int], None] = {}
 
     def begin(self, cookie: int) -> None:
-        free = (slot for slot in range(_BINDINGS) if not self._slots[slot])
-        self._last = next(free, (self._last + 1) % _BINDINGS)  # if all are taken, overwrite one of an abandoned call
+        free = (slot for slot in range(_BIND_SLOTS) if not self._slots[slot])
+        self._last = next(free, (self._last + 1) % _BIND_SLOTS)  # if all are taken, overwrite one of an abandoned call
         self._slots[self._last] = cookie
 
-    def is_begun(self, cookie: int) -> bool:
+    def is_started(self, cookie: int) -> bool:
         return cookie in self._slots
 
     def end(self, cookie: int) -> None:
         """Forget a socket whose bind() has been answered."""
-        for slot in range(_BINDINGS):
+        for slot in range(_BIND_SLOTS):
             if self._slots[slot] == cookie:
                 self._slots[slot] = 0
 
@@ -223,7 +223,7 @@ def unanswered(path: str) -> dict[int, int]:
         return {slot & _TID: slot >> 32 for slot in memoryview(file.read()).cast("Q") if slot}
 
 
-def in_hand(path: str) -> int:
+def current_program(path: str) -> int:
     """Return the program whose call a worker is currently handling, or 0."""
     with open(path, "rb") as file:
         return memoryview(file.read(8)).cast("Q")[0] >> 32

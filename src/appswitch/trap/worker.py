@@ -40,11 +40,11 @@ from appswitch.trap.events import Events
 from appswitch.trap.handshakes import Handshake, Handshakes
 from appswitch.trap.listeners import Listeners
 from appswitch.trap.live_ends import LiveEnds
-from appswitch.trap.memory import GivingBack
+from appswitch.trap.memory import MemoryReclaimer
 from appswitch.trap.namespaces import NestedNamespace, is_nested
 from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.options import WorkerSettings
-from appswitch.trap.program import Borrowed, Failure, Program
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram
 from appswitch.trap.program_balancer import ProgramBalancer
 from appswitch.trap.relay_client import RelayClient
 from appswitch.trap.remote_connect import RemoteConnects
@@ -52,29 +52,29 @@ from appswitch.trap.sockets import Listener
 from appswitch.trap.source_ports import SourcePorts
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.table_waiters import TableWaiters
-from appswitch.trap.waiting_calls import Binding, Pending
+from appswitch.trap.waiting_calls import PendingBinds, PendingCalls
 
 log = logging.getLogger("appswitch.worker")
 
 #: The service table's descriptors are opened above this number.
-_TABLE_ABOVE = 1000
+_TABLE_MIN_FD = 1000
 _TCP_CLOSE, _TCP_LISTEN = 7, 10
 #: Seconds without a failure before the next one of its kind is logged.
 _QUIET_PERIOD = 60.0
 
-Handler = Callable[["Worker", Program, Call], None]
+Handler = Callable[["Worker", TrappedProgram, Call], None]
 
 
 class Connecting(Protocol):
     """A connect() in progress, whose outcome a second, blocking connect() can wait for."""
 
-    def park(self, program: Program, call: Call, sock: Borrowed) -> None: ...
+    def park(self, program: TrappedProgram, call: Call, sock: Borrowed) -> None: ...
 
 
 class Background(Protocol):
     """The interface of `transports.background.BackgroundConnect`. `attempt` is a `transports.attempt.Attempt`."""
 
-    program: Program
+    program: TrappedProgram
     promised: bool
 
     def pending_error(self, attempt: Any) -> int: ...
@@ -96,7 +96,7 @@ class Reactions(Protocol):
     def row_changed(self, worker: Worker, row: Service, /) -> None:
         """Handle a row that was added to the table, or removed."""
 
-    def note_late(self, worker: Worker, carrier: int, /) -> None:
+    def on_late_note(self, worker: Worker, carrier: int, /) -> None:
         """Handle a connection that was dequeued before its sender had written the note with its addresses."""
 
     def handshake_escalated(self, worker: Worker, handshake: Handshake, /) -> None:
@@ -113,11 +113,11 @@ class Worker:
         self.counters: Final = Counters(settings.counters)
         self.flows: Final = Outcomes(self.table, self.counters.add)
         self.events: Final = Events(self.counters)
-        self.pending: Final = Pending(settings.pending, self.events)
-        self.binding = Binding(settings.pending + ".bind")
+        self.pending: Final = PendingCalls(settings.pending, self.events)
+        self.pending_binds = PendingBinds(settings.pending + ".bind")
         self.compiled_maps = CompiledMaps(self.table, self.pending)
         self.diag = sock_diag.open_socket()
-        self.programs: dict[int, Program] = {}
+        self.programs: dict[int, TrappedProgram] = {}
         self.hosts: Final = Hosts()
         self.egress_gateways = EgressGateways(self.table)
         self.accepted: Final = AcceptedSockets(f"{settings.run_dir}/state", supervisor)
@@ -134,11 +134,11 @@ class Worker:
             self.hosts,
             alone=self.alone,
             per_user=settings.listeners_per_user,
-            arrived=partial(reactions.queue_ready, self),
+            on_readable=partial(reactions.queue_ready, self),
             new_acceptor=partial(reactions.real_port_acceptor, self),
             changed=partial(reactions.row_changed, self),
         )
-        self.listeners.at_rest = GivingBack(self.events, self.ends, supervisor).look
+        self.listeners.after_activity = MemoryReclaimer(self.events, self.ends, supervisor).schedule
         self.backlog_waiters: Final = BacklogWaiters(self.events)
         self.table_waiters: Final = TableWaiters(self.events, self.table)
         #: The connections that wait for space in a listener's queue, by the cookie of the client's socket.
@@ -162,25 +162,25 @@ class Worker:
         self.option_oracle: Final = OptionOracle()
         self.peers = handoff.Peers(f"{settings.run_dir}/state/pids")
         self.buffers: Final = handoff.Buffers.probe()
-        self.receiver = handoff.Receiver(self.peers, self.buffers, self.counters, partial(reactions.note_late, self))
+        self.receiver = handoff.Receiver(self.peers, self.buffers, self.counters, partial(reactions.on_late_note, self))
         #: When each kind of persistent failure last occurred.
         self._failed_at: dict[str, float] = {}
         self.virtual = Virtual(settings.virtual_range, is_routed)
 
-    def know_others(self, workers: int) -> None:
+    def set_worker_count(self, workers: int) -> None:
         """Apply a larger number of workers."""
         self.settings = replace(self.settings, workers=workers)
         self.source_ports = SourcePorts(self.settings.index, workers)
         self.alone = self.listeners.alone = not self.settings.others_ends
 
-    def handle(self, handler: Handler, program: Program, call: Call) -> None:
+    def handle(self, handler: Handler, program: TrappedProgram, call: Call) -> None:
         """Run a handler. The call gets an answer even if the handler raises."""
         try:
             handler(self, program, call)
         except Exception as error:
             self.failed(program, call, error)
 
-    def failed(self, program: Program, call: Call, error: Exception) -> None:
+    def failed(self, program: TrappedProgram, call: Call, error: Exception) -> None:
         """Answer a call whose handler has raised `error`."""
         if isinstance(error, Failure):
             program.fail(call, error.errno)
@@ -188,16 +188,16 @@ class Worker:
             # Usually the thread has exited, or passed an invalid address or descriptor.
             if error.errno in (errno.ENOSPC, errno.EIO):
                 self.table_failed(error)
-            elif error.errno not in _OF_THE_CALLER and not self.is_short(error):
+            elif error.errno not in _CALLER_ERRORS and not self.handle_fd_shortage(error):
                 log.warning("call %s of %s failed: %s", call.nr, program.identity.label, error)
                 self.counters.add("faults")
-            program.fail(call, error.errno if error.errno in _ERRNOS else errno.ENOBUFS)
+            program.fail(call, error.errno if error.errno in _VISIBLE_ERRORS else errno.ENOBUFS)
         else:
             self.counters.add("faults")
             log.error("error in the trap handler for call %s", call.nr, exc_info=error)
             program.fail(call, errno.ENOBUFS)
 
-    def is_short(self, error: OSError) -> bool:
+    def handle_fd_shortage(self, error: OSError) -> bool:
         """Return whether `error` means that descriptors have run out. If so, close the cached ones, and log it."""
         if error.errno not in (errno.EMFILE, errno.ENFILE):
             return False
@@ -230,11 +230,11 @@ class Worker:
 
         return stop
 
-    def gateways_for(self, program: Program, destination: bytes) -> list[Service]:
+    def gateways_for(self, program: TrappedProgram, destination: bytes) -> list[Service]:
         """The egress gateways, in the order in which this connect tries them."""
         return self.egress_gateways.order(program.number, program.identity.vip, destination, self.hosts.silent())
 
-    def forget_program(self, program: Program) -> None:
+    def forget_program(self, program: TrappedProgram) -> None:
         """Clean up after a program's last process has exited. Its ends stay, because other programs may have them."""
         del self.programs[program.number]
         self.listeners.drop_program(program)
@@ -269,9 +269,9 @@ class Worker:
             return False  # not TCP
 
 
-_OF_THE_CALLER = (errno.ESRCH, errno.ENOENT, errno.EFAULT, errno.EBADF, errno.ENOTSOCK)
+_CALLER_ERRORS = (errno.ESRCH, errno.ENOENT, errno.EFAULT, errno.EBADF, errno.ENOTSOCK)
 #: The errors of a handler that a program may see. Any other becomes ENOBUFS, which every socket call can return.
-_ERRNOS = {
+_VISIBLE_ERRORS = {
     errno.EBADF,
     errno.ENOTSOCK,
     errno.EFAULT,
@@ -287,7 +287,7 @@ def _open_table(path: str) -> Table:
     Closing one would drop our record locks on LMDB's lock file, and the next process to open the table would then reset
     it.
     """
-    last = min(_TABLE_ABOVE, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4)
+    last = min(_TABLE_MIN_FD, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4)
     fillers = [os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)]
     while fillers[-1] < last:
         fillers.append(os.dup(fillers[0]))

@@ -37,7 +37,7 @@ from appswitch.table.store import Table
 from appswitch.trap.calls import HANDLERS
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.options import DENY, ProgramOptions, WorkerSettings
-from appswitch.trap.program import Program
+from appswitch.trap.program import TrappedProgram
 from appswitch.trap.reactions import ListenerReactions
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Worker
@@ -372,12 +372,12 @@ class Bench:
         os.chdir(self._before)
         shutil.rmtree(self.run_dir)
 
-    def _program(self, **options: Any) -> Program:
+    def _program(self, **options: Any) -> TrappedProgram:
         self._number += 1
         identity = Identity("fuzz", pack(VIP), (), os.geteuid(), True)
         generator = SeccompGenerator(os.open(os.devnull, os.O_RDONLY))
         diag, *acceptors = (os.dup(fd) for fd in self.inhabitant.given)
-        made = Program(
+        made = TrappedProgram(
             self._number, identity, replace(ProgramOptions(egress=DENY), **options), generator, diag, acceptors
         )
         self.worker.programs[made.number] = made
@@ -419,7 +419,7 @@ class Bench:
             kernel.calls.clear()
         return said
 
-    def handle(self, name: str, program: Program, call: Call) -> None:
+    def handle(self, name: str, program: TrappedProgram, call: Call) -> None:
         self.worker.handle(self._handlers[name], program, call)
 
     def _turn(self) -> None:
@@ -459,10 +459,10 @@ class Bench:
             "ends": worker.ends._by_cookie,
             "listeners": worker.listeners._by_cookie,
             "natives": worker.listeners._natives,
-            "leaving": worker.listeners.reserved_ports._leaving,
+            "leaving": worker.listeners.reserved_ports._closing,
             "connecting": worker.connecting,
             "background": worker.background,
-            "looks": worker.table_waiters._looks,
+            "looks": worker.table_waiters._checks,
             "parked": self._parked(),
             "rows": [row for row in worker.table.services() if row.program <= self._number],
             "files": os.listdir(f"{self.run_dir}/l"),

@@ -23,7 +23,7 @@ def bench(request, tmp_path):
         stack.enter_context(closing(loop._epoll))
         if isinstance(loop, Events):
             stack.callback(os.close, loop.alarm)
-            stack.callback(os.close, loop._nothing)
+            stack.callback(os.close, loop._placeholder)
         listener = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=2 * BATCH))
         listener.setblocking(False)
         bench = SimpleNamespace(loop=loop, listener=listener, accepted=[], errors=[], shutdowns=[], then=lambda: None)

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from appswitch.linux.memory import Room, groups, rooms
-from appswitch.trap.memory import scarce
+from appswitch.trap.memory import first_low
 
 MIB = 1 << 20
 
@@ -39,6 +39,6 @@ def test_what_the_kernel_can_take_back_is_left(tmp_path: Path) -> None:
 
 
 def test_a_tenth_is_to_be_left_but_not_of_much() -> None:
-    assert scarce([Room(100 * MIB, 10 * MIB), Room(1 << 40, 32 * MIB)]) is None
-    assert scarce([Room(1 << 40, 32 * MIB - 1)]) == Room(1 << 40, 32 * MIB - 1)
-    assert scarce([Room(1 << 40, 1 << 39), Room(100 * MIB, 10 * MIB - 1)]) == Room(100 * MIB, 10 * MIB - 1)
+    assert first_low([Room(100 * MIB, 10 * MIB), Room(1 << 40, 32 * MIB)]) is None
+    assert first_low([Room(1 << 40, 32 * MIB - 1)]) == Room(1 << 40, 32 * MIB - 1)
+    assert first_low([Room(1 << 40, 1 << 39), Room(100 * MIB, 10 * MIB - 1)]) == Room(100 * MIB, 10 * MIB - 1)

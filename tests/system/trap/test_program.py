@@ -12,12 +12,12 @@ import pytest
 from appswitch import trap
 from appswitch.linux.seccomp import Call
 from appswitch.trap.generators.seccomp import SeccompGenerator
-from appswitch.trap.program import Program
+from appswitch.trap.program import TrappedProgram
 
 
 def test_nothing_is_taken_for_a_call_that_is_over() -> None:
     """Its thread may have another's id by then, or use that memory for something else."""
-    program = Program.__new__(Program)
+    program = TrappedProgram.__new__(TrappedProgram)
     program.generator = SeccompGenerator(os.open(os.devnull, os.O_RDONLY))
     program.generator.close()  # nobody waits for an answer there
     program._pidfds = OrderedDict()

@@ -11,11 +11,11 @@ from appswitch.model.service import Service
 from appswitch.table.counters import Counters
 from appswitch.table.store import Table
 from appswitch.trap.events import Events
-from appswitch.trap.listeners import GO_AT_ONCE, Listeners
+from appswitch.trap.listeners import DROP_BATCH, Listeners
 from appswitch.trap.program import Failure
 from appswitch.trap.sockets import Listener
 
-MANY = 5 * GO_AT_ONCE + 3
+MANY = 5 * DROP_BATCH + 3
 
 
 class Supervisor:
@@ -46,7 +46,7 @@ def scene(tmp_path, monkeypatch):
         hosts=SimpleNamespace(node=Node()),
         alone=True,
         per_user=1000,
-        arrived=None,
+        on_readable=None,
         new_acceptor=None,
         changed=changed.append,
     )
@@ -94,10 +94,10 @@ def test_a_sweep_of_many_lets_calls_in_between(scene):
     before = scene.table.version()
     scene.listeners._forget_closed()
     assert scene.table.version() == before + 1  # one transaction for all of them
-    assert len(scene.table.services()) == 3 + MANY - GO_AT_ONCE
+    assert len(scene.table.services()) == 3 + MANY - DROP_BATCH
     scene.listeners._forget_closed()  # another meanwhile: nothing is done twice
-    assert len(scene.table.services()) == 3 + MANY - GO_AT_ONCE
-    assert turns(scene) == [(GO_AT_ONCE, 1)] * 4 + [(3, 1)]
+    assert len(scene.table.services()) == 3 + MANY - DROP_BATCH
+    assert turns(scene) == [(DROP_BATCH, 1)] * 4 + [(3, 1)]
     assert sorted(scene.supervisor.forgotten) == sorted(f"native-{listener.cookie}" for listener in closed)
     assert sorted(row.cookie for row in scene.changed) == [listener.cookie for listener in closed]
     assert {row.cookie for row in scene.table.services()} == {listener.cookie for listener in open_ones}
@@ -110,8 +110,8 @@ def test_those_of_a_program_that_has_ended_go_likewise(scene):
     for _ in range(MANY):
         scene.listen(program=1)
     scene.listeners.drop_program(SimpleNamespace(number=1))
-    assert len(scene.table.services(1)) == MANY - GO_AT_ONCE
-    assert turns(scene) == [(GO_AT_ONCE, 1)] * 4 + [(3, 1)]
+    assert len(scene.table.services(1)) == MANY - DROP_BATCH
+    assert turns(scene) == [(DROP_BATCH, 1)] * 4 + [(3, 1)]
     assert [row.program for row in scene.table.services()] == [2]
 
 
@@ -134,8 +134,8 @@ def test_a_user_who_has_as_many_as_one_may_have_need_not_wait_for_those_of_other
     mine = [scene.listen(uid=7) for _ in range(2)]
     program = SimpleNamespace(identity=SimpleNamespace(uid=7))
     with pytest.raises(Failure):
-        scene.listeners.check_room(program)
+        scene.listeners.check_limit(program)
     monkeypatch.setattr(scene.listeners, "_swept", -1.0)
     scene.live.clear()
-    scene.listeners.check_room(program)
+    scene.listeners.check_limit(program)
     assert not {listener.cookie for listener in mine} & {row.cookie for row in scene.table.services()}

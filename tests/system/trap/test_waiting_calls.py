@@ -8,7 +8,7 @@ import pytest
 
 from appswitch.table.counters import Counters
 from appswitch.trap.events import Events
-from appswitch.trap.waiting_calls import Pending, unanswered
+from appswitch.trap.waiting_calls import PendingCalls, unanswered
 
 ENDS = {
     "answer": (lambda scene: scene.waiting.answer(), [0]),
@@ -30,7 +30,7 @@ def test_it_ends_once(tmp_path, request, how):
     events, awake, ready = Events(Counters(str(tmp_path / "counters"))), os.eventfd(1), os.eventfd(1)
     request.addfinalizer(lambda: (os.close(awake), os.close(ready)))
     events.watch(awake, lambda _: None)
-    pending = Pending(file, events)
+    pending = PendingCalls(file, events)
     waiting = pending.park(program, SimpleNamespace(id=1, tid=7))
     waiting.until(0, errno.ETIMEDOUT)
     waiting.until(0, errno.EAGAIN)

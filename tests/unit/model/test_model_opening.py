@@ -98,7 +98,7 @@ def test_both_options_are_stored_and_need_the_capability():
     checked = Registry(network).claim(check_request(request), uid=0, pid=1).options
     assert (checked.open, checked.link) == (((80, 80), (8080, 81)), {"pay": "pay.shop"})
     assert checked.wait_for[0].vip == derived_vip("pay.shop", network)
-    assert ProgramOptions.of(checked.message()) == checked
+    assert ProgramOptions.from_message(checked.message()) == checked
     assert capabilities.needed_to_run(request) == {"--open": "apps", "--link": "apps"}
 
 

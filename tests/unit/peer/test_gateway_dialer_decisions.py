@@ -35,7 +35,7 @@ class Simulated(GatewayDialer):
 
     def _is_ready(self):
         since, code = self.gateways[self.row.instance]
-        last_syn = self.began + int(self.now - self.began)
+        last_syn = self.started_at + int(self.now - self.started_at)
         return last_syn - self.zero >= since and self.replied(egress.Reply(code, "", 2))
 
     def _abort(self, error):

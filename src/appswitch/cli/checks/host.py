@@ -50,7 +50,7 @@ def permissions(facts: Facts) -> Iterator[Finding]:
 
 def switch(facts: Facts) -> Iterator[Finding]:
     status = facts.status
-    if reason := core.why_not():
+    if reason := core.unavailable_reason():
         yield of_sentence(NOTE, f"connecting is slower without the compiled core; {reason}")
     if not status:
         yield Finding(NOTE, f"no switch answers in {facts.run_dir}", "`appswitch up`, or the first `run`, starts one")

@@ -107,7 +107,7 @@ class _Sweep:
         for number, record in self._table.programs().items():
             who = Identity(record["name"], pack(record["vip"]), check_tags(record["tags"]), record["uid"])
             worker = self._entries[number].worker if number in self._entries else record["worker"]
-            options = ProgramOptions.of(record["options"])
+            options = ProgramOptions.from_message(record["options"])
             self._entries[number] = Entry(number, who, options, (), record["pid"], worker=worker)
         ends = {end.cookie: end for end in stored if end.program in self._entries}
         self._peers.refresh()

@@ -136,7 +136,7 @@ def services(view: View, table: Table) -> list[Row]:
             "bound": unpack(row.bound),
             "address": _endpoint(row.real),
             "listener": row.listener or None,
-            "transport": sigpipe.asked_for(row.transport),
+            "transport": sigpipe.requested_transport(row.transport),
             "balance": row.balance,
             **_tags(row.tags),
             "since_s": round(max(0.0, now - row.since), 1),

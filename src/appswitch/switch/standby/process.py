@@ -31,9 +31,9 @@ from appswitch.switch.registry import Entry
 from appswitch.switch.standby.directory import Directory
 from appswitch.switch.standby.snapshot import Snapshot, entries_of, item_of
 from appswitch.switch.supervisor import introductions
-from appswitch.trap.loop import Loop
+from appswitch.trap.loop import WorkerLoop
 from appswitch.trap.options import WorkerSettings
-from appswitch.trap.program import Program
+from appswitch.trap.program import TrappedProgram
 from appswitch.trap.supervisor_link import SupervisorLink
 
 log = logging.getLogger("appswitch.standby")
@@ -50,10 +50,10 @@ class _LocalLink(SupervisorLink):
     def __init__(self, kept: Kept, forgotten: Callable[[str], None]) -> None:
         self._kept, self._forgotten = kept, forgotten
 
-    def tell(self, message: Message) -> None:
+    def send(self, message: Message) -> None:
         """Nobody listens."""
 
-    def keep(self, key: str, number: int, fds: list[int]) -> None:
+    def store(self, key: str, number: int, fds: list[int]) -> None:
         copies = [os.dup(fd) for fd in fds if fd >= 0]
         _drop(self._kept, _WORKER + key)
         self._kept[_WORKER + key] = Item({"number": number}, copies)
@@ -63,7 +63,7 @@ class _LocalLink(SupervisorLink):
         self._forgotten(key)
 
 
-class Standby(Loop):
+class Standby(WorkerLoop):
     """`switch` is the run directory of the switch that went down."""
 
     def __init__(self, directory: Directory, switch: RunDir, settings: WorkerSettings) -> None:
@@ -87,9 +87,9 @@ class Standby(Loop):
 
     def _take(self, entry: Entry, kept: dict[str, list[int]]) -> None:
         self._held[f"program/{entry.number}"] = item_of(entry)
-        self._kept[entry.number] = kept
+        self._stored[entry.number] = kept
         for key, fds in kept.items():
-            self._supervisor.keep(key, entry.number, fds)
+            self._supervisor.store(key, entry.number, fds)
         [fd] = entry.fds["device"]
         self._devices[entry.number] = fd, self._events.watch(fd, partial(self._refuse_packet, entry))
         offline = replace(entry, options=replace(entry.options, wait_for=(), health=None))
@@ -98,7 +98,7 @@ class Standby(Loop):
         assert isinstance(message, messages.AttachProgram)
         self._attach(message)
 
-    def _offer(self, program: Program, message: messages.AttachProgram) -> None:
+    def _start_serving(self, program: TrappedProgram, message: messages.AttachProgram) -> None:
         """No health checks run, and no ports are published."""
 
     def _refuse_packet(self, entry: Entry, _events: int) -> None:
@@ -118,7 +118,7 @@ class Standby(Loop):
     def _forgotten(self, key: str) -> None:
         self._events.call_later(0, partial(self._worker.listeners.reserved_ports.forgotten, key))
 
-    def _detach(self, program: Program) -> None:
+    def _detach(self, program: TrappedProgram) -> None:
         super()._detach(program)
         item = self._held[f"program/{program.number}"]
         for group in Entry.of(program.number, item.document, item.fds).fds.get("cgroup", ()):

@@ -22,7 +22,7 @@ from appswitch.switch.registry import Entry
 from appswitch.switch.supervisor.context import Context
 from appswitch.table import compiled
 from appswitch.table.store import Table
-from appswitch.trap.namespaces import is_switchs
+from appswitch.trap.namespaces import is_in_switch_namespace
 from appswitch.trap.options import DENY, KERNEL
 
 #: A process releases its seccomp filter a moment before it leaves its group. Seconds, and the number of tries.
@@ -69,7 +69,7 @@ class KernelPrograms:
             raise SwitchError("the program's descriptors are malformed: use the same version of both")
         if not wanted:
             return
-        if not is_switchs(view(fds["fallback"][0])):
+        if not is_in_switch_namespace(view(fds["fallback"][0])):
             raise SwitchError(
                 "--generator kernel needs the switch's network namespace, and this process is in another (in a systemd "
                 "unit, PrivateNetwork=): start it there, or leave the option out"

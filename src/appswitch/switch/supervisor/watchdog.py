@@ -85,6 +85,6 @@ class Watchdog:
             if found.call in _OF_MEMORY:
                 unanswered = waiting_calls.unanswered(self._pending(child))
                 return unanswered.get(found.arguments[0], 0), "reading its memory blocks"
-            return waiting_calls.in_hand(self._pending(child)), "its sockets or epolls block"
+            return waiting_calls.current_program(self._pending(child)), "its sockets or epolls block"
         except OSError as error:
             return 0, os.strerror(error.errno or 0)

@@ -20,8 +20,8 @@ from appswitch.table.ends import INGRESS, TCP, UNIX, End, Options
 from appswitch.trap import sigpipe
 from appswitch.trap.calls.listen import SHORTEST, adopt
 from appswitch.trap.namespaces import NestedNamespace, is_nested
-from appswitch.trap.program import Borrowed, Failure, Program, as_int, cookie_of
-from appswitch.trap.sockets import Listener, set_again
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
+from appswitch.trap.sockets import Listener, apply_options
 from appswitch.trap.transports import full_queue
 from appswitch.trap.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.worker import Worker
@@ -44,14 +44,14 @@ def _flags_of(call: Call) -> int:
     return as_int(call.a3) if call.nr == NR.accept4 else 0
 
 
-def accept(worker: Worker, program: Program, call: Call) -> None:
+def accept(worker: Worker, program: TrappedProgram, call: Call) -> None:
     flags = _flags_of(call)
     sock = program.borrow(call, call.a0)
     try:
         cookie = cookie_of(sock)
         listener = worker.listeners.of(cookie, sock)
         if listener is None:
-            known = worker.listeners.in_place_of(cookie)
+            known = worker.listeners.replacement_for(cookie)
             if known is None:
                 if is_nested(sock):
                     raise NestedNamespace
@@ -72,12 +72,12 @@ def accept(worker: Worker, program: Program, call: Call) -> None:
         if taken is not None:
             if not _give(worker, program, call, flags, listener, *taken):
                 put_back(worker, listener, *taken)
-            worker.backlog_waiters.made(listener.cookie)
+            worker.backlog_waiters.wake_one(listener.cookie)
         elif fcntl.fcntl(sock.fileno(), fcntl.F_GETFL) & os.O_NONBLOCK:
             raise Failure(errno.EAGAIN)
         else:
             wait(worker, listener, program, call, sock.fileno())
-        worker.listeners.accepting.let_go(listener)
+        worker.listeners.accepting.release(listener)
     finally:
         release(sock)
 
@@ -150,7 +150,9 @@ def give(worker: Worker, waiter: WaitingCall, listener: Listener, end: int, note
         return _give(worker, waiter.program, waiter.call, _flags_of(waiter.call), listener, end, note)
 
 
-def _give(worker: Worker, program: Program, call: Call, flags: int, listener: Listener, end: int, note: Note) -> bool:
+def _give(
+    worker: Worker, program: TrappedProgram, call: Call, flags: int, listener: Listener, end: int, note: Note
+) -> bool:
     client, server = (note.client, note.client_port), (note.server, note.server_port)
     cookie, options = cookie_of(view(end)), inherit(listener, end, note.kind)
     if call.a1:
@@ -194,7 +196,7 @@ def inherit(listener: Listener, end: int, kind: int) -> Options:
     if options:
         options.pop(_DEFER_ACCEPT, None)
         if kind != UNIX:
-            set_again(sock, options)
+            apply_options(sock, options)
             sock.setsockopt(SOL_SOCKET, socket.SO_PRIORITY, 0)  # IP_TOS sets it, but not by inheritance
     return options
 
@@ -205,7 +207,7 @@ def put_back(worker: Worker, listener: Listener, end: int, note: Note) -> None:
     os.close(end)
 
 
-def wait(worker: Worker, listener: Listener, program: Program, call: Call, fd: int) -> None:
+def wait(worker: Worker, listener: Listener, program: TrappedProgram, call: Call, fd: int) -> None:
     """Park a call; `fd` is a copy of the listener."""
     sock = view(fd)
     untimed = sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, len(SHORTEST)) == SHORTEST
@@ -217,12 +219,12 @@ def resume(worker: Worker, listener: Listener) -> None:
     """Something has arrived (or the listener was shut down): serve the parked calls, so many in a turn."""
     listeners = worker.listeners
     for _ in range(_AT_ONCE):
-        if not listeners.accepting.still_waited_for(listener):
+        if not listeners.accepting.has_waiters(listener):
             return
         try:
             taken = take(worker, view(listener.number))
         except OSError as error:
-            if not worker.is_short(error):
+            if not worker.handle_fd_shortage(error):
                 raise
             worker.events.call_later(_SHORT, lambda: resume(worker, listener))
             return
@@ -236,7 +238,7 @@ def resume(worker: Worker, listener: Listener) -> None:
         waiter = listeners.accepting.next_waiter(listener)
         if waiter is None or not give(worker, waiter, listener, *taken):
             put_back(worker, listener, *taken)
-        worker.backlog_waiters.made(listener.cookie)
+        worker.backlog_waiters.wake_one(listener.cookie)
     worker.events.call_later(0, lambda: resume(worker, listener))
 
 

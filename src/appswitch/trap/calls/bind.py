@@ -19,7 +19,7 @@ from appswitch.linux.sockopt import SO_PROTOCOL
 from appswitch.linux.view import release
 from appswitch.trap import port_range
 from appswitch.trap.namespaces import is_nested, is_of_host
-from appswitch.trap.program import Borrowed, Failure, Program, as_int, cookie_of
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.worker import Worker
 
 #: relay.loopback's directory, below the current one.
@@ -33,7 +33,7 @@ _LATELY = 1024
 _DNS_PORT = 53
 
 
-def bind(worker: Worker, program: Program, call: Call) -> None:
+def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
     length = as_int(call.a2)
     sock = program.borrow(call, call.a0)
     try:
@@ -67,7 +67,7 @@ def bind(worker: Worker, program: Program, call: Call) -> None:
         release(sock)
 
 
-def _family_of(worker: Worker, program: Program, sock: Borrowed) -> int:
+def _family_of(worker: Worker, program: TrappedProgram, sock: Borrowed) -> int:
     """What the program takes a Unix socket of the switch's for; 0 when it is none."""
     if program.owns(sock) or is_nested(sock):
         return 0
@@ -76,7 +76,7 @@ def _family_of(worker: Worker, program: Program, sock: Borrowed) -> int:
     return known.family if known is not None else 0
 
 
-def _refuse(program: Program, call: Call, family: int) -> None:
+def _refuse(program: TrappedProgram, call: Call, family: int) -> None:
     """It is bound already: EINVAL, unless there is more wrong with the call, which the kernel tells first."""
     length = as_int(call.a2)
     minimum = sockaddr.IN_SIZE if family == AF_INET else sockaddr.IN6_MINIMUM
@@ -89,7 +89,7 @@ def _refuse(program: Program, call: Call, family: int) -> None:
     raise Failure(errno.EINVAL)
 
 
-def _bind_udp(worker: Worker, program: Program, call: Call, sock: Borrowed) -> None:
+def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
     """As the kernel would, and the relay hears of it before the program does: other hosts are to know, too."""
     length = as_int(call.a2)
     if is_of_host(sock):
@@ -143,7 +143,7 @@ def _is_shared(vip: bytes) -> bool:
     return os.path.exists(f"{_SHARED}/{vip.hex()}")
 
 
-def _announce(worker: Worker, program: Program, call: Call, cookie: int, port: int) -> None:
+def _announce(worker: Worker, program: TrappedProgram, call: Call, cookie: int, port: int) -> None:
     """Hold the call until the relay has led the others' datagrams to this port."""
     waiting = worker.pending.park(program, call)
 
@@ -165,9 +165,9 @@ def _announce(worker: Worker, program: Program, call: Call, cookie: int, port: i
     worker.relay.announce(program.number, port, lambda _: waiting.resume(go_on))
 
 
-def _is_done(worker: Worker, program: Program, sock: Borrowed, cookie: int) -> bool:
+def _is_done(worker: Worker, program: TrappedProgram, sock: Borrowed, cookie: int) -> bool:
     """Was the socket bound when this very call was made before, and nobody lived to answer it, or to hear of it?"""
-    return cookie in program.bound_unheard or (worker.binding.is_begun(cookie) and _is_bound(sock))
+    return cookie in program.bound_unanswered or (worker.pending_binds.is_started(cookie) and _is_bound(sock))
 
 
 def _is_bound(sock: Borrowed) -> bool:
@@ -178,36 +178,36 @@ def _is_bound(sock: Borrowed) -> bool:
 def _noted(worker: Worker, sock: Borrowed, cookie: int) -> Iterator[None]:
     """For a worker after this one; but what is bound before its call is refused, as ever."""
     if not _is_bound(sock):
-        worker.binding.begin(cookie)
+        worker.pending_binds.begin(cookie)
     try:
         yield
     except Failure:
-        worker.binding.end(cookie)
+        worker.pending_binds.end(cookie)
         raise
 
 
-def _reply(worker: Worker, program: Program, call: Call, cookie: int) -> None:
-    program.bound_unheard.discard(cookie)
+def _reply(worker: Worker, program: TrappedProgram, call: Call, cookie: int) -> None:
+    program.bound_unanswered.discard(cookie)
     if program.reply(call):
-        worker.binding.end(cookie)
+        worker.pending_binds.end(cookie)
     else:
-        if len(program.bound_unheard) >= _KEPT:
-            program.bound_unheard.clear()
-        program.bound_unheard.add(cookie)  # interrupted: the call comes again
+        if len(program.bound_unanswered) >= _KEPT:
+            program.bound_unanswered.clear()
+        program.bound_unanswered.add(cookie)  # interrupted: the call comes again
 
 
-def bind_ephemeral(worker: Worker, program: Program, sock: Borrowed, raw: bytes) -> None:
+def bind_ephemeral(worker: Worker, program: TrappedProgram, sock: Borrowed, raw: bytes) -> None:
     """Bind to a port of the program's range that nobody known serves under its virtual IP.
 
     Not to the kernel's choice: a socket cannot give that back.
     """
     fd = sock.fileno()
-    vip, recent = program.identity.vip, worker.binding.recent_ports
+    vip, recent = program.identity.vip, worker.pending_binds.recent_ports
     asked = bool(program.touched) and port_range.LOCAL_PORT_RANGE in program.touched.get(cookie_of(sock), ())
-    first, last = port_range.ports(program.port_range(), sock, asked)
-    many = last - first >= port_range.TRIES
+    first, last = port_range.bounds(program.port_range(), sock, asked)
+    many = last - first >= port_range.MAX_TRIES
     code = errno.EADDRINUSE
-    for port in port_range.some(first, last):
+    for port in port_range.candidates(first, last):
         if (many and (vip, port) in recent) or worker.table.lookup(vip, port)[0]:
             continue
         code = raw_bind(fd, raw[:2] + port.to_bytes(2, "big") + raw[4:])

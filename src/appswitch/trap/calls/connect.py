@@ -37,7 +37,7 @@ from appswitch.table.ends import REMOTE, TCP, UNIX, End
 from appswitch.trap import memory, options, receive_windows
 from appswitch.trap.calls import reconnect, unknown_port, waiting
 from appswitch.trap.calls.accept import to_waiting_call
-from appswitch.trap.program import Borrowed, Failure, Program, as_int
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int
 from appswitch.trap.sockets import Listener
 from appswitch.trap.transports import egress, full_queue, remote, tcp, unix
 from appswitch.trap.transports.attempt import Attempt, inside, raw_connect
@@ -60,11 +60,13 @@ _SIDE_DOORS = (b"/var/run/nscd/socket", b"/run/systemd/resolve/io.systemd.Resolv
 _ITS_OWN_STATE = (errno.EINPROGRESS, errno.EISCONN, errno.EINVAL)
 
 
-def connect(worker: Worker, program: Program, call: Call, began: int = 0) -> None:
+def connect(worker: Worker, program: TrappedProgram, call: Call, began: int = 0) -> None:
     connect_to(worker, program, call, _read_address(program, call, as_int(call.a2)), connect, began)
 
 
-def connect_to(worker: Worker, program: Program, call: Call, raw: bytes | None, again: Handler, began: int = 0) -> None:
+def connect_to(
+    worker: Worker, program: TrappedProgram, call: Call, raw: bytes | None, again: Handler, began: int = 0
+) -> None:
     """Connect the socket of a call's first argument to these bytes of an address; `again` does so anew.
 
     `began`: when the call came, if it has waited since.
@@ -90,7 +92,7 @@ def connect_to(worker: Worker, program: Program, call: Call, raw: bytes | None, 
         destination, port = _destination(raw or b"", family)
         if family == _INET6 and end is None and is_v4(destination) and _v6_only(sock):
             raise Failure(errno.ENETUNREACH)
-        if memory.own.short():
+        if memory.monitor.is_low():
             raise Failure(errno.ENOBUFS)
         if program.options.wait_for:
             destination = waiting.meant(worker, program, destination, port)
@@ -108,7 +110,7 @@ def _not_tcp(attempt: Attempt, raw: bytes | None) -> None:
     attempt.program.proceed(attempt.call)
 
 
-def _read_address(program: Program, call: Call, length: int) -> bytes | None:
+def _read_address(program: TrappedProgram, call: Call, length: int) -> bytes | None:
     """The bytes of the address; None where the memory is not there (an error only if the socket is ours)."""
     if not 0 < length <= sockaddr.LARGEST:
         return b""
@@ -150,7 +152,7 @@ def _tell_of_refusal(sock: Borrowed, family: int) -> None:
 # sockets that have been through connect() before ----------------------------------------------------------
 
 
-def _connected_before(worker: Worker, program: Program, call: Call, sock: Borrowed, end: End) -> bool:
+def _connected_before(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, end: End) -> bool:
     """Answer 0 once after EINPROGRESS, then EISCONN, as TCP does; False when the socket may be connected anew."""
     if end.kind == UNIX:
         if not end.in_progress:
@@ -203,7 +205,7 @@ def _state(sock: Borrowed) -> int:
     return sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, 1)[0]
 
 
-def _disconnect(worker: Worker, program: Program, call: Call, sock: Borrowed, end: End | None) -> None:
+def _disconnect(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, end: End | None) -> None:
     """connect(AF_UNSPEC). Never native on a host's socket: that would set it free to be connected elsewhere."""
     if end is None or end.kind == TCP:
         code = raw_connect(sock.fileno(), bytes(16))
@@ -268,7 +270,7 @@ def _is_own_dns_server(attempt: Attempt, destination: bytes) -> bool:
     return is_loopback(destination) or (own is not None and own.attachment(destination) is not None)
 
 
-def _engine_listens(program: Program, destination: bytes, port: int) -> bool:
+def _engine_listens(program: TrappedProgram, destination: bytes, port: int) -> bool:
     """Whether a container that shares the sandbox, but runs natively, serves this port of loopback."""
     if program.engine is None or not is_loopback(destination):
         return False
@@ -403,7 +405,7 @@ def try_instances(attempt: Attempt, reach: Reach, ordered: Sequence[Service], no
 def _reserve(attempt: Attempt, row: Service) -> Listener | _socket.socket:
     """Return the instance's listener if a thread waits in its accept(), or else a carrier in its accept queue."""
     listener = _note_server(attempt, row)
-    if listener is not None and listener.waiting and attempt.worker.listeners.accepting.still_waited_for(listener):
+    if listener is not None and listener.waiting and attempt.worker.listeners.accepting.has_waiters(listener):
         return listener
     return handoff.open_carrier(row.listener)
 
@@ -455,7 +457,7 @@ def _ask_switch(attempt: Attempt, destination: bytes, port: int) -> None:
 
 
 @contextmanager
-def dns_delivery(program: Program, destination: bytes) -> Iterator[unix.Deliver]:
+def dns_delivery(program: TrappedProgram, destination: bytes) -> Iterator[unix.Deliver]:
     """What brings the server's end of such a connection to the relay. Raises Failure."""
     text = json.dumps({"program": program.number, "server": unpack(destination)}).encode()
 

@@ -6,10 +6,10 @@ When connect() puts another socket in the place of the caller's, it registers th
 from __future__ import annotations
 
 from appswitch.linux.seccomp import Call
-from appswitch.trap.program import Program
+from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
 
 
-def create(worker: Worker, program: Program, call: Call) -> None:
-    program.epolls.made()
+def create(worker: Worker, program: TrappedProgram, call: Call) -> None:
+    program.epolls.on_create()
     program.proceed(call)

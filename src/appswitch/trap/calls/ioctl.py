@@ -14,7 +14,7 @@ from appswitch.linux import capabilities
 from appswitch.linux.seccomp import Call
 from appswitch.linux.view import release
 from appswitch.trap.namespaces import is_nested
-from appswitch.trap.program import Failure, Program, cookie_of
+from appswitch.trap.program import Failure, TrappedProgram, cookie_of
 from appswitch.trap.worker import Worker
 
 SIOCGIFNAME, SIOCGIFCONF, SIOCGIFFLAGS, SIOCGIFADDR = 0x8910, 0x8912, 0x8913, 0x8915
@@ -54,7 +54,7 @@ _IFCONF = struct.Struct("=i4xQ")
 _LONGEST = 4096
 
 
-def ioctl(worker: Worker, program: Program, call: Call) -> None:
+def ioctl(worker: Worker, program: TrappedProgram, call: Call) -> None:
     sock = program.borrow(call, call.a0)
     try:
         try:
@@ -68,7 +68,7 @@ def ioctl(worker: Worker, program: Program, call: Call) -> None:
         release(sock)
 
 
-def _answer(program: Program, call: Call, place: int, nested: bool) -> None:
+def _answer(program: TrappedProgram, call: Call, place: int, nested: bool) -> None:
     """Ask by a socket of ours, or of the program's, in the namespace that is meant."""
     request = call.a1 & 0xFFFFFFFF
     if request == SIOCOUTQNSD and nested:
@@ -94,7 +94,7 @@ def _answer(program: Program, call: Call, place: int, nested: bool) -> None:
         raise Failure(_ERRORS.get(request, errno.ENOTTY))
 
 
-def _configuration(program: Program, call: Call, place: int) -> None:
+def _configuration(program: TrappedProgram, call: Call, place: int) -> None:
     """All interfaces; without a buffer only the size that they take, and then any length is right."""
     length, pointer = _IFCONF.unpack(program.read(call, call.a2, _IFCONF.size))
     length = max(0, min(length, _LONGEST))

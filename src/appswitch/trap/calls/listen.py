@@ -28,8 +28,8 @@ from appswitch.trap import listener_options, receive_windows, sigpipe
 from appswitch.trap import options as options_of
 from appswitch.trap.calls.bind import bind_ephemeral
 from appswitch.trap.namespaces import is_of_host
-from appswitch.trap.program import Borrowed, Failure, Program, as_int, cookie_of
-from appswitch.trap.sockets import KEPT_BY_UNIX, Listener
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
+from appswitch.trap.sockets import SUPPORTED_BY_UNIX, Listener
 from appswitch.trap.worker import Worker
 
 _IPV6_V6ONLY = 26
@@ -51,13 +51,13 @@ def _shortest() -> bytes:
 SHORTEST = _shortest()
 
 
-def listen(worker: Worker, program: Program, call: Call) -> None:
+def listen(worker: Worker, program: TrappedProgram, call: Call) -> None:
     backlog = backlog_of(call)
     sock = program.borrow(call, call.a0)
     try:
         cookie = cookie_of(sock)
         family = sock.getsockopt(SOL_SOCKET, SO_DOMAIN)
-        replacing = worker.listeners.in_place_of(cookie)
+        replacing = worker.listeners.replacement_for(cookie)
         if replacing is None and (
             family not in (AF_INET, AF_INET6) or sock.getsockopt(SOL_SOCKET, SO_TYPE) != SOCK_STREAM
         ):
@@ -99,16 +99,18 @@ def backlog_of(call: Call) -> int:
     return _UNLIMITED if backlog < 0 else backlog
 
 
-def _begin_again(worker: Worker, program: Program, call: Call, held: Borrowed, known: Listener, backlog: int) -> None:
+def _begin_again(
+    worker: Worker, program: TrappedProgram, call: Call, held: Borrowed, known: Listener, backlog: int
+) -> None:
     """A TCP listener that was shut down can listen again; a Unix one cannot: it gets a successor."""
     native = view(os.dup(known.native))
     try:
         options, inherited = known.options, known.inherited
         worker.listeners.drop(known)
         _begin(worker, program, call, native, held, known.family, backlog)
-        successor = worker.listeners.in_place_of(cookie_of(native))
+        successor = worker.listeners.replacement_for(cookie_of(native))
         if successor is not None:
-            worker.listeners.succeed(successor, known.cookie)
+            worker.listeners.mark_replacement(successor, known.cookie)
             successor.options, successor.inherited = options, inherited
             receive_windows.publish(successor.cookie, options)
     finally:
@@ -116,10 +118,10 @@ def _begin_again(worker: Worker, program: Program, call: Call, held: Borrowed, k
 
 
 def _begin(
-    worker: Worker, program: Program, call: Call, sock: Borrowed, held: Borrowed, family: int, backlog: int
+    worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, held: Borrowed, family: int, backlog: int
 ) -> None:
     """Begin to listen on the native socket `sock`, in whose place the program has `held`: the same as a rule."""
-    worker.listeners.check_room(program)
+    worker.listeners.check_limit(program)
     number = as_int(call.a0)
     address, port = name_of(sock)
     if port == 0:
@@ -143,7 +145,7 @@ def _begin(
             fcntl.fcntl(stand_in.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
         options = program.touched_options(cookie_of(sock), sock)
         inherited = listener_options.inherited(sock) + [
-            (*key, options.pop(key)) for key in KEPT_BY_UNIX.intersection(options)
+            (*key, options.pop(key)) for key in SUPPORTED_BY_UNIX.intersection(options)
         ]
         inherited = [item for item in inherited if _takes(stand_in, *item) and item[1] != SO_PRIORITY]
         timeout: bytes = sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, 16)
@@ -180,7 +182,9 @@ def _path(instance: int) -> str:
     return f"l/{instance:x}"
 
 
-def new_row(program: Program, instance: int, native: Borrowed, stand_in: _socket.socket, transport: str) -> Service:
+def new_row(
+    program: TrappedProgram, instance: int, native: Borrowed, stand_in: _socket.socket, transport: str
+) -> Service:
     """For the listener `native` in the program's namespace."""
     who, (address, port) = program.identity, name_of(native)
     is_v6 = native.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_INET6
@@ -205,11 +209,11 @@ def new_row(program: Program, instance: int, native: Borrowed, stand_in: _socket
     )
 
 
-def publish(worker: Worker, program: Program, listener: Listener) -> None:
+def publish(worker: Worker, program: TrappedProgram, listener: Listener) -> None:
     """Put a new listener into the table. After an error the caller must drop it."""
     worker.listeners.add(listener)
     worker.listeners.check_balance(listener.row)
-    worker.listeners.reserved_ports.keep(program, listener)
+    worker.listeners.reserved_ports.store(program, listener)
     worker.table.put_service(listener.row)
 
 
@@ -221,7 +225,7 @@ def listen_natively(sock: Borrowed, backlog: int) -> None:
         raise Failure(error.errno or errno.EINVAL) from None
 
 
-def _listen_as_caller(program: Program, call: Call, sock: Borrowed, backlog: int) -> None:
+def _listen_as_caller(program: TrappedProgram, call: Call, sock: Borrowed, backlog: int) -> None:
     """Clients of a Unix socket see the credentials of whoever called listen() (SO_PEERCRED): not root's, therefore."""
     caller = credentials.of_thread(call.tid)
     if not program.generator.valid(call):
@@ -241,7 +245,7 @@ def _takes(sock: _socket.socket, level: int, name: int, value: bytes) -> bool:
     return True
 
 
-def adopt(program: Program, call: Call, native: Borrowed, listener: Listener) -> Borrowed:
+def adopt(program: TrappedProgram, call: Call, native: Borrowed, listener: Listener) -> Borrowed:
     """A descriptor of a socket that another process's listen() replaced: replace this one too.
 
     Returns a copy of the Unix listener; Failure EBADF when its first holder has it no more.

@@ -10,11 +10,11 @@ from appswitch.linux.view import release
 from appswitch.peer.tcp import is_under_way
 from appswitch.table.ends import UNIX
 from appswitch.trap.lost_ends import end_or_placeholder
-from appswitch.trap.program import Borrowed, Failure, Program, cookie_of
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, cookie_of
 from appswitch.trap.worker import Worker
 
 
-def getsockname(worker: Worker, program: Program, call: Call) -> None:
+def getsockname(worker: Worker, program: TrappedProgram, call: Call) -> None:
     sock = program.borrow(call, call.a0)
     try:
         cookie = cookie_of(sock)
@@ -33,7 +33,7 @@ def getsockname(worker: Worker, program: Program, call: Call) -> None:
     program.reply(call)
 
 
-def getpeername(worker: Worker, program: Program, call: Call) -> None:
+def getpeername(worker: Worker, program: TrappedProgram, call: Call) -> None:
     sock = program.borrow(call, call.a0)
     try:
         cookie = cookie_of(sock)

@@ -19,11 +19,11 @@ from appswitch.linux.view import release
 from appswitch.trap.calls.bind import raw_bind
 from appswitch.trap.calls.options import REUSEPORT, is_netfilter
 from appswitch.trap.namespaces import NestedNamespace, is_nested
-from appswitch.trap.option_oracle import LARGEST, acting_as
-from appswitch.trap.program import Borrowed, Failure, Program, as_int
+from appswitch.trap.option_oracle import MAX_OPTION_SIZE, acting_as
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int
 from appswitch.trap.worker import Handler, Worker
 
-Native = Callable[[Worker, Program, Call, Borrowed], None]
+Native = Callable[[Worker, TrappedProgram, Call, Borrowed], None]
 
 #: Ports below this one take a privilege (ip_unprivileged_port_start of a new namespace).
 _UNPRIVILEGED = 1024
@@ -40,7 +40,7 @@ _PRIVILEGED = {
 def or_nested(handler: Handler, native: Native) -> Handler:
     """The handler, but for sockets of nested namespaces."""
 
-    def either(worker: Worker, program: Program, call: Call) -> None:
+    def either(worker: Worker, program: TrappedProgram, call: Call) -> None:
         try:
             handler(worker, program, call)
         except NestedNamespace:
@@ -49,7 +49,7 @@ def or_nested(handler: Handler, native: Native) -> Handler:
     return either
 
 
-def answer(native: Native, worker: Worker, program: Program, call: Call) -> None:
+def answer(native: Native, worker: Worker, program: TrappedProgram, call: Call) -> None:
     """Have a call on such a socket answered; what is neither of IPv4 nor of IPv6 is the kernel's, as anywhere."""
     sock = program.borrow(call, call.a0)
     try:
@@ -74,7 +74,7 @@ def make(name: str, *args: libc.Argument) -> int:
 # addresses --------------------------------------------------------------------------------------------
 
 
-def bind(worker: Worker, program: Program, call: Call, sock: Borrowed) -> None:
+def bind(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
     raw = given_address(program, call)
     port = int.from_bytes(raw[2:4], "big")
     if 0 < port < _UNPRIVILEGED and not capabilities.has(call.tid, capabilities.NET_BIND_SERVICE, sock.fileno()):
@@ -84,17 +84,17 @@ def bind(worker: Worker, program: Program, call: Call, sock: Borrowed) -> None:
     program.reply(call)
 
 
-def getsockname(worker: Worker, program: Program, call: Call, sock: Borrowed) -> None:
+def getsockname(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
     program.write_sized(call, call.a1, call.a2, _name("getsockname", sock.fileno()))
     program.reply(call)
 
 
-def getpeername(worker: Worker, program: Program, call: Call, sock: Borrowed) -> None:
+def getpeername(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
     program.write_sized(call, call.a1, call.a2, _name("getpeername", sock.fileno()))
     program.reply(call)
 
 
-def given_address(program: Program, call: Call) -> bytes:
+def given_address(program: TrappedProgram, call: Call) -> bytes:
     length = as_int(call.a2)
     if not 0 <= length <= sockaddr.LARGEST:
         raise Failure(errno.EINVAL)
@@ -110,7 +110,7 @@ def _name(call: str, fd: int) -> bytes:
 # options ----------------------------------------------------------------------------------------------
 
 
-def setsockopt(worker: Worker, program: Program, call: Call, sock: Borrowed) -> None:
+def setsockopt(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
     """Those are refused whose values have pointers in them: BPF programs and netfilter's."""
     level, name, length = as_int(call.a1), as_int(call.a2), as_int(call.a4)
     if length < 0:
@@ -120,18 +120,18 @@ def setsockopt(worker: Worker, program: Program, call: Call, sock: Borrowed) -> 
         raise Failure(errno.ENOPROTOOPT)
     if is_netfilter(level, name) or ((level, name) in _PRIVILEGED and not administers()):
         raise Failure(errno.EPERM)
-    value = program.read_value(call, call.a3, min(length, LARGEST))
+    value = program.read_value(call, call.a3, min(length, MAX_OPTION_SIZE))
     with acting_as(program.acting_uid):
         make("setsockopt", sock.fileno(), level, name, value, len(value))
     program.reply(call)
 
 
-def getsockopt(worker: Worker, program: Program, call: Call, sock: Borrowed) -> None:
+def getsockopt(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
     level, name = as_int(call.a1), as_int(call.a2)
     if is_netfilter(level, name):
         raise Failure(errno.ENOPROTOOPT)
     length = as_int(int.from_bytes(program.read(call, call.a4, 4), "little"))
-    value, size = ctypes.create_string_buffer(LARGEST), int_of(min(length, LARGEST))
+    value, size = ctypes.create_string_buffer(MAX_OPTION_SIZE), int_of(min(length, MAX_OPTION_SIZE))
     make("getsockopt", sock.fileno(), level, name, value, size)
     program.write_two(call, call.a3, value.raw[: value_of(size)], call.a4, size.raw)
     program.reply(call)

@@ -24,7 +24,7 @@ from appswitch.linux.sockopt import SO_ACCEPTCONN, SO_PROTOCOL
 from appswitch.peer import handoff
 from appswitch.trap.calls.listen import SHORTEST
 from appswitch.trap.calls.nested import answer, given_address, int_of, make, value_of
-from appswitch.trap.program import Borrowed, Failure, Program, as_int, cookie_of
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.transports.attempt import raw_connect
 from appswitch.trap.waiting_calls import deadline_of
 from appswitch.trap.worker import Worker
@@ -35,7 +35,7 @@ _GONE = (errno.ENOENT, errno.ESRCH, errno.EINPROGRESS)
 _UNDER_WAY = (errno.EINPROGRESS, errno.EALREADY)
 
 
-def connect(worker: Worker, program: Program, call: Call, sock: Borrowed, deadline: float | None = None) -> None:
+def connect(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, deadline: float | None = None) -> None:
     raw, fd = given_address(program, call), sock.fileno()
     if raw[:2] == _UNSPEC or sock.getsockopt(SOL_SOCKET, SO_PROTOCOL) != IPPROTO_TCP:
         code = raw_connect(fd, raw)  # does not wait
@@ -64,25 +64,25 @@ def _connect_at_once(sock: Borrowed, raw: bytes) -> int:
     return 0
 
 
-def listen(worker: Worker, program: Program, call: Call, sock: Borrowed) -> None:
+def listen(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
     make("listen", sock.fileno(), as_int(call.a1))
     program.reply(call)
 
 
-def accept(worker: Worker, program: Program, call: Call, sock: Borrowed) -> None:
+def accept(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
     _accept(worker, program, call, sock, flags=0)
 
 
-def accept4(worker: Worker, program: Program, call: Call, sock: Borrowed) -> None:
+def accept4(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
     _accept(worker, program, call, sock, flags=as_int(call.a3))
 
 
 def _accept(
-    worker: Worker, program: Program, call: Call, sock: Borrowed, deadline: float | None = None, *, flags: int
+    worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, deadline: float | None = None, *, flags: int
 ) -> None:
     if flags & ~_ACCEPT_FLAGS:
         raise Failure(errno.EINVAL)
-    untaken = program.untaken.pop(cookie_of(sock), None)
+    untaken = program.undelivered.pop(cookie_of(sock), None)
     if untaken is None:
         if sock.getsockopt(SOL_SOCKET, SO_ACCEPTCONN) and not handoff.poll_now(sock.fileno()):
             if _is_nonblocking(sock):
@@ -96,7 +96,7 @@ def _accept(
         try:
             program.write_sized(call, call.a1, call.a2, address)
         except FileNotFoundError:  # interrupted: it is for the next call
-            program.untaken[cookie_of(sock)] = untaken
+            program.undelivered[cookie_of(sock)] = untaken
             return
         except (Failure, OSError):
             os.close(end)  # as the kernel does
@@ -105,7 +105,7 @@ def _accept(
     try:
         program.hand_over(call, end, bool(flags & socket.SOCK_CLOEXEC))
     except OSError as error:
-        program.untaken[cookie_of(sock)] = untaken
+        program.undelivered[cookie_of(sock)] = untaken
         if error.errno not in _GONE:
             raise Failure(errno.EMFILE) from None
     else:
@@ -135,7 +135,7 @@ _STANDS = _Until(select.EPOLLOUT, socket.SO_SNDTIMEO, errno.EINPROGRESS)
 
 def _wait(
     worker: Worker,
-    program: Program,
+    program: TrappedProgram,
     call: Call,
     sock: Borrowed,
     until: _Until,

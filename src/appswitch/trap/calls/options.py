@@ -56,9 +56,9 @@ from appswitch.trap.calls import waiting
 from appswitch.trap.calls.connect import connect_to
 from appswitch.trap.calls.listen import SHORTEST
 from appswitch.trap.lost_ends import end_or_placeholder
-from appswitch.trap.option_oracle import LARGEST
-from appswitch.trap.program import Failure, Program, as_int, cookie_of
-from appswitch.trap.sockets import KEPT_BY_UNIX
+from appswitch.trap.option_oracle import MAX_OPTION_SIZE
+from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
+from appswitch.trap.sockets import SUPPORTED_BY_UNIX
 from appswitch.trap.transports import remote
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.worker import Worker
@@ -96,7 +96,7 @@ def is_netfilter(level: int, name: int) -> bool:
     return (level == IPPROTO_IP and name >= _NETFILTER_IP) or (level == IPPROTO_IPV6 and name in _NETFILTER_IPV6)
 
 
-def setsockopt(worker: Worker, program: Program, call: Call) -> None:
+def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     level, name, length = as_int(call.a1), as_int(call.a2), as_int(call.a4)
     subject = _subject(worker, program, call, level, name)
     if subject is None:
@@ -109,8 +109,8 @@ def setsockopt(worker: Worker, program: Program, call: Call) -> None:
         raise Failure(errno.EPERM)
     if length < 0:
         raise Failure(errno.EINVAL)
-    value = program.read_value(call, call.a3, min(length, LARGEST))
-    if (level, name) in KEPT_BY_UNIX:
+    value = program.read_value(call, call.a3, min(length, MAX_OPTION_SIZE))
+    if (level, name) in SUPPORTED_BY_UNIX:
         listener = worker.listeners.known(cookie)
         if listener is not None and name != SO_PRIORITY:
             listener.inherited.append((level, name, value))
@@ -119,7 +119,7 @@ def setsockopt(worker: Worker, program: Program, call: Call) -> None:
     if (level, name) == _NODELAY and length >= 4:
         options[_NODELAY] = int(any(value[:4])).to_bytes(4, "little")
         if listening and (listener := worker.listeners.get(cookie)):
-            listener_options.keep(listener, _NODELAY, options[_NODELAY])
+            listener_options.save(listener, _NODELAY, options[_NODELAY])
         program.reply(call)
         return
     if (level, name) == _BINDTODEVICE:
@@ -137,13 +137,13 @@ def setsockopt(worker: Worker, program: Program, call: Call) -> None:
             _set_priority(program, call, taken[0])
         options[level, name] = taken
         if listening and (listener := worker.listeners.get(cookie)):
-            listener_options.keep(listener, (level, name), taken)
+            listener_options.save(listener, (level, name), taken)
         if listening and (level, name) == receive_windows.OPTION:
             receive_windows.publish(cookie, options)
     program.reply(call)
 
 
-def getsockopt(worker: Worker, program: Program, call: Call) -> None:
+def getsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     level, name = as_int(call.a1), as_int(call.a2)
     if (level, name) == _ERROR:
         _pending_error(worker, program, call)
@@ -165,7 +165,7 @@ def getsockopt(worker: Worker, program: Program, call: Call) -> None:
     if length < 0:
         if level != IPPROTO_IPV6:
             raise Failure(errno.EINVAL)
-        length = LARGEST  # there it is unsigned
+        length = MAX_OPTION_SIZE  # there it is unsigned
     if is_netfilter(level, name):
         raise Failure(errno.ENOPROTOOPT)
     value = options.get((level, name))
@@ -179,7 +179,7 @@ def getsockopt(worker: Worker, program: Program, call: Call) -> None:
         value = (((SOL_SOCKET, SO_SNDBUF) in options) | ((SOL_SOCKET, SO_RCVBUF) in options) << 1).to_bytes(4, "little")
     if value is None:
         try:
-            value = worker.option_oracle.get(family, listening).getsockopt(level, name, min(length, LARGEST))
+            value = worker.option_oracle.get(family, listening).getsockopt(level, name, min(length, MAX_OPTION_SIZE))
         except OSError as error:
             raise Failure(error.errno or errno.ENOPROTOOPT) from None
         if isinstance(value, int):  # a length of 0 was asked for
@@ -191,7 +191,7 @@ def getsockopt(worker: Worker, program: Program, call: Call) -> None:
     program.reply(call)
 
 
-def _set_priority(program: Program, call: Call, tos: int) -> None:
+def _set_priority(program: TrappedProgram, call: Call, tos: int) -> None:
     sock = program.borrow(call, call.a0)
     try:
         sock.setsockopt(SOL_SOCKET, SO_PRIORITY, _PRIORITY_OF_TOS[(tos & 0x1E) >> 1])
@@ -199,12 +199,12 @@ def _set_priority(program: Program, call: Call, tos: int) -> None:
         release(sock)
 
 
-def _pending_error(worker: Worker, program: Program, call: Call) -> None:
+def _pending_error(worker: Worker, program: TrappedProgram, call: Call) -> None:
     """SO_ERROR: the kernel's, unless the connect() runs in the background, fails over, or waits for its service."""
     if worker.table_waiters.held and (raw := waiting.interrupted(worker, program, call)) is not None:
         _write_int(program, call, 0)
 
-        def go_on(worker: Worker, program: Program, call: Call) -> None:
+        def go_on(worker: Worker, program: TrappedProgram, call: Call) -> None:
             connect_to(worker, program, call, raw, go_on)
 
         go_on(worker, program, call)
@@ -225,12 +225,12 @@ def _pending_error(worker: Worker, program: Program, call: Call) -> None:
     program.proceed(call)
 
 
-def _answer_int(program: Program, call: Call, number: int) -> None:
+def _answer_int(program: TrappedProgram, call: Call, number: int) -> None:
     _write_int(program, call, number)
     program.reply(call)
 
 
-def _write_int(program: Program, call: Call, number: int) -> None:
+def _write_int(program: TrappedProgram, call: Call, number: int) -> None:
     length = as_int(int.from_bytes(program.read(call, call.a4, 4), "little"))
     if length < 0:
         raise Failure(errno.EINVAL)
@@ -238,7 +238,7 @@ def _write_int(program: Program, call: Call, number: int) -> None:
     program.write_two(call, call.a3, value, call.a4, len(value).to_bytes(4, "little"))
 
 
-def _has_ended(program: Program, call: Call) -> bool:
+def _has_ended(program: TrappedProgram, call: Call) -> bool:
     """Does the other side send no more? Servers ask TCP_INFO for that, to spare themselves an answer to nobody."""
     sock = program.borrow(call, call.a0)
     try:
@@ -247,7 +247,7 @@ def _has_ended(program: Program, call: Call) -> bool:
         release(sock)
 
 
-def _peer(worker: Worker, program: Program, call: Call) -> bytes:
+def _peer(worker: Worker, program: TrappedProgram, call: Call) -> bytes:
     """The address of the other side, as getpeername() writes it."""
     sock = program.borrow(call, call.a0)
     try:
@@ -259,7 +259,7 @@ def _peer(worker: Worker, program: Program, call: Call) -> bytes:
     return sockaddr.encode(end.family, *end.peer)
 
 
-def _is_untimed(program: Program, call: Call) -> bool:
+def _is_untimed(program: TrappedProgram, call: Call) -> bool:
     """Has the listener no time-out but ours?"""
     sock = program.borrow(call, call.a0)
     try:
@@ -269,7 +269,7 @@ def _is_untimed(program: Program, call: Call) -> bool:
 
 
 def _subject(
-    worker: Worker, program: Program, call: Call, level: int, name: int, *, setting: bool = True
+    worker: Worker, program: TrappedProgram, call: Call, level: int, name: int, *, setting: bool = True
 ) -> tuple[int, bool, Options, int] | None:
     """(family, listening, remembered options, cookie) of a Unix socket that stands for TCP; None: the kernel's own."""
     sock = program.borrow(call, call.a0)

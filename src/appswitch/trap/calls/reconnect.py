@@ -18,8 +18,8 @@ from appswitch.model.service import TCP
 from appswitch.table.ends import REMOTE, End
 from appswitch.trap import options
 from appswitch.trap.calls import unknown_port
-from appswitch.trap.holder import Holder
-from appswitch.trap.program import Program, read_options
+from appswitch.trap.program import TrappedProgram, read_options
+from appswitch.trap.socket_finder import SocketFinder
 from appswitch.trap.transports import remote
 from appswitch.trap.transports.attempt import flow_of
 from appswitch.trap.transports.background import BackgroundConnect
@@ -74,18 +74,18 @@ def left_over(worker: Worker) -> dict[int, int]:
     return {}
 
 
-def recover(worker: Worker, program: Program, placeholders: Mapping[int, int]) -> None:
+def recover(worker: Worker, program: TrappedProgram, placeholders: Mapping[int, int]) -> None:
     """Start this program's pending connects again. `placeholders`: from `left_over`."""
     for cookie, inode in placeholders.items():
         end = worker.ends.get(cookie)
         if end is not None and end.program == program.number and end.kind == REMOTE:
-            holder = Holder(namespace.of_socket(program.diag.fileno()), inode)
+            holder = SocketFinder(namespace.of_socket(program.diag.fileno()), inode)
             if (fd := holder.copy()) >= 0:
                 with closing(_socket.socket(fileno=fd)) as sock:
                     _recover(worker, program, end, holder, sock)
 
 
-def _recover(worker: Worker, program: Program, end: End, holder: Holder, sock: _socket.socket) -> None:
+def _recover(worker: Worker, program: TrappedProgram, end: End, holder: SocketFinder, sock: _socket.socket) -> None:
     end.in_progress, end.options = False, read_options(sock, _COMMON_OPTIONS)
     try:
         peer = placeholder.new_peer(placeholder.peer_port(sock))

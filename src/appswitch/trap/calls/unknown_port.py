@@ -13,7 +13,7 @@ from collections.abc import Callable
 from appswitch.linux.timers import Timer
 from appswitch.model.flow import Flow
 from appswitch.model.routing.resolve import Egress, Refuse, where
-from appswitch.trap.program import Program
+from appswitch.trap.program import TrappedProgram
 from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.worker import Worker
 
@@ -23,13 +23,13 @@ ANSWER_TIMEOUT = 0.3
 ROW_TIMEOUT = 5.0
 
 
-def deadline(worker: Worker, program: Program, destination: bytes, port: int) -> float | None:
+def deadline(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> float | None:
     """Until when to wait; None if the connect can be refused now."""
     vip, _ = where(program.identity, destination)
     if worker.hosts.ring is None or vip == program.identity.vip or worker.table.own_claims(vip):
         return None
     now = time.monotonic()
-    until = worker.table_waiters.until_known(destination, port, now, ANSWER_TIMEOUT)
+    until = worker.table_waiters.deadline_for_port(destination, port, now, ANSWER_TIMEOUT)
     return until if until > now else None
 
 
@@ -46,7 +46,7 @@ def wait(connect: DetachedConnect, until: float, flow: Flow, began: int, found: 
     def look() -> bool:
         if waiting and not isinstance(worker.decide(connect.program, destination, port), Refuse | Egress):
             stop()
-            waiters.somebody_came(destination, port)
+            waiters.on_port_found(destination, port)
             found()
         return waiting
 
@@ -59,10 +59,10 @@ def wait(connect: DetachedConnect, until: float, flow: Flow, began: int, found: 
 
     def answered(listens: bool) -> None:
         if not listens:
-            waiters.somebody_came(destination, port)  # they can be asked again
+            waiters.on_port_found(destination, port)  # they can be asked again
             refuse()
         elif waiting:
-            waiters.somebody_is_there(destination, port, time.monotonic() + ROW_TIMEOUT)
+            waiters.extend_port_deadline(destination, port, time.monotonic() + ROW_TIMEOUT)
             timer.start(ROW_TIMEOUT)
 
     timer = Timer(worker.events, refuse)

@@ -20,12 +20,12 @@ from appswitch.trap.waiting_calls import deadline_of
 
 if TYPE_CHECKING:
     from appswitch.linux.seccomp import Call
-    from appswitch.trap.program import Program
+    from appswitch.trap.program import TrappedProgram
     from appswitch.trap.transports.attempt import Attempt
     from appswitch.trap.worker import Handler, Worker
 
 
-def meant(worker: Worker, program: Program, destination: bytes, port: int) -> bytes:
+def meant(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> bytes:
     """The address to decide on: where the name that is waited for lives, if that is not where it was expected."""
     for name, wanted, vip in program.options.wait_for:
         if destination == vip and wanted in (0, port):
@@ -35,7 +35,7 @@ def meant(worker: Worker, program: Program, destination: bytes, port: int) -> by
     return destination
 
 
-def _vip_of(worker: Worker, program: Program, name: str) -> bytes | None:
+def _vip_of(worker: Worker, program: TrappedProgram, name: str) -> bytes | None:
     container = None if program.engine is None else program.engine.container
     return names.vip_for(worker.table, program.options.linked(name), program.identity, container)
 
@@ -51,7 +51,7 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, again: Han
     if not isinstance(decision, Refuse | Egress) or not _waited_for(attempt, destination, port):
         return False
     key = call.tid, destination, port
-    deadline = worker.table_waiters.until(key, time.monotonic(), program.options.wait_timeout)
+    deadline = worker.table_waiters.deadline_for_thread(key, time.monotonic(), program.options.wait_timeout)
     code = errno.ECONNREFUSED if isinstance(decision, Refuse) else errno.EHOSTUNREACH
     latest = deadline_of(attempt.sock, SO_SNDTIMEO)
     if latest < deadline:
@@ -61,7 +61,7 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, again: Han
 
     def look() -> bool:
         """Does it go on waiting?"""
-        if waiting.is_made():
+        if waiting.is_pending():
             decision = worker.decide(program, meant(worker, program, destination, port), port)
             if not isinstance(decision, Refuse | Egress):
                 waiting.resume(go_on)
@@ -83,7 +83,7 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, again: Han
     return True
 
 
-def interrupted(worker: Worker, program: Program, call: Call) -> bytes | None:
+def interrupted(worker: Worker, program: TrappedProgram, call: Call) -> bytes | None:
     """The address to which the socket of a call is still to be connected: a signal ended the call that waited.
 
     As natively the connect() goes on then; its outcome is what SO_ERROR tells.

@@ -9,7 +9,7 @@ import time
 from appswitch.model.health import COMMAND, Check, Health
 from appswitch.model.states import CHECK, DRAIN, STARTING, STOPPING, UNHEALTHY, UP, Mark
 from appswitch.trap.health.probes import CommandProbe, ConnectionProbe
-from appswitch.trap.program import Program
+from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
 
 log = logging.getLogger("appswitch.worker")
@@ -21,7 +21,7 @@ _FIRST_PAUSE, _GROWTH = 0.1, 1.5
 class Checks:
     """They run from now on, one at a time. `runner`: see Monitor.attach."""
 
-    def __init__(self, worker: Worker, program: Program, check: Check, runner: int) -> None:
+    def __init__(self, worker: Worker, program: TrappedProgram, check: Check, runner: int) -> None:
         self._worker, self._program, self._check, self._runner = worker, program, check, runner
         self._probe = (
             CommandProbe(worker, check, runner, self._result)
@@ -51,7 +51,7 @@ class Checks:
         try:
             self._probe.begin()
         except OSError as error:  # our own trouble says nothing of the program
-            if not self._worker.is_short(error):
+            if not self._worker.handle_fd_shortage(error):
                 log.warning("program %d cannot be checked: %s", self._program.number, error)
             self._await_next()
 

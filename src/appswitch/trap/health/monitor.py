@@ -7,7 +7,7 @@ from appswitch.model.states import DRAIN
 from appswitch.table.changes import Watcher
 from appswitch.trap.health.checks import Checks
 from appswitch.trap.health.queues import Queues
-from appswitch.trap.program import Program
+from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
 
 
@@ -21,14 +21,14 @@ class Monitor:
         self._drains = Watcher(worker.settings.table, DRAIN)
         worker.events.watch(self._drains.fd, self._on_drain)
 
-    def attach(self, program: Program, runner: int) -> None:
+    def attach(self, program: TrappedProgram, runner: int) -> None:
         """`runner`: the socket to its launch.check_runner, ours from now on; or -1."""
         self._queues.recover(program)
         self._follow_stop(program.number)
         if program.options.health is not None:
             self._checks[program.number] = Checks(self._worker, program, program.options.health, runner)
 
-    def detach(self, program: Program) -> None:
+    def detach(self, program: TrappedProgram) -> None:
         if (checks := self._checks.pop(program.number, None)) is not None:
             checks.close()
 

@@ -18,7 +18,7 @@ from appswitch.model.service import TCP, Service
 from appswitch.peer import handoff, tcp
 from appswitch.table.ends import INGRESS, UNIX
 from appswitch.trap import options
-from appswitch.trap.program import Program
+from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
 
 Report = Callable[[str], None]
@@ -73,7 +73,7 @@ class CommandProbe:
 class ConnectionProbe:
     """Puts a connection into the queue of the program's own listener: neither policy nor balancing has a say."""
 
-    def __init__(self, worker: Worker, program: Program, check: Check, report: Report) -> None:
+    def __init__(self, worker: Worker, program: TrappedProgram, check: Check, report: Report) -> None:
         self._worker, self._program, self._check, self._report = worker, program, check, report
         self.missing = "it did not answer" if check.kind == HTTP else "it did not accept"
         self._open = ExitStack()

@@ -14,7 +14,7 @@ from appswitch.model.address import unpack
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import STALLED, UP, Mark, queue_of
 from appswitch.table import changes
-from appswitch.trap.program import Program
+from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
 
 log = logging.getLogger("appswitch.worker")
@@ -33,9 +33,9 @@ class Queues:
         self._sampling = False
         self._wake_ups = changes.Watcher(worker.settings.table, _KIND)
         worker.events.watch(self._wake_ups.fd, self._on_wake_up)
-        worker.listeners.at_sweep = self._on_sweep
+        worker.listeners.on_sweep = self._on_sweep
 
-    def recover(self, program: Program) -> None:
+    def recover(self, program: TrappedProgram) -> None:
         """Go on with what a worker before this one has marked."""
         table = self._worker.table
         if marks := table.marks.of(program.number):

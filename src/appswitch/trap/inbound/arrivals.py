@@ -62,7 +62,7 @@ class Arrivals:
             self.admit(worker, listener, socket_of(fd), address[:2])
 
         on_ready = partial(self.on_ready, worker, listener)
-        return Acceptor(worker.events, listener.real, on_accept, worker.is_short, on_ready=on_ready)
+        return Acceptor(worker.events, listener.real, on_accept, worker.handle_fd_shortage, on_ready=on_ready)
 
     def take(self, worker: Worker, listener: Listener) -> None:
         """Admit the connections that wait at a listener's real ports."""
@@ -77,7 +77,7 @@ class Arrivals:
         if worker.hosts.ring is None:
             real_port.turn_away(worker.counters, listener, sock, address)
             return
-        if memory.own.short():
+        if memory.monitor.is_low():
             reset(sock)
             return
         parse, rejected = partial(_verify, worker, listener, address[0]), partial(_log_rejection, listener, address)
@@ -101,7 +101,7 @@ class Arrivals:
             reset(sock)
             return
         worker.flows.audit(verdict, client, 0, listener.row.label, (header.server, header.server_port))
-        if core.why_not() is None and not verdict.audit:
+        if core.unavailable_reason() is None and not verdict.audit:
             _remember(listener, header, ring, version, address[0] if worker.table.trust.authority() else None)
         if listener.row.uid != os.geteuid():
             os.fchown(sock.fileno(), listener.row.uid, -1)  # for rules that go by a socket's user

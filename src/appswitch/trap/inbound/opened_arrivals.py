@@ -174,7 +174,7 @@ class OpenedArrivals:
         else:
             if client not in self._queued:
                 self._enter(self._queued, client, lambda late: self._refuse(late, self._overloaded(late)))
-            self._worker.backlog_waiters.when(full[0].cookie, lambda: self._retry(client))
+            self._worker.backlog_waiters.wait(full[0].cookie, lambda: self._retry(client))
 
     def _deliver(self, client: _Client, rows: list[Service]) -> list[Service] | None:
         """As `deliver`. If the nearest listeners turn out to be closed, it tries the others."""

@@ -31,7 +31,9 @@ class OpenedPorts:
 
     def add(self, number: int, place: Place, fd: int) -> None:
         """Takes over `fd`. It replaces an earlier socket, which the supervisor may have shut down and bound anew."""
-        acceptor = Acceptor(self._worker.events, fd, lambda new, _: self.arrivals.admit(new), self._worker.is_short)
+        acceptor = Acceptor(
+            self._worker.events, fd, lambda new, _: self.arrivals.admit(new), self._worker.handle_fd_shortage
+        )
         port = _Port(place, acceptor, {number})
         if (earlier := self._ports.get(place)) is not None:
             port.programs |= earlier.programs

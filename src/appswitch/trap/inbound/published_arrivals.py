@@ -35,7 +35,7 @@ from appswitch.table.ends import INGRESS
 from appswitch.trap.inbound import engine_ports
 from appswitch.trap.inbound.ingress_delivery import deliver
 from appswitch.trap.options import ProgramOptions
-from appswitch.trap.program import Program
+from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
 
 log = logging.getLogger("appswitch.worker")
@@ -76,7 +76,7 @@ class PublishedPorts:
     def __init__(self) -> None:
         self._gates: dict[tuple[bytes, Place, int], PublishedPort] = {}
 
-    def publish(self, worker: Worker, program: Program, ports: dict[Place, int]) -> None:
+    def publish(self, worker: Worker, program: TrappedProgram, ports: dict[Place, int]) -> None:
         """A program's ports, as sockets that are bound and ours from now on; its listeners may be there already."""
         for place, fd in ports.items():
             key = program.identity.vip, place, 0
@@ -94,7 +94,7 @@ class PublishedPorts:
         if ports:
             worker.events.call_later(PATIENCE, lambda: _tell_of_unanswered(worker, program))
 
-    def forget(self, worker: Worker, program: Program) -> None:
+    def forget(self, worker: Worker, program: TrappedProgram) -> None:
         """It has ended, and its rows are gone."""
         for gate in [gate for gate in self._gates.values() if program.number in gate.programs]:
             gate.programs.discard(program.number)
@@ -109,7 +109,9 @@ class PublishedPorts:
 
     def _add(self, worker: Worker, gate: PublishedPort) -> PublishedPort:
         on_accept, update = partial(self._on_accept, worker, gate), partial(self._open_or_shut, worker, gate)
-        gate.acceptor = Acceptor(worker.events, gate.sock.fileno(), on_accept, worker.is_short, on_shutdown=update)
+        gate.acceptor = Acceptor(
+            worker.events, gate.sock.fileno(), on_accept, worker.handle_fd_shortage, on_shutdown=update
+        )
         self._gates[gate.vip, gate.place, gate.only] = gate
         return gate
 
@@ -151,7 +153,7 @@ class PublishedPorts:
         if any(worker.listeners.get(row.cookie) for row in takers):
             if self._listen(gate) and gate.held is None:
                 gate.acceptor.start()
-                worker.listeners.vigilant = True
+                worker.listeners.sweep_continuously = True
             return
         if gate.only:
             self._close(worker, gate)
@@ -190,7 +192,7 @@ class PublishedPorts:
 
     def _unwatch(self, worker: Worker, gate: PublishedPort) -> None:
         gate.acceptor.stop()
-        worker.listeners.vigilant = any(gate.acceptor.started for gate in self._gates.values())
+        worker.listeners.sweep_continuously = any(gate.acceptor.started for gate in self._gates.values())
 
     # they come --------------------------------------------------------------------------------------
 
@@ -232,7 +234,7 @@ class PublishedPorts:
             gate.held = taken
             gate.held_for = next(((row, note_for(row)) for row in full[::-1] if worker.listeners.get(row.cookie)), None)
             self._unwatch(worker, gate)
-            worker.backlog_waiters.when(full[0].cookie, lambda: self._go_on(worker, gate))
+            worker.backlog_waiters.wait(full[0].cookie, lambda: self._go_on(worker, gate))
             return False
         worker.counters.add("exposed_refused")
         reset(sock)
@@ -249,7 +251,7 @@ class PublishedPorts:
         self._open_or_shut(worker, gate)
 
 
-def _tell_of_unanswered(worker: Worker, program: Program) -> None:
+def _tell_of_unanswered(worker: Worker, program: TrappedProgram) -> None:
     """A port that is published and not served is a mistake more often than not."""
     if worker.programs.get(program.number) is program:
         problem = unanswered(program.options.expose, worker.table.services(program.number))
@@ -295,5 +297,5 @@ def _publishes(worker: Worker, number: int, gate: PublishedPort) -> bool:
         exposures = program.options.expose
     else:
         record = worker.table.program(number)
-        exposures = ProgramOptions.of(record["options"]).expose if record is not None else ()
+        exposures = ProgramOptions.from_message(record["options"]).expose if record is not None else ()
     return any(gate.place in exposure.places() for exposure in exposures)

@@ -44,7 +44,7 @@ def splice(worker: Worker, near: _socket.socket, far: _socket.socket) -> None:
         tcp.reset_when_lost(near)
         tcp.reset_when_lost(far)
     else:
-        worker.splices.tell(messages.Splice(near.fileno(), far.fileno()))
+        worker.splices.send(messages.Splice(near.fileno(), far.fileno()))
         worker.counters.add("fallback")
     near.close()
     far.close()
@@ -60,7 +60,7 @@ class Server:
         self.listener, self.port = listener, port
         self._dialing = 0
         self._closed = False
-        self._acceptor = Acceptor(worker.events, stand_in.fileno(), self._on_accept, worker.is_short)
+        self._acceptor = Acceptor(worker.events, stand_in.fileno(), self._on_accept, worker.handle_fd_shortage)
         self._acceptor.start()
 
     def is_open(self) -> bool:
@@ -82,7 +82,7 @@ class Server:
         if (taken := self._worker.receiver.receive(carrier)) is not None:
             self.listener.accepts += 1
             self._dial(tcp.socket_of(taken[0]), taken[1])
-            self._worker.backlog_waiters.made(self.listener.cookie)
+            self._worker.backlog_waiters.wake_one(self.listener.cookie)
         if self._dialing >= _MAX_DIALING:
             self._acceptor.stop()
 

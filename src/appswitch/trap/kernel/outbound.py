@@ -33,7 +33,7 @@ from appswitch.trap.calls import unknown_port
 from appswitch.trap.calls.connect import dns_delivery
 from appswitch.trap.inbound import ingress_delivery
 from appswitch.trap.kernel.inbound import splice
-from appswitch.trap.program import Failure, Program
+from appswitch.trap.program import Failure, TrappedProgram
 from appswitch.trap.transports import full_queue, remote
 from appswitch.trap.transports.attempt import flow_of
 from appswitch.trap.transports.detached import DetachedConnect
@@ -47,9 +47,9 @@ _DNS = 53
 class FallbackPort:
     """A program's gated listener on the host's loopback. Owns `fd`."""
 
-    def __init__(self, worker: Worker, program: Program, hooks: Hooks, fd: int) -> None:
+    def __init__(self, worker: Worker, program: TrappedProgram, hooks: Hooks, fd: int) -> None:
         self._worker, self._program, self._hooks = worker, program, hooks
-        self._acceptor = Acceptor(worker.events, fd, self._on_accept, worker.is_short)
+        self._acceptor = Acceptor(worker.events, fd, self._on_accept, worker.handle_fd_shortage)
         self._acceptor.start()
 
     def close(self) -> None:
@@ -71,7 +71,7 @@ class FallbackPort:
 
 
 class _Connect(DetachedConnect):
-    def __init__(self, worker: Worker, program: Program, end: End, near: _socket.socket) -> None:
+    def __init__(self, worker: Worker, program: TrappedProgram, end: End, near: _socket.socket) -> None:
         super().__init__(worker, program, end)
         self._near, self._began = near, clock.now()
         self._note = Note(REMOTE, *end.local, *end.peer)

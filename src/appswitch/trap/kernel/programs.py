@@ -33,13 +33,13 @@ from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.kernel import inbound
 from appswitch.trap.kernel.inbound import Server
 from appswitch.trap.kernel.outbound import FallbackPort
-from appswitch.trap.namespaces import is_switchs
-from appswitch.trap.program import Borrowed, Failure, Program, as_int, cookie_of
+from appswitch.trap.namespaces import is_in_switch_namespace
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Handler, Worker
 
-_OnHost = Callable[[Program, Call, Borrowed, Hooks], None]
+_OnHost = Callable[[TrappedProgram, Call, Borrowed, Hooks], None]
 
 
 class KernelGenerator(SeccompGenerator):
@@ -66,13 +66,13 @@ class KernelPrograms:
         }
         worker.compiled_maps.updated = self._sweep
 
-    def attach(self, program: Program, fds: Sequence[int], fallback: int) -> None:
+    def attach(self, program: TrappedProgram, fds: Sequence[int], fallback: int) -> None:
         """Takes ownership of the descriptors."""
         hooks = self._hooks[program.number] = Hooks(fds)
         self._ports[program.number] = FallbackPort(self._worker, program, hooks, fallback)
         self._worker.compiled_maps.watch()
 
-    def recover(self, program: Program, stand_ins: dict[int, int]) -> None:
+    def recover(self, program: TrappedProgram, stand_ins: dict[int, int]) -> None:
         """Serve a predecessor's listeners. `stand_ins`: from `inbound.take_kept`."""
         worker, hooks = self._worker, self._hooks[program.number]
         gates = {gate.instance: (port, gate.id) for port, gate in hooks.gates().items()}
@@ -88,7 +88,7 @@ class KernelPrograms:
             os.close(fd)
             self._supervisor.forget(inbound.key_of(cookie))
 
-    def detach(self, program: Program) -> None:
+    def detach(self, program: TrappedProgram) -> None:
         if (hooks := self._hooks.pop(program.number, None)) is not None:
             for server in [each for each in self._servers.values() if each.listener.program == program.number]:
                 self._remove(server)
@@ -113,7 +113,7 @@ class KernelPrograms:
 
     # The calls
 
-    def _make_socket(self, _: Worker, program: Program, call: Call) -> None:
+    def _make_socket(self, _: Worker, program: TrappedProgram, call: Call) -> None:
         if procfs.network_namespace(call.tid) not in (0, self._host):
             program.proceed(call)  # a namespace that the program has made, and cannot leave
             return
@@ -131,17 +131,19 @@ class KernelPrograms:
         finally:
             os.close(fd)
 
-    def _dispatch(self, on_host: _OnHost, otherwise: Handler, worker: Worker, program: Program, call: Call) -> None:
+    def _dispatch(
+        self, on_host: _OnHost, otherwise: Handler, worker: Worker, program: TrappedProgram, call: Call
+    ) -> None:
         sock = program.borrow(call, call.a0)
         try:
-            if _is_tcp(sock) and is_switchs(sock):
+            if _is_tcp(sock) and is_in_switch_namespace(sock):
                 on_host(program, call, sock, self._hooks[program.number])
                 return
         finally:
             release(sock)
         otherwise(worker, program, call)
 
-    def _bind(self, program: Program, call: Call, sock: Borrowed, hooks: Hooks) -> None:
+    def _bind(self, program: TrappedProgram, call: Call, sock: Borrowed, hooks: Hooks) -> None:
         raw, state = given_address(program, call), hooks.state(sock)
         if self._waits_for_port(program, call, int.from_bytes(raw[2:4])):
             return
@@ -154,22 +156,22 @@ class KernelPrograms:
         if not program.reply(call):
             hooks.set_state(sock, state)  # it was interrupted, and will be made again
 
-    def _bind_twin(self, program: Program, twin: _socket.socket, raw: bytes) -> None:
+    def _bind_twin(self, program: TrappedProgram, twin: _socket.socket, raw: bytes) -> None:
         if len(raw) >= sockaddr.IN_SIZE and not any(raw[2:4]):
             bind_ephemeral(self._worker, program, twin, raw)
         elif code := raw_bind(twin.fileno(), raw):
             raise Failure(code)
 
-    def _waits_for_port(self, program: Program, call: Call, port: int) -> bool:
+    def _waits_for_port(self, program: TrappedProgram, call: Call, port: int) -> bool:
         """A closed listener's twin holds the port until the supervisor has closed its copies."""
         self._sweep()
         worker = self._worker
-        if held := worker.listeners.reserved_ports.hold(program, port):
+        if held := worker.listeners.reserved_ports.is_held(program, port):
             again = partial(worker.handle, self.handlers[call.nr], program, call)
             worker.listeners.reserved_ports.when_free(program, port, call, again)
         return held
 
-    def _listen(self, program: Program, call: Call, sock: Borrowed, hooks: Hooks) -> None:
+    def _listen(self, program: TrappedProgram, call: Call, sock: Borrowed, hooks: Hooks) -> None:
         worker, state, backlog = self._worker, hooks.state(sock), listen.backlog_of(call)
         if self._waits_for_port(program, call, state.local_port if state.bound else 0):
             return
@@ -179,7 +181,7 @@ class KernelPrograms:
             return
         if state.role != layout.LISTENER and not tcp.has_failed(sock):
             raise Failure(errno.EINVAL)
-        worker.listeners.check_room(program)
+        worker.listeners.check_limit(program)
         with closing(_twin(program, sock, state)) as twin:
             name = (state.local, state.local_port) if state.bound else (ANY4 if twin.family == AF_INET else ANY, 0)
             self._bind_twin(program, twin, sockaddr.encode(twin.family, *name))
@@ -187,7 +189,7 @@ class KernelPrograms:
             self._open(program, sock, hooks, twin, backlog)
         worker.compiled_maps.reply_when_current(program, call)
 
-    def _open(self, program: Program, sock: Borrowed, hooks: Hooks, twin: _socket.socket, backlog: int) -> None:
+    def _open(self, program: TrappedProgram, sock: Borrowed, hooks: Hooks, twin: _socket.socket, backlog: int) -> None:
         """The row is that of a Unix listener, as for any program, but the worker accepts there."""
         worker, who, instance = self._worker, program.identity, self._worker.listeners.new_instance(program)
         address, port = listen.name_of(twin)
@@ -211,7 +213,7 @@ class KernelPrograms:
             server = Server(worker, hooks, listener, stand_in, real_port, gate.id)
             self._serve(server)
             on_failure.callback(self._remove, server)
-            self._supervisor.keep(inbound.key_of(row.cookie), program.number, [stand_in.fileno()])
+            self._supervisor.store(inbound.key_of(row.cookie), program.number, [stand_in.fileno()])
             listen.publish(worker, program, listener)
             worker.listeners.changed(listener.row)
             on_failure.pop_all()
@@ -222,7 +224,7 @@ def _is_tcp(sock: Borrowed) -> bool:
     return family in (AF_INET, AF_INET6) and protocol == IPPROTO_TCP
 
 
-def _twin(program: Program, sock: Borrowed, state: SocketState) -> _socket.socket:
+def _twin(program: TrappedProgram, sock: Borrowed, state: SocketState) -> _socket.socket:
     with other_namespace.of_socket(program.diag.fileno()):
         twin = _socket.socket(sock.getsockopt(SOL_SOCKET, SO_DOMAIN), socket.SOCK_STREAM)
     twin.setsockopt(SOL_SOCKET, SO_REUSEADDR, sock.getsockopt(SOL_SOCKET, SO_REUSEADDR))

@@ -16,7 +16,7 @@ from appswitch.model.routing.resolve import Deny, Reach, Refuse
 from appswitch.table.ends import KINDS, REMOTE, End
 from appswitch.trap import options
 from appswitch.trap.namespaces import is_nested
-from appswitch.trap.program import Failure, Program, as_int, cookie_of
+from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.tracing import formatting
 from appswitch.trap.tracing.sink import Sink
 from appswitch.trap.worker import Worker
@@ -51,7 +51,7 @@ class _Open:
 class TracingGenerator:
     """A `Generator` that wraps the program's current one and writes its calls to a sink."""
 
-    def __init__(self, program: Program, worker: Worker, sink: Sink) -> None:
+    def __init__(self, program: TrappedProgram, worker: Worker, sink: Sink) -> None:
         self._program = program
         self._inner = inner = program.generator
         self.fd, self.has_unanswered = inner.fd, inner.has_unanswered

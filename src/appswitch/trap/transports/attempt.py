@@ -25,7 +25,7 @@ from appswitch.model.service import Service
 from appswitch.peer.handoff import Note
 from appswitch.table.ends import TCP, End, Options
 from appswitch.trap.epolls import release_items
-from appswitch.trap.program import Borrowed, Program, as_int, cookie_of
+from appswitch.trap.program import Borrowed, TrappedProgram, as_int, cookie_of
 from appswitch.trap.transports import dups
 from appswitch.trap.worker import Worker
 
@@ -63,7 +63,7 @@ class Attempt:
     cluster_ip: Address | None = None
     fallbacks: Iterator[Choice] = iter(())
 
-    def __init__(self, worker: Worker, program: Program, call: Call, sock: Borrowed) -> None:
+    def __init__(self, worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
         self.began = clock.now()
         self.worker = worker
         self.program = program
@@ -275,7 +275,7 @@ class Attempt:
         return raw_connect(self.sock.fileno(), address)
 
 
-def flow_of(worker: Worker, program: Program, destination: bytes, port: int) -> Flow:
+def flow_of(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> Flow:
     """A connect's flow, as far as it is known without an instance."""
     vip, _ = where(program.identity, destination)
     name = next(iter(worker.table.names_of(vip) or ()), None)

@@ -29,9 +29,9 @@ from appswitch.linux.timers import Timer
 from appswitch.peer import handoff, tcp
 from appswitch.peer.handoff import Note
 from appswitch.table.ends import REMOTE, End
-from appswitch.trap.holder import Holder
-from appswitch.trap.program import Failure, Program, cookie_of
-from appswitch.trap.sockets import carry
+from appswitch.trap.program import Failure, TrappedProgram, cookie_of
+from appswitch.trap.socket_finder import SocketFinder
+from appswitch.trap.sockets import copy_to_remote
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.transports.egress import CONNECTED, confirm
@@ -57,7 +57,7 @@ class BackgroundConnect(DetachedConnect):
     """Owns `peer`."""
 
     def __init__(
-        self, worker: Worker, program: Program, end: End, holder: Holder, port: int, peer: _socket.socket
+        self, worker: Worker, program: TrappedProgram, end: End, holder: SocketFinder, port: int, peer: _socket.socket
     ) -> None:
         super().__init__(worker, program, end)
         self.state = State.PENDING
@@ -92,14 +92,14 @@ class BackgroundConnect(DetachedConnect):
             peer = on_failure.enter_context(closing(placeholder.new_peer()))
             nonblocking, options = attempt.dress(sock), attempt.options()
             on_failure.callback(attempt.keep_options, options)
-            carry(options, sock)
+            copy_to_remote(options, sock)
             fcntl.fcntl(sock, fcntl.F_SETFL, os.O_NONBLOCK)
             placeholder.begin(sock, peer)
             if not nonblocking:
                 fcntl.fcntl(sock, fcntl.F_SETFL, 0)
             end = attempt.remember(cookie_of(sock), REMOTE, note._replace(kind=REMOTE), options, in_progress=False)
             on_failure.callback(worker.ends.forget, end.cookie)
-            holder = Holder.of_call(program, call, sock)
+            holder = SocketFinder.of_call(program, call, sock)
             try:
                 attempt.exchange(sock)
             except OSError:
@@ -162,7 +162,7 @@ class BackgroundConnect(DetachedConnect):
             self.close()
             return
         assert self.worker.splices is not None
-        self.worker.splices.tell(messages.Splice(self._peer.fileno(), self._real.fileno()))
+        self.worker.splices.send(messages.Splice(self._peer.fileno(), self._real.fileno()))
         self.worker.counters.add("spliced")
         self.close(reset=False)
 
@@ -220,7 +220,7 @@ class BackgroundConnect(DetachedConnect):
             self.fail(code)
             return None
         attempt.family, attempt.used = old.family, None
-        carry(attempt.program.touched_options(old.cookie, attempt.sock), real)
+        copy_to_remote(attempt.program.touched_options(old.cookie, attempt.sock), real)
         fcntl.fcntl(real, fcntl.F_SETFL, 0)
         attempt.dress(real)
         if connects:
@@ -231,7 +231,7 @@ class BackgroundConnect(DetachedConnect):
         self.close(reset=False)
         return end
 
-    def _park(self, program: Program, call: Call, deadline: float) -> None:
+    def _park(self, program: TrappedProgram, call: Call, deadline: float) -> None:
         waiting = self.worker.pending.park(program, call)
         waiting.until(deadline, errno.EINPROGRESS)
         waiting.at_end(lambda: self._waiting.remove(waiting))
@@ -243,7 +243,7 @@ class BackgroundConnect(DetachedConnect):
         if self.state is State.READY:  # a signal has interrupted them
             self._watch_peer(self.splice, select.EPOLLIN | select.EPOLLRDHUP)
 
-    def _resume(self, worker: Worker, program: Program, call: Call) -> None:
+    def _resume(self, worker: Worker, program: TrappedProgram, call: Call) -> None:
         with Attempt(worker, program, call, program.borrow(call, call.a0)) as attempt:
             if cookie_of(attempt.sock) != self.end.cookie:
                 raise Failure(errno.EBADF)  # another thread has put something else there

@@ -10,15 +10,15 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing
 
 from appswitch.table.ends import End
-from appswitch.trap.program import Program
-from appswitch.trap.sockets import carry
+from appswitch.trap.program import TrappedProgram
+from appswitch.trap.sockets import copy_to_remote
 from appswitch.trap.worker import Worker
 
 
 class DetachedConnect(ABC):
     """Whoever does the connecting sets `abort`, and ends with one call of `succeed` or `fail`."""
 
-    def __init__(self, worker: Worker, program: Program, end: End) -> None:
+    def __init__(self, worker: Worker, program: TrappedProgram, end: End) -> None:
         self.worker, self.program, self.end = worker, program, end
         #: Called if the program gives up first.
         self.abort: Callable[[], object] = lambda: None
@@ -31,7 +31,7 @@ class DetachedConnect(ABC):
             sock = on_failure.enter_context(closing(_socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)))
             if self.program.identity.uid != os.geteuid():
                 os.fchown(sock.fileno(), self.program.identity.uid, -1)  # for rules that go by a socket's user
-            carry(self.end.options, sock)
+            copy_to_remote(self.end.options, sock)
             on_failure.pop_all()
         return sock
 

@@ -10,12 +10,14 @@ import os
 
 from appswitch.linux import epoll, pidfd, procfs
 from appswitch.linux.seccomp import Call
-from appswitch.trap.program import Program, as_int
+from appswitch.trap.program import TrappedProgram, as_int
 
 _CANCELLED = (errno.ENOENT, errno.ESRCH)
 
 
-def swap(program: Program, call: Call, description: bytes, ours: int, registered: list[tuple[int, epoll.Item]]) -> int:
+def swap(
+    program: TrappedProgram, call: Call, description: bytes, ours: int, registered: list[tuple[int, epoll.Item]]
+) -> int:
     """Put a Unix end at the other numbers, too, and return -1. `registered` gets the epolls that it is put into.
 
     When another process has the old socket, or an epoll where it cannot be replaced, the caller gets it back. A copy
@@ -61,7 +63,7 @@ def _register(found: list[tuple[int, epoll.Item]] | None, ours: int, registered:
     return True
 
 
-def exchange(program: Program, call: Call, description: bytes, ours: int) -> None:
+def exchange(program: TrappedProgram, call: Call, description: bytes, ours: int) -> None:
     """Put a TCP socket of the host's at the other numbers of the caller's process, and in their place in its epolls."""
     try:
         for number in procfs.descriptors_of_kind(call.tid, f"socket:[{procfs.inode(description)}]"):

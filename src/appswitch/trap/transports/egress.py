@@ -19,8 +19,8 @@ from appswitch.model.address import is_loopback, pack
 from appswitch.model.flow import Flow
 from appswitch.peer.handoff import Note
 from appswitch.table.ends import EGRESS
-from appswitch.trap.program import Failure, Program, cookie_of
-from appswitch.trap.sockets import set_again
+from appswitch.trap.program import Failure, TrappedProgram, cookie_of
+from appswitch.trap.sockets import apply_options
 from appswitch.trap.transports.attempt import Attempt, inside, raw_connect
 from appswitch.trap.waiting_calls import deadline_of
 from appswitch.trap.worker import Worker
@@ -41,7 +41,7 @@ def join(attempt: Attempt, destination: bytes, port: int, flow: Flow) -> None:
         if program.identity.uid != os.geteuid():
             os.fchown(new.fileno(), program.identity.uid, -1)  # for rules and services that go by a socket's user
         nonblocking = attempt.dress(new)
-        set_again(new, attempt.options())
+        apply_options(new, attempt.options())
         fcntl.fcntl(new.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
         code = raw_connect(new.fileno(), address)
         if nonblocking or code != errno.EINPROGRESS:
@@ -79,7 +79,7 @@ def _address(family: int, destination: bytes, port: int) -> bytes:
 
 
 def wait_established(
-    worker: Worker, program: Program, call: Call, fd: int, record: Callable[[int], None] = lambda code: None
+    worker: Worker, program: TrappedProgram, call: Call, fd: int, record: Callable[[int], None] = lambda code: None
 ) -> None:
     """Park a blocking connect() until the host's socket `fd` (ours to close) is connected or has failed."""
     sock = socket.socket(fileno=fd)

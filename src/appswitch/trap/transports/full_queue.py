@@ -15,8 +15,8 @@ from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
 from appswitch.table.ends import UNIX, End
-from appswitch.trap.holder import Holder
-from appswitch.trap.program import Borrowed, Program, cookie_of
+from appswitch.trap.program import Borrowed, TrappedProgram, cookie_of
+from appswitch.trap.socket_finder import SocketFinder
 from appswitch.trap.transports import tcp, unix
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.waiting_calls import WaitingCall, deadline_of
@@ -39,7 +39,7 @@ def wait(attempt: Attempt, row: Service, note: Note, again: Callable[[], None]) 
             options = attempt.options()
             if attempt.swap(ours):
                 end = attempt.remember(cookie_of(ours), UNIX, note, options, in_progress=True, connected=False)
-                holder = Holder.of_call(attempt.program, attempt.call, ours)
+                holder = SocketFinder.of_call(attempt.program, attempt.call, ours)
                 waiting = InProgress(worker, row, note, end, theirs, holder, attempt.recorder("unix"))
                 if nonblocking:
                     attempt.program.fail(attempt.call, errno.EINPROGRESS)
@@ -61,7 +61,7 @@ def wait(attempt: Attempt, row: Service, note: Note, again: Callable[[], None]) 
 def _begin_again(attempt: Attempt, row: Service, again: Callable[[], None]) -> None:
     waiting = attempt.worker.pending.park(attempt.program, attempt.call)
     waiting.until(deadline_of(attempt.sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)
-    attempt.worker.backlog_waiters.when(row.cookie, lambda: waiting.resume(again))
+    attempt.worker.backlog_waiters.wait(row.cookie, lambda: waiting.resume(again))
 
 
 def _connecting_pair() -> tuple[socket.socket, socket.socket]:
@@ -85,7 +85,7 @@ class InProgress:
         note: Note,
         end: End,
         theirs: socket.socket,
-        holder: Holder,
+        holder: SocketFinder,
         record: Callable[[Service, int], None],
     ) -> None:
         self._worker = worker
@@ -100,7 +100,7 @@ class InProgress:
         worker.ends.note_closed(end.cookie)  # our death would be its end
         worker.backlog_waiters.hold(row, theirs.fileno(), note, self._retry)
 
-    def park(self, program: Program, call: Call, sock: Borrowed) -> None:
+    def park(self, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
         """Have a blocking connect() on this socket wait for the outcome."""
         waiting = self._worker.pending.park(program, call)
         waiting.until(deadline_of(sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)
@@ -133,7 +133,7 @@ class InProgress:
         handoff.send(carrier, self._theirs.fileno(), self._note)
         self._worker.counters.add("unix")
         self._finish(0)
-        self._worker.backlog_waiters.made(self._row.cookie)
+        self._worker.backlog_waiters.wake_one(self._row.cookie)
 
     def _finish(self, code: int) -> None:
         self._record(self._row, code)
@@ -185,7 +185,7 @@ class _Later:
             handoff.send(carrier, copy, note)
         finally:
             os.close(copy)
-        self._worker.backlog_waiters.made(self._row.cookie)
+        self._worker.backlog_waiters.wake_one(self._row.cookie)
 
 
 def _has_given_up(end: int) -> bool:

@@ -28,10 +28,10 @@ from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import has_failed, is_under_way
 from appswitch.table.ends import REMOTE, End
 from appswitch.trap.handshakes import Handshake
-from appswitch.trap.holder import Holder
-from appswitch.trap.program import Borrowed, Failure, Program, as_int, cookie_of
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.remote_connect import Address, RemoteConnect
-from appswitch.trap.sockets import carry
+from appswitch.trap.socket_finder import SocketFinder
+from appswitch.trap.sockets import copy_to_remote
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.background import BackgroundConnect
 from appswitch.trap.transports.detached import DetachedConnect
@@ -63,11 +63,11 @@ def join(attempt: Attempt, rows: Sequence[Service], note: Note) -> None:
         options = attempt.options()
         if begun:
             trial.take_over(begun[1])
-            failed = bool(trial.look(new))
+            failed = bool(trial.check(new))
         else:
             if program.identity.uid != os.geteuid():
                 os.fchown(new.fileno(), program.identity.uid, -1)  # for rules that go by a socket's user
-            carry(options, new)
+            copy_to_remote(options, new)
             new.setsockopt(IPPROTO_TCP, _FASTOPEN_NO_COOKIE, 1)
             failed = trial.start(new) is State.FAILED
         if failed:
@@ -128,7 +128,7 @@ def dial(
 
 def follow(
     worker: Worker,
-    program: Program,
+    program: TrappedProgram,
     call: Call,
     trial: RemoteConnect,
     sock: _socket.socket,
@@ -137,8 +137,8 @@ def follow(
     nonblocking: bool,
 ) -> None:
     """The program has the socket: answer the call or park it, and keep an eye on the connection if need be."""
-    if (trial.more or (nonblocking and trial.to_be_looked_at())) and is_under_way(sock):
-        worker.remote_connects.add(end.cookie, trial, Holder.of_call(program, call, sock).copy)
+    if (trial.more or (nonblocking and trial.should_sample())) and is_under_way(sock):
+        worker.remote_connects.add(end.cookie, trial, SocketFinder.of_call(program, call, sock).copy)
     if nonblocking:
         trial.record(0)  # nobody looks at it again, as a rule
         program.fail(call, errno.EINPROGRESS)
@@ -147,7 +147,7 @@ def follow(
 
 
 def resumed(
-    worker: Worker, program: Program, reach: Reach, rows: Sequence[Service], end: End, began: int, started: float
+    worker: Worker, program: TrappedProgram, reach: Reach, rows: Sequence[Service], end: End, began: int, started: float
 ) -> RemoteConnect:
     """For a connect to the first of `rows` that the compiled core has begun."""
     party = worker.table.policy.access().party(program.identity)
@@ -162,11 +162,11 @@ def take_over(worker: Worker, handshake: Handshake) -> None:
     program, waiter = handshake.program, handshake.waiter
     if worker.programs.get(program.number) is not program:
         return
-    if waiter is None or not waiter.is_made():
+    if waiter is None or not waiter.is_pending():
         _track(worker, handshake)
         return
 
-    def wait_again(worker: Worker, program: Program, call: Call) -> None:
+    def wait_again(worker: Worker, program: TrappedProgram, call: Call) -> None:
         _wait_for_answer(worker, program, call, _track(worker, handshake), view(handshake.fd), handshake.end)
 
     waiter.resume(partial(worker.handle, wait_again, program, handshake.call))
@@ -179,7 +179,7 @@ def _track(worker: Worker, handshake: Handshake) -> RemoteConnect:
         trial.mark_recorded(0)
     if trial.more:
         own = procfs.network_namespace(handshake.process) or namespace.of_socket(program.diag.fileno())
-        holder = Holder(own, handshake.inode, *((pid, as_int(call.a0)) for pid in (handshake.process, call.tid)))
+        holder = SocketFinder(own, handshake.inode, *((pid, as_int(call.a0)) for pid in (handshake.process, call.tid)))
         worker.remote_connects.add(end.cookie, trial, holder.copy)
     return trial
 
@@ -195,13 +195,13 @@ def _give(attempt: Attempt, trial: RemoteConnect, new: _socket.socket, note: Not
     except BaseException:
         attempt.worker.ends.forget(end.cookie)
         raise
-    trial.given = True
+    trial.handed_over = True
     attempt.worker.counters.add("remote")
     return end
 
 
 def _wait_or_answer(
-    worker: Worker, program: Program, call: Call, trial: RemoteConnect, sock: _socket.socket, end: End
+    worker: Worker, program: TrappedProgram, call: Call, trial: RemoteConnect, sock: _socket.socket, end: End
 ) -> None:
     if is_under_way(sock):
         _wait_for_answer(worker, program, call, trial, sock, end)
@@ -211,7 +211,7 @@ def _wait_or_answer(
 
 
 def _wait_for_answer(
-    worker: Worker, program: Program, call: Call, trial: RemoteConnect, sock: _socket.socket, end: End
+    worker: Worker, program: TrappedProgram, call: Call, trial: RemoteConnect, sock: _socket.socket, end: End
 ) -> None:
     def done(code: int, ours: _socket.socket) -> None:
         if code:
@@ -223,7 +223,7 @@ def _wait_for_answer(
     waiting.until(deadline_of(sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)  # the connection goes on without it
 
 
-def _answer(program: Program, call: Call, trial: RemoteConnect, sock: _socket.socket, end: End) -> None:
+def _answer(program: TrappedProgram, call: Call, trial: RemoteConnect, sock: _socket.socket, end: End) -> None:
     """The connect() has succeeded, unless its other end has reset it again; `sock` is not needed any more."""
     code = confirm(sock)
     trial.record(code)
@@ -236,7 +236,7 @@ def _answer(program: Program, call: Call, trial: RemoteConnect, sock: _socket.so
 
 def _wait(
     worker: Worker,
-    program: Program,
+    program: TrappedProgram,
     call: Call,
     trial: RemoteConnect,
     sock: _socket.socket,
@@ -251,7 +251,7 @@ def _wait(
 
     def look() -> None:
         nonlocal outcome
-        outcome = trial.look(ours)
+        outcome = trial.check(ours)
         if outcome is not None:
             worker.remote_connects.forget(cookie_of(ours))
             with closing(ours), waiting:
@@ -259,7 +259,7 @@ def _wait(
 
     waiting.at_end(lambda: ours.close() if outcome is None else None)
     waiting.watch(ours.fileno(), look, CONNECTED)
-    _look_when_silent(worker, trial, look, lambda: trial.more and waiting.is_made())
+    _look_when_silent(worker, trial, look, lambda: trial.more and waiting.is_pending())
     return waiting
 
 
@@ -274,7 +274,7 @@ def _look_when_silent(
             _look_when_silent(worker, trial, look, wanted)
 
     if wanted():
-        worker.events.call_at(trial.began + CONNECT_TIMEOUT, tick)
+        worker.events.call_at(trial.started_at + CONNECT_TIMEOUT, tick)
 
 
 class _BackgroundDial:
@@ -288,7 +288,7 @@ class _BackgroundDial:
         self._look()
 
     def _look(self) -> None:
-        outcome = self._trial.look(self._sock)
+        outcome = self._trial.check(self._sock)
         if outcome is None:
             if self._trial.more:
                 self._timer.start(self._trial.deadline - time.monotonic())
@@ -314,7 +314,9 @@ class _BackgroundDial:
 # what a program asks of a socket that it has --------------------------------------------------------------
 
 
-def answer_error(worker: Worker, program: Program, call: Call, sock: Borrowed, answer: Callable[[int], None]) -> bool:
+def answer_error(
+    worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, answer: Callable[[int], None]
+) -> bool:
     """Answer getsockopt(SO_ERROR): an instance that failed is passed over before the program hears of it.
 
     If the next one needs more than FAILOVER_GRACE, the answer is 0, and the program's first read or write waits for
@@ -322,7 +324,7 @@ def answer_error(worker: Worker, program: Program, call: Call, sock: Borrowed, a
     """
     cookie = cookie_of(sock)
     trial = worker.remote_connects.get(cookie)
-    if trial is None or not trial.is_free():
+    if trial is None or not trial.is_unattended():
         return False
 
     def done(code: int, _: object = None) -> None:
@@ -341,7 +343,7 @@ def answer_error(worker: Worker, program: Program, call: Call, sock: Borrowed, a
             if not (trial.attempts > 1 if is_under_way(ours) else has_failed(ours) and trial.more):
                 _see(worker, cookie, ours, trial)  # it asks too early, or hears the truth
                 return False
-            outcome = trial.look(ours)
+            outcome = trial.check(ours)
             if outcome is None:
                 waiting = _wait(worker, program, call, trial, ours, done)
                 waiting.until(time.monotonic() + FAILOVER_GRACE, partial(worker.handle, too_slow, program, call))
@@ -354,7 +356,7 @@ def answer_error(worker: Worker, program: Program, call: Call, sock: Borrowed, a
     return True
 
 
-def _move_to_background(worker: Worker, program: Program, call: Call, cookie: int, trial: RemoteConnect) -> None:
+def _move_to_background(worker: Worker, program: TrappedProgram, call: Call, cookie: int, trial: RemoteConnect) -> None:
     """The program is about to use its socket, and would see the errors of further failovers on it."""
     with Attempt(worker, program, call, program.borrow(call, call.a0)) as attempt:
         if attempt.examine() and attempt.cookie == cookie and (end := attempt.used) is not None:
@@ -380,19 +382,19 @@ def _see(worker: Worker, cookie: int, sock: _socket.socket, trial: RemoteConnect
             pass  # the program will see
 
 
-def connect_again(worker: Worker, program: Program, call: Call, sock: Borrowed, end: End) -> bool:
+def connect_again(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, end: End) -> bool:
     """Answer another connect() on a socket that was put in; False when there is nothing left to be tried on it."""
     trial = worker.remote_connects.get(end.cookie)
     if trial is None:
         return False
-    if not trial.is_free():
+    if not trial.is_unattended():
         raise Failure(errno.EALREADY)
     ours = _copy(trial, sock)
     try:
         if trial.state is not State.FAILED and not is_under_way(ours) and not (has_failed(ours) and trial.more):
             _see(worker, end.cookie, ours, trial)
             return False
-        outcome = trial.look(ours)
+        outcome = trial.check(ours)
         if outcome:
             worker.remote_connects.forget(end.cookie)
             raise Failure(outcome)

@@ -15,7 +15,7 @@ from appswitch.peer.tcp import RESET_AT_CLOSE
 from appswitch.table.ends import UNIX, End, Options
 from appswitch.trap import options, sigpipe
 from appswitch.trap.program import cookie_of
-from appswitch.trap.sockets import KEPT_BY_UNIX, set_again
+from appswitch.trap.sockets import SUPPORTED_BY_UNIX, apply_options
 from appswitch.trap.transports import tcp
 from appswitch.trap.transports.attempt import Attempt
 
@@ -42,7 +42,9 @@ def fits(attempt: Attempt, asked_by_service: str) -> bool:
         return True  # there is no TCP socket of its own any more
     program, call = attempt.program, attempt.call
     as_good = (
-        attempt.worker.buffers.enough and asked_by_service != sigpipe.AUTO_TCP and not sigpipe.kills(call.tid, call.ip)
+        attempt.worker.buffers.enough
+        and asked_by_service != sigpipe.AUTO_TCP
+        and not sigpipe.dies_of_sigpipe(call.tid, call.ip)
     )
     if not options.unix_is_wanted(program.options.transport, asked_by_service, as_good):
         return False
@@ -84,7 +86,7 @@ def carry(options: Options, ours: _socket.socket) -> Options:
     """Set those of a program's options that a Unix socket keeps; returns those that the worker must remember."""
     if options:
         options.pop(_QUICKACK, None)
-        set_again(ours, {key: options.pop(key) for key in KEPT_BY_UNIX.intersection(options)})
+        apply_options(ours, {key: options.pop(key) for key in SUPPORTED_BY_UNIX.intersection(options)})
     return options
 
 

@@ -11,20 +11,20 @@ from collections.abc import Callable
 
 from appswitch.linux import pidfd, procfs, sleepers
 from appswitch.linux.seccomp import Call
-from appswitch.trap.program import Program, as_int
+from appswitch.trap.program import TrappedProgram, as_int
 
 
-class Holder:
+class SocketFinder:
     """Locates one socket, by its `inode` and the inode of the program's network `namespace`.
 
     `hints` are the places to check first, each a process or thread and a descriptor number.
     """
 
-    def __init__(self, namespace: int, inode: int, *places: tuple[int, int]) -> None:
-        self._namespace, self._inode, self._places = namespace, inode, places
+    def __init__(self, namespace: int, inode: int, *hints: tuple[int, int]) -> None:
+        self._namespace, self._inode, self._hints = namespace, inode, hints
 
     @classmethod
-    def of_call(cls, program: Program, call: Call, sock: _socket.socket) -> Holder:
+    def of_call(cls, program: TrappedProgram, call: Call, sock: _socket.socket) -> SocketFinder:
         """Return a finder for a socket that is being installed at the number of the call's first argument."""
         number, inode = as_int(call.a0), os.fstat(sock.fileno()).st_ino
         return cls(procfs.network_namespace(call.tid), inode, (program.group(call.tid), number), (call.tid, number))
@@ -34,20 +34,20 @@ class Holder:
 
         If `may_exist` returns False, the search through all processes is skipped.
         """
-        for place in self._places:
-            if (fd := self._copy(*place)) >= 0:
+        for hint in self._hints:
+            if (fd := self._copy(*hint)) >= 0:
                 return fd
         for pid in procfs.processes() if may_exist() else ():
             if procfs.network_namespace(pid) == self._namespace:
                 for number in procfs.descriptors_of_kind(pid, f"socket:[{self._inode}]"):
                     if (fd := self._copy(pid, number)) >= 0:
-                        self._places = ((pid, number),)
+                        self._hints = ((pid, number),)
                         return fd
         return -1
 
     def readers(self) -> set[int]:
         """Return the threads that are blocked on the socket where it was last seen."""
-        return sleepers.readers(*self._places[0]) if self._places else set()
+        return sleepers.readers(*self._hints[0]) if self._hints else set()
 
     def _copy(self, pid: int, number: int) -> int:
         # The number may refer to any file by now, and closing some kinds (FUSE, NFS) blocks, so check before copying.
