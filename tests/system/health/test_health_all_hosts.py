@@ -62,7 +62,9 @@ def test_a_host_that_misses_a_change_of_keys_is_named(
 ) -> None:
     ring = Ring.founded(bytes(32)).add(b"n" * 32)
     silent = SimpleNamespace(name="silent", state=State.SUSPECT, reachable=True)
-    changes = key_changes.KeyChanges(ring, lambda _: None, {"silent": ring}, lambda: [silent], SimpleNamespace(count_of=len))
+    changes = key_changes.KeyChanges(
+        ring, lambda _: None, {"silent": ring}, lambda: [silent], SimpleNamespace(count_of=len)
+    )
 
     def request(message) -> dict:
         return {"result": asyncio.run(changes.answer(message.action, message.key, force=False))}
