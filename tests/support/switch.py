@@ -87,6 +87,11 @@ class Switch:
             return connection.request(ControlRequest(op=command))["result"]
         return self.cli(command, "-o", "json")  # which tries again, or tells what is wrong
 
+    def request(self, op: str, **fields: Any) -> Any:
+        """Return the result of a control request with these fields."""
+        with self._connect() as connection:
+            return connection.request({"op": op, **fields})["result"]
+
     @contextlib.contextmanager
     def _connect(self) -> Iterator[Connection]:
         with socket.socket(socket.AF_UNIX) as sock:

@@ -25,9 +25,12 @@ from appswitch.model.address import is_loopback, pack
 from appswitch.model.health import COMMAND
 from appswitch.model.identity import Identity
 from appswitch.model.routing import egress
-from appswitch.model.routing.resolve import Decision, Reach
+from appswitch.model.routing.cluster_ip import Translate
+from appswitch.model.routing.decision import Decision, Reach
+from appswitch.model.routing.route import Caller
 from appswitch.model.service import KERNEL_LISTENER, TCP, Service
-from appswitch.table import routes as connects
+from appswitch.peer.egress_gateways import EgressGateways
+from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.compiler")
@@ -53,6 +56,7 @@ class Clients:
 
     def __init__(self, table: Table, hooks: Hooks, virtual_range: str, alive: Callable[[], None]) -> None:
         self._table, self._hooks, self._alive = table, hooks, alive
+        self._decisions = Routes(table, virtual_range, EgressGateways(table).all)
         self._virtual = egress.virtual_spans(virtual_range)
         self._routed: list[routes.Span] = []
         self.by_number: dict[int, Client] = {}
@@ -94,7 +98,11 @@ class Clients:
         self._vips = {instance: vip for instance, vip in self._vips.items() if vip in self._generations}
 
     def decide(self, client: Client, destination: bytes, port: int) -> Decision:
-        return connects.decide(self._table, client.identity, None, destination, port, is_live=self._is_live)[0]
+        decision, _ = self._decisions.connect(
+            Caller(client.identity, client.egress), destination, port, is_live=self._is_live
+        )
+        assert not isinstance(decision, Translate)  # only pods have ClusterIPs
+        return decision
 
     def _is_live(self, row: Service) -> bool:
         """The worker learns of a closed listener from us, so its row may still be there."""

@@ -25,11 +25,9 @@ from appswitch.kernel.probes import Probes
 from appswitch.linux import priority, signalfd
 from appswitch.linux.bpf import maps
 from appswitch.linux.event_loop import EventLoop
-from appswitch.linux.routes import is_routed
 from appswitch.linux.timers import Timer
 from appswitch.model import tunnel
 from appswitch.model.node import Node
-from appswitch.model.routing.egress import Virtual
 from appswitch.table import changes, compiled
 from appswitch.table.counters import Counters
 from appswitch.table.store import Table
@@ -58,7 +56,7 @@ class Compiler:
         self._probes = Probes(self._loop, self._hooks, self._compile_soon)
         self._directory = Directory(table, self._hooks, self._probes)
         self._clients = Clients(table, self._hooks, virtual_range, self._keep_lease)
-        self._flows = FlowReader(table, self._hooks, self._clients, Virtual(virtual_range, is_routed), counters.add)
+        self._flows = FlowReader(table, self._hooks, self._clients, counters.add)
         self._timer, self._not_before = Timer(self._loop, self._compile), 0.0
         self._progress = compiled.read(table.directory) or compiled.Progress(0, 0.0, self._ends)
         self._gates: set[int] = set()

@@ -12,9 +12,9 @@ from appswitch.kernel.hooks import Hooks
 from appswitch.model import flow as flows
 from appswitch.model.address import unpack
 from appswitch.model.flow import Flow
-from appswitch.model.policy.party import outsider
-from appswitch.model.routing.egress import OUTSIDE, Nobody, Virtual, leave
-from appswitch.model.routing.resolve import Audited, Deny, Egress, Reach, where
+from appswitch.model.routing.decision import Deny, Leave, Reach, Refuse
+from appswitch.model.routing.egress import OUTSIDE
+from appswitch.model.routing.resolve import where
 from appswitch.model.service import TCP
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
@@ -26,10 +26,8 @@ _NO_ROUTES = "the program's routes do not fit into the kernel's map"
 class FlowReader:
     """The hooks report only an errno, so the rule comes from deciding again. `count` adds to a counter."""
 
-    def __init__(
-        self, table: Table, hooks: Hooks, clients: Clients, virtual: Virtual, count: Callable[..., object]
-    ) -> None:
-        self._table, self._hooks, self._clients, self._virtual, self._count = table, hooks, clients, virtual, count
+    def __init__(self, table: Table, hooks: Hooks, clients: Clients, count: Callable[..., object]) -> None:
+        self._table, self._hooks, self._clients, self._count = table, hooks, clients, count
         self._outcomes = Outcomes(table, count)
 
     def read(self, backends: Mapping[Instance, Backend]) -> set[str]:
@@ -59,29 +57,26 @@ class FlowReader:
         if error == errno.ENOBUFS:
             return flow.ended(error)._replace(rule=_NO_ROUTES)
         if id_:
-            if isinstance(decision, Audited):
-                self._outcomes.audit_reach(decision, number, port)
+            if isinstance(decision, Reach):
+                self._outcomes.audit_decision(decision, number, to)
             for row in decision.instances if isinstance(decision, Reach) else ():
                 if (row.host, row.instance) == instance:
                     assert isinstance(decision, Reach)
                     return flows.reached(number, decision, row, flows.KERNEL).ended(error)
             return flow._replace(transport=flows.KERNEL).ended(error)  # its server has exited already
-        if isinstance(decision, Egress):
-            access = table.policy.access()
-            verdict = access.verdict(access.party(who), outsider(destination), port, TCP)
-            left = leave(destination, self._virtual, denied=client.egress == "deny", verdict=verdict)
-            if isinstance(left, Nobody):
-                return flow.refused(flows.NO_OWNER)
-            if error != errno.EACCES:
-                self._outcomes.audit(verdict, access.party(who), number, OUTSIDE, to)
-                return flow.judged(verdict._replace(allowed=True), "egress").ended(error)
-            decision = left if isinstance(left, Deny) else Deny(_CHANGED, OUTSIDE)
         if error == errno.EACCES:
-            denial = decision if isinstance(decision, Deny) else Deny(_CHANGED, flow.service or flow.destination)
+            service = OUTSIDE if isinstance(decision, Leave) else flow.service or flow.destination
+            denial = decision if isinstance(decision, Deny) else Deny(_CHANGED, service)
             self._outcomes.denied(who, denial.service, to, denial.rule, program=number)
-            return flow.to_part(denial.service).denied(denial.rule)
-        rows, _ = table.lookup(vip, port)
-        return flow.to_part(rows[0].label if rows else None).refused(flows.refusal_reason(rows))
+            return flow.decided(denial)
+        if isinstance(decision, Leave):
+            self._outcomes.audit_decision(decision, number, to)
+            return flow.decided(decision).ended(error)
+        if isinstance(decision, Refuse) and error:
+            return flow.decided(decision)
+        # The table has changed since the hook decided.
+        is_refusal = error in (errno.ECONNREFUSED, errno.EHOSTUNREACH)
+        return flow.refused() if is_refusal else flow._replace(transport="egress").ended(error)
 
 
 def _counter(flow: Flow) -> str | None:

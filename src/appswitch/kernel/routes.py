@@ -18,7 +18,7 @@ from appswitch.model.policy.party import outsider
 from appswitch.model.policy.rules import ALLOW, DENY
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance
-from appswitch.model.routing.resolve import Decision, Deny, Reach, Refuse
+from appswitch.model.routing.decision import Decision, Deny, Reach, Refuse
 from appswitch.model.service import TCP, Service
 
 Span = tuple[bytes, bytes]
@@ -34,9 +34,7 @@ _STAND_INS = (ULA + bytes(4), ULA + b"\xff" * 4)
 _LINK_LOCAL6 = (pack("fe80::"), b"\xfe\xbf" + b"\xff" * 14)
 #: If the host's own routes cut the virtual range into more pieces, the worker tells them apart.
 _MAX_PIECES = 64
-_WORKER, _REFUSED, _DENIED = (
-    layout.plain_route(*each) for each in ((TO_WORKER,), (REFUSE, errno.ECONNREFUSED), (REFUSE, errno.EACCES))
-)
+_WORKER, _REFUSED = layout.plain_route(TO_WORKER), layout.plain_route(REFUSE, errno.ECONNREFUSED)
 
 
 def key(address: bytes, port: int = 0) -> bytes:
@@ -76,10 +74,8 @@ def of_engine_address(address: bytes) -> Routes:
 
 
 def _route(client: Identity, decision: Decision, direct: Direct) -> bytes:
-    if isinstance(decision, Deny):
-        return _DENIED
-    if isinstance(decision, Refuse):
-        return _REFUSED
+    if isinstance(decision, Deny | Refuse):
+        return layout.plain_route(REFUSE, decision.error)
     if not isinstance(decision, Reach) or (method := balance.method(decision.instances)) == balance.LEAST_CONNECTIONS:
         return _WORKER
     rows = balance.preferred(decision.instances) or list(decision.instances)
@@ -104,7 +100,7 @@ def _fits_option(client: Identity, destination: bytes) -> bool:
 def of_other_addresses(
     client: Identity, access: Access, virtual: Sequence[Span], routed: Iterable[Span], *, egress: str
 ) -> Routes:
-    """Ranges, of which the first that matches decides, as in `model.routing.egress.leave`.
+    """Ranges, of which the first that matches decides, compiled to agree with `model.routing.route`.
 
     `virtual`: the addresses that only switches give out, first their range. `routed`: the host's own networks.
     """

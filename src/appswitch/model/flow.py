@@ -11,7 +11,7 @@ from typing import NamedTuple
 from appswitch.model import app_tags
 from appswitch.model.address import unpack
 from appswitch.model.policy.groups import Verdict
-from appswitch.model.routing.resolve import Reach
+from appswitch.model.routing.decision import ByEngine, ByGateway, Deny, Leave, Reach, Refuse
 from appswitch.model.service import KERNEL_LISTENER, UDP, Service
 from appswitch.model.states import OPEN
 
@@ -44,6 +44,17 @@ class Flow(NamedTuple):
     def is_lookup(self) -> bool:
         """Whether it stands for a name that did not resolve. Then `destination` is that name."""
         return self.port == 0 and self.verdict == FAILED and self.protocol == UDP and self.transport is None
+
+    def decided(self, decision: Leave | Deny | Refuse) -> Flow:
+        """Return the flow with the verdict and reason of a decision that leads to no instance."""
+        if isinstance(decision, Deny):
+            return self.to_part(decision.service).denied(decision.rule)
+        if isinstance(decision, Refuse):
+            flow = self._replace(service=decision.cluster_ip or self.service).to_part(decision.service)
+            verdict = FAILED if decision.error == errno.ENETUNREACH else REFUSED
+            return flow._replace(verdict=verdict, rule=decision.reason)
+        flow = self._replace(service=decision.service) if isinstance(decision, ByEngine) and decision.service else self
+        return flow.judged(decision.verdict, "gateway" if isinstance(decision, ByGateway) else "egress")
 
     def judged(self, verdict: Verdict, transport: str) -> Flow:
         """Policy has let it pass."""

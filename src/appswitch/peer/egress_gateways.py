@@ -6,7 +6,7 @@ and UDP alike, until that fails it: servers tie sessions to the client's address
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from random import Random
@@ -47,10 +47,12 @@ class EgressGateways:
                     self._rows.append(replace(row, host=each.host, state=state, balance=balance.HASH))
         return self._rows
 
-    def order(self, program: int, vip: bytes, destination: bytes, failed: Collection[str] = ()) -> list[Service]:
-        """The gateways that take new connections, the program's own first. `failed`: as `Hosts.silent` gives."""
+    def order(
+        self, rows: Sequence[Service], program: int, vip: bytes, destination: bytes, failed: Collection[str] = ()
+    ) -> list[Service]:
+        """Sort gateways for a new connection, the program's own first. `failed` comes from `Hosts.silent`."""
         own = self.chosen(program, destination)
-        return sorted(balance.order(self.all(), 0, _RANDOM, failed, vip), key=lambda row: row.host != own)
+        return sorted(balance.order(rows, 0, _RANDOM, failed, vip), key=lambda row: row.host != own)
 
     def chosen(self, program: int, destination: bytes) -> str | None:
         mark = self._table.marks.of(program).get(_cause(destination))

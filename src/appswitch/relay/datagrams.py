@@ -1,4 +1,4 @@
-"""UDP: which way a program's datagram goes (resolve → policy → pick, once for a conversation), and back.
+"""UDP: which way a program's datagram goes (decided once for a conversation), and back.
 
 Nothing is trapped: sockets are native, and what they send arrives here as packets. A datagram for a program of this
 host is written into that one's device as it is; its source is a virtual address already.
@@ -6,6 +6,7 @@ host is written into that one's device as it is; its source is a virtual address
 
 from __future__ import annotations
 
+import errno
 import random
 import struct
 import time
@@ -15,18 +16,17 @@ from typing import NamedTuple
 from appswitch.dns.forward import Stats
 from appswitch.header.datagram import ANSWER, DATA, Datagram
 from appswitch.linux.event_loop import EventLoop
-from appswitch.linux.routes import is_routed
-from appswitch.model.address import is_any, is_link_local, is_loopback, is_multicast
+from appswitch.model.address import is_link_local
 from appswitch.model.containers import engine_tags
-from appswitch.model.containers.sandbox import way_out
-from appswitch.model.gateway import ALL_DRAINED, NO_WAY_OUT, RESOLVER
+from appswitch.model.flow import NO_LISTENER
+from appswitch.model.gateway import RESOLVER
 from appswitch.model.identity import Tags, behind
 from appswitch.model.node import Node
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.routing import balance
 from appswitch.model.routing.affinity import must_leave, undrained
-from appswitch.model.routing.egress import OUTSIDE, Nobody, Outside, Virtual, leave
-from appswitch.model.routing.resolve import Audited, Decision, Deny, Egress, Reach, Refuse, resolve, where
+from appswitch.model.routing.decision import ByGateway, Deny, Leave, Reach, Refuse
+from appswitch.model.routing.resolve import where
 from appswitch.model.service import UDP, Place, Service
 from appswitch.relay import packets
 from appswitch.relay.affinity import Affinity
@@ -52,6 +52,7 @@ from appswitch.relay.recording import Recording
 from appswitch.relay.remote_conversations import ASKED, DENIED, RemoteConversations
 from appswitch.relay.sandbox_conversations import SandboxConversations
 from appswitch.table.outcomes import Outcomes
+from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 
 _FRAGMENTS = 8
@@ -91,9 +92,9 @@ class Datagrams:
         self._listening = ListenerQuestions(self._hosts, table, stats)
         self._cuts = Cuts(loop, table, self._flows)
         self._loopback = Loopback(loop, run_dir)
-        self._virtual = Virtual(virtual_range, is_routed)
+        self._routes = Routes(table, virtual_range, self.gateways.all)
         self._engine_ports = EnginePorts(
-            loop, table, self._outcomes, self._flows, write, self._virtual, self._egress.release
+            loop, table, self._outcomes, self._flows, write, self._routes.virtual, self._egress.release
         )
         self._bound = BoundPorts(
             loop,
@@ -109,13 +110,21 @@ class Datagrams:
         self._health = HealthWatch(loop, table, self._flows, self._offload, self._programs)
         self._under: dict[bytes, list[Program]] = {}
         self._bursts: dict[int, FastPath] = {}
-        self.neighbours = Neighbours(table, self._virtual, self._outcomes)
+        self.neighbours = Neighbours(table, self._routes, self._outcomes)
         self._hosts.renewed = self._place
         self._turns: dict[tuple[bytes, int], int] = {}
         self._random = random.Random()
         self._local = Local(self._flows, self._loopback, self._offload, stats, self._random)
         self._sandboxes = SandboxConversations(
-            loop, table, self._flows, self._local, self._loopback, self._outcomes, self._recording, self._directly
+            loop,
+            table,
+            self._flows,
+            self._local,
+            self._loopback,
+            self._routes,
+            self._outcomes,
+            self._recording,
+            self._execute,
         )
         self._remote = RemoteConversations(
             self._flows,
@@ -272,7 +281,8 @@ class Datagrams:
         if pinned is None or where(who, destination)[0] == who.vip:
             return True
         rows, known = self._rows(program, destination, *struct.unpack_from("!HH", packet.raw, packet.at))
-        decision = resolve(who, destination, packet.port, rows, known=known, access=self._table.policy.access())
+        lookup = self._routes.lookup(program.caller, destination, packet.port, UDP, rows, known=known)
+        decision = self._routes.decide(program.caller, lookup)
         others = decision.instances if isinstance(decision, Reach) else ()
         return not any(must_leave(row, others) for row in rows if pinned.owns(row))
 
@@ -310,7 +320,7 @@ class Datagrams:
     # ---- a conversation begins ----
 
     def _open(self, program: Program, packet: Packet, key: bytes, now: float) -> Hop | None:
-        """Decide as connect() does (trap.calls.connect); None when the program has been told that nobody is there."""
+        """Route a new conversation. Returns None if the datagram was refused, or waits for another host's answer."""
         who = program.identity
         assert who is not None
         if self._asking.holds(program, key, packet):
@@ -341,9 +351,12 @@ class Datagrams:
             rows, known = self._rows(program, destination, source_port, port)
         if pinned:
             rows = undrained(rows, pinned.owns)
-        decision = resolve(who, destination, port, rows, known=known, access=self._table.policy.access())
-        if isinstance(decision, Audited):
-            self._outcomes.audit_reach(decision, program.id, port)
+        caller = program.caller
+        to = self._routes.lookup(caller, destination, port, UDP, rows, known=known)
+        if to.target is not None:
+            return self._sandboxes.begin(program, packet, key, to, now)
+        decision = self._routes.decide(caller, to)
+        self._outcomes.audit_decision(decision, program.id, (destination, port))
         if isinstance(decision, Reach):
             instances = [row for row in decision.instances if pinned and pinned.owns(row)] or decision.instances
             if len(instances) > 1:
@@ -359,39 +372,31 @@ class Datagrams:
                 self._recording.reached(program, decision, row)
                 self.affinity.pin(hop.flow, program, key, row.host, row.instance)
                 return hop
-        outcome: Decision | Outside | Nobody = decision
-        by_engine = False
-        if isinstance(decision, Egress):
-            sandbox = self._table.sandboxes.of(program.container)
-            if (target := self._table.sandboxes.at(destination, sandbox)) is not None:
-                found = self._sandboxes.begin(program, packet, key, sandbox, target, now)
-                return self._deny(program, packet, key, found, now) if isinstance(found, Deny) else found
-            access, virtual = self._table.policy.access(), destination in self._virtual
-            by_engine = way_out(program.container, sandbox, destination, egress=program.egress, virtual=virtual)
-            verdict = access.verdict(access.party(who), outsider(destination), port, UDP)
-            outcome = leave(destination, self._virtual, denied=not program.may_leave, verdict=verdict, engine=by_engine)
-        if isinstance(outcome, Deny):
-            return self._deny(program, packet, key, outcome, now)
-        if isinstance(outcome, Refuse) and vip != who.vip:
+            decision = Refuse(NO_LISTENER, service=instances[0].label)
+        elif isinstance(decision, Refuse) and known and vip != who.vip:
             source = who.source_for(shown)
             if self._asking.begin(program, packet, key, vip, source, shown, (source_port, port), now):
                 return None
-        here = is_loopback(destination) or is_any(destination) or is_multicast(destination)
-        if isinstance(outcome, Outside) and not here:
-            self._outcomes.audit(verdict, access.party(who), program.id, OUTSIDE, (destination, port))
-            hop = (self._by_gateway if program.by_gateway and not by_engine else self._directly)(
-                program, packet, key, now
-            )
-            if hop is not None:
-                hop.flow.allowed = program, outsider(destination), port
-                if not isinstance(hop.to, _Refused):
-                    self._recording.left(program, packet, verdict)
-            return hop
-        self._stats.add("refused")
-        reason = Reason.NOBODY if isinstance(outcome, Nobody | Outside) else Reason.PORT
-        self._recording.refused(program, packet, reason)
-        self._refuse(program, packet, reason)
-        return None
+        return self._execute(program, packet, key, decision, now)
+
+    def _execute(
+        self, program: Program, packet: Packet, key: bytes, decision: Leave | Deny | Refuse, now: float
+    ) -> Hop | None:
+        """Carry out a decision that leads to no instance."""
+        if isinstance(decision, Deny | Refuse):
+            self._recording.rejected(program, packet, decision)
+            if isinstance(decision, Deny):
+                return self._denied(program, key, now)
+            self._refuse(program, packet, Reason.PORT if decision.error == errno.ECONNREFUSED else Reason.NOBODY)
+            return None
+        if isinstance(decision, ByGateway):
+            hop: Hop | None = self._by_gateway(program, packet, key, decision, now)
+        else:
+            hop = self._directly(program, packet, key, now)
+        if hop is not None:
+            hop.flow.allowed = program, outsider(packets.stored(packet.destination)), packet.port
+            self._recording.left(program, packet, decision)
+        return hop
 
     def _resume_for_client(self, server: Program, packet: Packet, key: bytes, now: float) -> Hop | None:
         """If this answers a client on this host from before a restart, open the conversation as that client would."""
@@ -414,17 +419,13 @@ class Datagrams:
                 return hop
         return self._egress.begin(program, packet, key, now)
 
-    def _by_gateway(self, program: Program, packet: Packet, key: bytes, now: float) -> Hop:
+    def _by_gateway(self, program: Program, packet: Packet, key: bytes, decision: ByGateway, now: float) -> Hop:
         who, destination = program.identity, packets.stored(packet.destination)
         assert who is not None
-        gateway = self.gateways.pick(program.id, who.vip, destination)
-        if gateway is None:
-            return self._deny(
-                program, packet, key, Deny(ALL_DRAINED if self.gateways.any else NO_WAY_OUT, OUTSIDE), now
-            )
+        gateway = self.gateways.pick(decision.gateways, program.id, who.vip, destination)
         source = who.source_for(destination)
         away = OtherHost(gateway.real, gateway.epoch, DATA, 0, source, 0, destination, packet.port, who.tags)
-        away.party = self._table.policy.access().party(who)
+        away.party = decision.client
         self._stats.add("egress")
         return self._remote.lead(program, packet, key, away, now)
 
@@ -457,10 +458,6 @@ class Datagrams:
             self._turns.clear()
         turn = self._turns[vip, port] = self._turns.get((vip, port), -1) + 1
         return turn
-
-    def _deny(self, program: Program, packet: Packet, key: bytes, denial: Deny, now: float) -> Hop:
-        self._recording.denied(program, packet, denial)
-        return self._denied(program, key, now)
 
     def _denied(self, program: Program, key: bytes, now: float) -> Hop:
         """For a while: so often a program is asked about and written down that goes on."""

@@ -6,7 +6,7 @@ import dataclasses
 import errno
 import select
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from appswitch.dns import resolv_conf
@@ -33,6 +33,7 @@ class DatagramGateways:
 
     def __init__(self, loop: EventLoop, table: Table, hosts: PeerRelays, changed: Callable[[], None]) -> None:
         self._hosts, self._changed, self._gateways = hosts, changed, EgressGateways(table, UDP)
+        self.all = self._gateways.all
         #: The gateways as DNS servers.
         self.resolvers = resolv_conf.parse("")
         self._questions: dict[int, Heard] = {}
@@ -59,12 +60,11 @@ class DatagramGateways:
         servers = tuple((socket.AF_UNSPEC, Place(row.real, row.epoch)) for row in balance.usable(rows) or rows)
         self.resolvers = dataclasses.replace(self.resolvers, servers=servers, rotate=True)
 
-    def pick(self, program: int, vip: bytes, destination: bytes) -> Service | None:
-        """The program's gateway, for a new conversation. None if no gateway takes any."""
-        rows = self._gateways.order(program, vip, destination)
-        if rows:
-            self._gateways.choose(program, destination, rows[0])
-        return rows[0] if rows else None
+    def pick(self, rows: Sequence[Service], program: int, vip: bytes, destination: bytes) -> Service:
+        """Choose one of these gateways for a new conversation, and make it the program's."""
+        gateway = self._gateways.order(rows, program, vip, destination)[0]
+        self._gateways.choose(program, destination, gateway)
+        return gateway
 
     def is_stale(self, program: int, destination: bytes, life: bytes) -> bool:
         """Whether a conversation's gateway is gone, or has failed the program. Draining moves none."""

@@ -6,7 +6,7 @@ import struct
 from random import Random
 from typing import TYPE_CHECKING
 
-from appswitch.model.routing.resolve import Reach
+from appswitch.model.routing.decision import Reach
 from appswitch.relay import packets
 from appswitch.relay.conntrack import Change, Flow, Flows, Hop, free_port
 from appswitch.relay.loopback import Loopback

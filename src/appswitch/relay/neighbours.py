@@ -6,19 +6,19 @@ import time
 
 from appswitch.model.address import is_loopback, is_v4, pack
 from appswitch.model.containers import sandbox
-from appswitch.model.policy.party import outsider
-from appswitch.model.routing.egress import OUTSIDE, Outside, Virtual, leave
-from appswitch.model.routing.resolve import Deny
+from appswitch.model.routing.decision import ByEngine, Deny, Direct
+from appswitch.model.routing.route import NO_GATEWAY
 from appswitch.relay.program import Program
 from appswitch.relay.refusals import Refusals
 from appswitch.relay.remote_conversations import DENIED
 from appswitch.table.outcomes import Outcomes
+from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 
 
 class Neighbours:
-    def __init__(self, table: Table, virtual: Virtual, outcomes: Outcomes) -> None:
-        self._table, self._virtual, self._outcomes = table, virtual, outcomes
+    def __init__(self, table: Table, routes: Routes, outcomes: Outcomes) -> None:
+        self._table, self._routes, self._outcomes = table, routes, outcomes
         self._recorded = Refusals(interval=DENIED)
 
     def route(self, program: Program, address: bytes, port: int, protocol: int) -> bytes | Deny | None:
@@ -30,7 +30,7 @@ class Neighbours:
         if who is None:
             return None
         found = self._decide(program, address, port, protocol)
-        if not isinstance(found, Deny) or found.service == OUTSIDE:
+        if not isinstance(found, Deny) or found.outside:
             return found
         if self._recorded.worth_a_line(None, (program.id, address, port), time.monotonic()):
             self._outcomes.denied(who, found.service, (address, port), found.rule)
@@ -38,9 +38,8 @@ class Neighbours:
 
     def _decide(self, program: Program, address: bytes, port: int, protocol: int) -> bytes | Deny | None:
         """The virtual IP of a container on one of the sender's networks stands for its address there."""
-        table, virtual = self._table, self._virtual
-        who, sandboxes, access = program.identity, table.sandboxes, table.policy.access()
-        assert who is not None
+        table, caller = self._table, program.caller
+        who, sandboxes = caller.identity, table.sandboxes
         own = sandboxes.of(program.container)
         if is_loopback(address):
             return None
@@ -54,13 +53,7 @@ class Neighbours:
             if (found := next(places, None)) is None:
                 return None
             address = found
-        if (target := sandboxes.at(address, own)) is not None:
-            server = target.party(access)
-            verdict = access.verdict(access.party(who), server, port, protocol, routed=True)
-            return address if verdict.allowed else Deny(verdict.rule, server.label, verdict.line)
-        verdict = access.verdict(access.party(who), outsider(address), port, protocol)
-        engine = sandbox.way_out(program.container, own, address, egress=program.egress, virtual=address in virtual)
-        outcome = leave(address, virtual, denied=not program.may_leave, verdict=verdict, engine=engine)
-        if isinstance(outcome, Deny):
-            return outcome
-        return address if isinstance(outcome, Outside) and (engine or not program.by_gateway) else None
+        decision = self._routes.decide(caller, self._routes.lookup(caller, address, port, protocol, known=False))
+        if isinstance(decision, Deny) and decision != NO_GATEWAY:  # gateways would not carry it anyway
+            return decision
+        return address if isinstance(decision, Direct | ByEngine) else None

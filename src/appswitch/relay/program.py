@@ -17,6 +17,7 @@ from appswitch.linux.vnet import FINISHED, Unfinished
 from appswitch.model.address import LOOPBACK4, is_v4
 from appswitch.model.containers.container import Attachment
 from appswitch.model.containers.engine_tags import separation
+from appswitch.model.routing.route import Caller
 from appswitch.model.service import UDP, Service, instance_number
 from appswitch.relay.packets import Whole, packed, stored
 
@@ -39,8 +40,7 @@ class Program:
         self.engine_first = self.container is not None and self.container.engine_first
         self.sandbox = 0 if self.container is None else self.container.sandbox
         self.expected, self.links = dict(message.expected), dict(message.links)
-        self.may_leave, self.by_gateway = message.egress != "deny", message.egress == "gateway"
-        self.egress = message.egress
+        self.egress, self.by_gateway = message.egress, message.egress == "gateway"
         self.balance, self.weight, self.since = message.balance, message.weight, message.since
         #: Hops of datagrams whose first fragment has been seen, by addresses and identification; and what there is of
         #: them, for a hop to another host.
@@ -75,6 +75,12 @@ class Program:
         self.engine = sockets.get(message.engine)
         self.route = sockets.get(message.route)
         self.diag = None if message.diag is None else UdpDiag(sockets[message.diag])
+
+    @property
+    def caller(self) -> Caller:
+        """The program as the routing decision takes it."""
+        assert self.identity is not None
+        return Caller(self.identity, self.egress, self.container)
 
     def set_attachments(self, attachments: Sequence[Attachment]) -> None:
         """What a container's engine has given it now. Its sockets may still be bound to former addresses."""

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from appswitch.linux import clock
 from appswitch.model.address import unpack
-from appswitch.model.containers.sandbox import Routed
 from appswitch.model.flow import NO_OWNER, Flow, reached, refusal_reason
-from appswitch.model.policy.groups import Verdict
-from appswitch.model.routing.resolve import Deny, Reach, where
+from appswitch.model.routing.decision import Deny, Leave, Reach, Refuse
+from appswitch.model.routing.resolve import where
 from appswitch.model.service import UDP, Service
 from appswitch.relay.packets import Packet, Reason, stored
 from appswitch.relay.program import Program
@@ -26,27 +25,23 @@ class Recording:
     def reached(self, program: Program, reach: Reach, row: Service) -> None:
         self._recorder.add(reached(program.id, reach, row, "remote" if row.remote else "relay"), self._began)
 
-    def left(self, program: Program, packet: Packet, verdict: Verdict) -> None:
-        transport = "gateway" if program.by_gateway else "egress"
-        self._recorder.add(self._flow(program, packet).judged(verdict, transport), self._began)
-
-    def routed(self, program: Program, packet: Packet, routed: Routed) -> None:
-        flow = self._flow(program, packet)._replace(service=routed.service)
-        self._recorder.add(flow.judged(routed.verdict, "egress"), self._began)
+    def left(self, program: Program, packet: Packet, decision: Leave) -> None:
+        self._recorder.add(self._flow(program, packet).decided(decision), self._began)
 
     def found(self, program: Program, packet: Packet, host: str, instance: int) -> None:
         """Another host was asked who takes it."""
         self._recorder.add(self._flow(program, packet)._replace(transport="remote", host=host, instance=instance))
 
-    def denied(self, program: Program, packet: Packet, denial: Deny) -> None:
+    def rejected(self, program: Program, packet: Packet, decision: Deny | Refuse) -> None:
         assert program.identity is not None
         to = stored(packet.destination), packet.port
         flow = self._flow(program, packet)
-        if flow.service is None and self._table.sandboxes.at(to[0], None) is not None:
-            flow = flow._replace(service=denial.service)
-        self._recorder.denied(program.identity, denial.service, to, denial.rule, flow)
+        if isinstance(decision, Deny) and flow.service is None and self._table.sandboxes.at(to[0], None) is not None:
+            flow = flow._replace(service=decision.service)
+        self._recorder.rejected(program.identity, decision, to, flow)
 
     def refused(self, program: Program, packet: Packet, reason: Reason) -> None:
+        """Record the answer of the other hosts, which were asked for a receiver."""
         if reason is Reason.POLICY:
             self._recorder.add(self._flow(program, packet).denied("the policy of the server's host"))
         elif reason is Reason.PORT:

@@ -14,8 +14,7 @@ from appswitch.dns.inquiries import Send
 from appswitch.linux.event_loop import EventLoop
 from appswitch.model.address import unpack
 from appswitch.model.containers.container import DOCKER_BRIDGE, DOCKER_DNS
-from appswitch.model.routing.egress import OUTSIDE
-from appswitch.model.routing.resolve import Deny
+from appswitch.model.routing.decision import Deny
 from appswitch.model.service import TCP, UDP
 from appswitch.relay.egress_gateways import DatagramGateways
 from appswitch.relay.program import Program
@@ -91,7 +90,7 @@ class Resolvers:
             return server
         found = self._route(program, server, PORT, TCP if over_tcp else UDP) if self._route else None
         # As for every other program, a server outside that it may not reach is replaced by the usual ones.
-        return None if isinstance(found, Deny) and found.service == OUTSIDE else found
+        return None if isinstance(found, Deny) and found.outside else found
 
     def _uses_gateways(self, program: Program) -> bool:
         return program.by_gateway and self._gateways is not None and self._gateways.any

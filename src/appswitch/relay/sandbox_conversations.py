@@ -12,8 +12,8 @@ from dataclasses import replace
 
 from appswitch.linux.event_loop import EventLoop
 from appswitch.model.containers import sandbox
-from appswitch.model.containers.sandbox import Sandbox
-from appswitch.model.routing.resolve import Audited, Deny, Reach
+from appswitch.model.routing.decision import Deny, Leave, Reach, Refuse
+from appswitch.model.routing.route import Lookup
 from appswitch.model.service import UDP
 from appswitch.relay import packets
 from appswitch.relay.conntrack import Flows, Hop
@@ -25,6 +25,7 @@ from appswitch.relay.recording import Recording
 from appswitch.relay.remote_conversations import ASKED
 from appswitch.table import sandboxes
 from appswitch.table.outcomes import Outcomes
+from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 
 #: Seconds after which a conversation is decided again that would be direct if its port were bound.
@@ -32,7 +33,7 @@ _RETRY = 1.0
 
 
 class SandboxConversations:
-    """Shares the `flows` with Datagrams. `by_engine` begins a conversation on the sender's outer network."""
+    """Shares the `flows` with Datagrams. `execute` carries out a decision that leads to no instance."""
 
     def __init__(
         self,
@@ -41,12 +42,13 @@ class SandboxConversations:
         flows: Flows,
         local: Local,
         loopback: Loopback,
+        routes: Routes,
         outcomes: Outcomes,
         recording: Recording,
-        by_engine: Callable[[Program, Packet, bytes, float], Hop | None],
+        execute: Callable[[Program, Packet, bytes, Leave | Deny | Refuse, float], Hop | None],
     ) -> None:
         self._loop, self._table, self._flows, self._local, self._loopback = loop, table, flows, local, loopback
-        self._outcomes, self._recording, self._by_engine = outcomes, recording, by_engine
+        self._routes, self._outcomes, self._recording, self._execute = routes, outcomes, recording, execute
         self._members: dict[int, list[Program]] = {}
         self._watcher = table.records.watch(sandboxes.KIND)
         loop.watch(self._watcher.fd, select.EPOLLIN, self._on_change)
@@ -80,12 +82,10 @@ class SandboxConversations:
                 for flow in {hop.flow for hop in self._flows.hops(program.id).values() if hop.flow.routed}:
                     self._flows.drop(flow)
 
-    def begin(
-        self, program: Program, packet: Packet, key: bytes, own: Sandbox | None, target: Sandbox, now: float
-    ) -> Hop | Deny | None:
-        """`own`: the sender's sandbox. None if no socket could be made, which the program has been told."""
-        who, address = program.identity, packets.stored(packet.destination)
-        assert who is not None
+    def begin(self, program: Program, packet: Packet, key: bytes, to: Lookup, now: float) -> Hop | None:
+        """Start a conversation with `to.target`. Returns None if that failed, after notifying the program."""
+        who, address, own, target = program.caller.identity, to.address, to.own, to.target
+        assert target is not None
         source_port, port = struct.unpack_from("!HH", packet.raw, packet.at)
         source = None if target.host else sandbox.direct_source(who, own, target, address)
         members = [] if source is None else self._members.get(target.id, [])[:ASKED]
@@ -102,27 +102,21 @@ class SandboxConversations:
             more = [each.row(port, address) for each, _ in takers.values()]
             found = self._table.lookup(target.vip, port, UDP, client=who, more=more)[0]
             rows = [row for row in found if not (row.cookie or row.remote)]
-        access = self._table.policy.access()
-        decision = sandbox.resolve(who, own, target, (address, port), UDP, rows, access)
-        if isinstance(decision, Deny):
-            return decision
+        decision = self._routes.decide(program.caller, to._replace(rows=rows))
+        self._outcomes.audit_decision(decision, program.id, (address, port))
         hop: Hop | None
         if isinstance(decision, Reach):
-            if isinstance(decision, Audited):
-                self._outcomes.audit_reach(decision, program.id, port)
             row = decision.instances[0]
             server, here = takers[row.program]
             reach = replace(decision, destination=packets.stored(here))
             hop = self._local.begin(program, packet, key, server, reach, now, real)
             self._recording.reached(program, decision, row)
         else:
-            self._outcomes.audit(decision.verdict, access.party(who), program.id, decision.service, (address, port))
-            hop = self._by_engine(program, packet, key, now)
-            if hop is None:
-                return None
+            hop = self._execute(program, packet, key, decision, now)
+            if hop is None or not isinstance(decision, Leave):
+                return hop
             hop.flow.allowed = program, target, port
             if source is not None:
                 hop.flow.ends = now + _RETRY
-            self._recording.routed(program, packet, decision)
         hop.flow.routed = True
         return hop

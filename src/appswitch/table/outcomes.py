@@ -8,11 +8,12 @@ from collections.abc import Callable
 from functools import lru_cache
 
 from appswitch.model.address import unpack
-from appswitch.model.flow import Flow, to_instance
+from appswitch.model.flow import REFUSED, Flow, to_instance
 from appswitch.model.identity import Identity, behind
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party, outsider
-from appswitch.model.routing.resolve import Audited
+from appswitch.model.routing.decision import Audited, ByEngine, Decision, Deny, Leave, Refuse
+from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.service import Service
 from appswitch.table.flows import Recorder
 from appswitch.table.store import Table
@@ -49,9 +50,24 @@ class Outcomes(Recorder):
         if verdict.audit:
             _list_audit(int(time.monotonic()), self._table, client, program, service, to, verdict.rule)
 
-    def audit_reach(self, reach: Audited, program: int, port: int) -> None:
-        for row, verdict in zip(reach.instances, reach.verdicts, strict=True):
-            self.audit(verdict, reach.client, program, row.label, (reach.destination, port))
+    def audit_decision(self, decision: Decision, program: int, to: _Address) -> None:
+        """Call `audit` for each verdict by which a routing decision allows the connection."""
+        if isinstance(decision, Audited):
+            for row, verdict in zip(decision.instances, decision.verdicts, strict=True):
+                self.audit(verdict, decision.client, program, row.label, (decision.destination, to[1]))
+        elif isinstance(decision, Leave):
+            service = decision.service if isinstance(decision, ByEngine) else ""
+            self.audit(decision.verdict, decision.client, program, service or OUTSIDE, to)
+
+    def rejected(self, client: Identity, decision: Deny | Refuse, to: _Address, flow: Flow, began: int = 0) -> None:
+        """Count and record a connection that a routing decision has denied or refused."""
+        if isinstance(decision, Deny):
+            self.denied(client, decision.service, to, decision.rule, flow, began)
+            return
+        flow = flow.decided(decision)
+        if flow.verdict == REFUSED:
+            self._count("refused")
+        self.add(flow, began)
 
     def named(self, client: Party, source: bytes) -> Party:
         """Another host's client, with the name to record it under. Version 0.1.0 sends no name."""

@@ -14,7 +14,10 @@ def attach(worker: Worker, support: ModuleType, /) -> None:
     """Work on this worker for the life of the process; `support` is trap.core_support."""
 
 def run(
-    programs: dict[int, TrappedProgram], declined: Callable[[TrappedProgram, Call], None], ended: Callable[[TrappedProgram], None], /
+    programs: dict[int, TrappedProgram],
+    declined: Callable[[TrappedProgram, Call], None],
+    ended: Callable[[TrappedProgram], None],
+    /,
 ) -> NoReturn:
     """The worker's loop. `programs`: by their seccomp listeners."""
 

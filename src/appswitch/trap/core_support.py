@@ -25,7 +25,7 @@ from appswitch.linux.view import view
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.model.policy.party import Party
-from appswitch.model.routing import resolve
+from appswitch.model.routing import decision
 from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.hosts import Hosts, Peer
@@ -60,7 +60,7 @@ Call = seccomp.Call
 End = ends.End
 Handshake = handshakes.Handshake
 Note = handoff.Note
-Reach = resolve.Reach
+Reach = decision.Reach
 WaitingCall = waiting_calls.WaitingCall
 
 #: The classes that native/names.h lists, for `verify`.

@@ -1,43 +1,47 @@
-"""Where connects go: the model's decisions, remembered until the table changes."""
+"""Caches a worker's routing decisions."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from appswitch.model.routing.resolve import Decision
-from appswitch.table import routes
+from appswitch.model.routing.cluster_ip import Translate
+from appswitch.model.routing.decision import Decision
+from appswitch.model.routing.route import Caller
+from appswitch.table.routes import Dependencies, Routes
 from appswitch.table.store import Table
 from appswitch.trap.program import TrappedProgram
 
-_KEPT = 10_000
+_MAX_ENTRIES = 10_000
 
 
 class Decisions:
-    """Those of one worker."""
+    """The cache. The compiled core reads it too, but acts only on a `Reach` of the table's current version."""
 
-    def __init__(self, table: Table) -> None:
-        self._table = table
-        #: By program, destination and port; with the number of the table's write as of which each holds, and
-        #: the addresses whose changes may end it.
-        self._known: Final[dict[tuple[int, bytes, int], tuple[int, Decision, tuple[bytes, ...]]]] = {}
+    def __init__(self, table: Table, routes: Routes) -> None:
+        self._table, self._routes = table, routes
+        #: By program, destination and port. An entry starts with the table version at which it was last valid.
+        self._known: Final[dict[tuple[int, bytes, int], tuple[int, Decision | Translate, Dependencies]]] = {}
 
-    def decide(self, program: TrappedProgram, destination: bytes, port: int) -> Decision:
-        """resolve → policy from the table; remembered until something of that virtual IP changes."""
+    def decide(self, program: TrappedProgram, destination: bytes, port: int) -> Decision | Translate:
+        """Return the decision for a connect. It is made again only if something that it depends on has changed."""
         version = self._table.version()
         key = (program.number, destination, port)
-        known = self._known.get(key)
-        if known is not None and known[0] == version:
-            return known[1]
-        if known is not None and max(map(self._table.generation, known[2])) <= known[0]:
-            _, decision, addresses = known
-        else:
-            container = None if program.engine is None else program.engine.container
-            decision, addresses = routes.decide(self._table, program.identity, container, destination, port)
-            if len(self._known) >= _KEPT:
-                self._known.clear()
-        self._known[key] = version, decision, addresses
+        if (known := self._known.get(key)) is not None:
+            since, decision, (addresses, virtual) = known
+            if virtual is None or virtual == (destination in self._routes.virtual):
+                if since == version:
+                    return decision
+                if addresses is not None and max(map(self._table.generation, addresses)) <= since:
+                    self._known[key] = version, decision, known[2]
+                    return decision
+        container = None if program.engine is None else program.engine.container
+        caller = Caller(program.identity, program.options.egress, container)
+        decision, dependencies = self._routes.connect(caller, destination, port)
+        if len(self._known) >= _MAX_ENTRIES:
+            self._known.clear()
+        self._known[key] = version, decision, dependencies
         return decision
 
     def forget(self) -> None:
-        """A program has other tags now."""
+        """Empty the cache, because a program's tags have changed."""
         self._known.clear()

@@ -16,7 +16,7 @@ from typing import Final
 
 from appswitch.linux.seccomp import Call
 from appswitch.linux.timers import Timer
-from appswitch.model.routing.resolve import Reach
+from appswitch.model.routing.decision import Reach
 from appswitch.model.service import Service
 from appswitch.peer.dialer import CONNECT_TIMEOUT
 from appswitch.table.ends import End

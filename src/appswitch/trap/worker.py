@@ -19,9 +19,7 @@ from typing import Any, Final, Protocol
 
 from appswitch.linux import epoll, procfs, sock_diag
 from appswitch.linux.acceptor import Acceptor
-from appswitch.linux.routes import is_routed
 from appswitch.linux.seccomp import Call
-from appswitch.model.routing.egress import Virtual
 from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.egress_gateways import EgressGateways
@@ -31,6 +29,7 @@ from appswitch.peer.open_connections import OpenConnections
 from appswitch.table.counters import Counters
 from appswitch.table.ends import End, Ends
 from appswitch.table.outcomes import Outcomes
+from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 from appswitch.trap.accepted_sockets import AcceptedSockets
 from appswitch.trap.backlog_waiters import BacklogWaiters
@@ -151,7 +150,9 @@ class Worker:
         self.background: Final[dict[int, Background]] = {}
         #: The queue of `messages.Splice` to the gateway process, once the supervisor has sent it.
         self.splices: SupervisorLink | None = None
-        self.decisions: Final = Decisions(self.table)
+        self.decisions: Final = Decisions(
+            self.table, Routes(self.table, settings.virtual_range, self.egress_gateways.all)
+        )
         self.decide = self.decisions.decide
         connections = OpenConnections(
             self.diag, self.accepted.all_cookies, lambda: [settings.ends, *self.settings.others_ends]
@@ -165,7 +166,6 @@ class Worker:
         self.receiver = handoff.Receiver(self.peers, self.buffers, self.counters, partial(reactions.on_late_note, self))
         #: When each kind of persistent failure last occurred.
         self._failed_at: dict[str, float] = {}
-        self.virtual = Virtual(settings.virtual_range, is_routed)
 
     def set_worker_count(self, workers: int) -> None:
         """Apply a larger number of workers."""
@@ -229,10 +229,6 @@ class Worker:
             self.events.unwatch(sock, handle)
 
         return stop
-
-    def gateways_for(self, program: TrappedProgram, destination: bytes) -> list[Service]:
-        """The egress gateways, in the order in which this connect tries them."""
-        return self.egress_gateways.order(program.number, program.identity.vip, destination, self.hosts.silent())
 
     def forget_program(self, program: TrappedProgram) -> None:
         """Clean up after a program's last process has exited. Its ends stay, because other programs may have them."""

@@ -14,11 +14,13 @@ from appswitch.kubernetes import host, install, joining, pods, services, state
 from appswitch.kubernetes.state import GROUPS, PODS, POLICIES, READERS, SERVICES, SLICES, State, Update
 from appswitch.model.containers.container import Attachment
 from appswitch.model.containers.sandbox import Sandbox
+from appswitch.model.flow import NO_LISTENER
 from appswitch.model.identity import check_tags
 from appswitch.model.policy.groups import Verdict
+from appswitch.model.policy.party import Party
 from appswitch.model.routing import cluster_ip
-from appswitch.model.routing.cluster_ip import MAX_LEASE, ClusterIp, NoListener
-from appswitch.model.routing.resolve import Deny, Egress
+from appswitch.model.routing.cluster_ip import MAX_LEASE, ClusterIp, Translate
+from appswitch.model.routing.decision import ByEngine, Deny, Direct, Refuse
 
 Object = dict[str, Any]
 KEY = "10.96.0.1 80"
@@ -89,14 +91,26 @@ def test_what_the_switch_cannot_do_is_left_to_kube_proxy() -> None:
 
 
 def test_endpoints_are_tried_in_turn_and_denied_only_if_all_are() -> None:
-    decisions = {1: Deny("rule", "web"), 2: NoListener("web", Verdict(True, "")), 3: Egress(), 4: Egress()}
+    allowed = Party("client"), Verdict(True, "")
+    closed = ByEngine(*allowed, "web", no_listener=True)
+    decisions = {1: Deny("rule", "web"), 2: closed, 3: ByEngine(*allowed, "web"), 4: Direct(*allowed)}
 
     def order(first: int, *ports: int) -> list[int]:
         found = ClusterIp("web", tuple((b"", port) for port in ports))
-        return [choice.port for choice in cluster_ip.choices(found, first, lambda _, port: decisions[port])]
+        return [choice.port for choice in cluster_ip.choices(found, (b"", 80), first, lambda _, port: decisions[port])]
 
     assert (order(0, 1, 2, 3, 4), order(3, 1, 2, 3, 4)) == ([3, 4, 2], [4, 3, 2])
     assert (order(0, 1, 2), order(0, 1, 1)) == ([2], [1])
+
+
+def test_a_cluster_ip_without_endpoints_refuses_and_none_is_translated_twice() -> None:
+    empty, direct = ClusterIp("web", ()), Direct(Party("client"), Verdict(True, ""))
+
+    def choices(service):
+        return list(cluster_ip.choices(service, (b"ip", 80), 0, lambda *_: Translate(empty, direct)))
+
+    assert choices(empty) == [(b"ip", 80, Refuse(NO_LISTENER, cluster_ip="web"))]
+    assert choices(ClusterIp("front", ((b"other", 81),))) == [(b"other", 81, direct)]
 
 
 def test_only_pods_without_a_firewall_of_their_own_bypass_kube_proxy() -> None:

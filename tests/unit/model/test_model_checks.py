@@ -7,7 +7,8 @@ from appswitch.model.address import pack, unpack
 from appswitch.model.claims import settle
 from appswitch.model.identity import Claim, Identity, Refusal
 from appswitch.model.policy import groups
-from appswitch.model.routing.egress import Nobody, Outside, Virtual, leave
+from appswitch.model.policy.verdict import Access
+from appswitch.model.routing.egress import Virtual
 from appswitch.model.routing.resolve import resolve
 from appswitch.model.service import Service
 
@@ -28,8 +29,8 @@ def test_the_resolver_is_inside_the_range() -> None:
 def test_no_form_of_a_virtual_address_leaves_the_host() -> None:
     virtual = Virtual("100.64.0.0/10")
     for address in (pack("100.64.1.1"), pack("169.254.1.1"), identity.ULA.ljust(12, b"\0") + bytes([10, 0, 0, 1])):
-        assert leave(address, virtual, denied=False) == Nobody()
-    assert leave(pack("10.0.0.1"), virtual, denied=False) == Outside()
+        assert address in virtual
+    assert pack("10.0.0.1") not in virtual
 
 
 def test_a_refusal_says_which_side_has_no_group() -> None:
@@ -40,7 +41,7 @@ def test_a_refusal_says_which_side_has_no_group() -> None:
 
 
 def test_the_hosts_own_networks_inside_the_range_are_outside() -> None:
-    assert leave(pack("100.64.1.1"), Virtual("100.64.0.0/10", lambda _: True), denied=False) == Outside()
+    assert pack("100.64.1.1") not in Virtual("100.64.0.0/10", lambda _: True)
 
 
 def test_no_tag_has_a_control_character() -> None:
@@ -81,4 +82,4 @@ def test_an_address_that_was_asked_for_collides_with_no_derived_one() -> None:
 
 def test_a_denial_names_a_service_without_a_name_by_its_address() -> None:
     row = Service(VIP, 80, 1, 1, None, (("group", "1"),), VIP, False, "l", ("", 0), "random", "auto", 1.0, 0, 1)
-    assert resolve(Identity("c", pack("10.0.0.2"), (), 0), VIP, 80, [row], known=True).service == "10.0.0.1:80"
+    assert resolve(Identity("c", pack("10.0.0.2"), (), 0), VIP, 80, [row], Access()).service == "10.0.0.1:80"

@@ -9,9 +9,10 @@ from hypothesis import strategies as st
 from appswitch.model.address import ANY, ANY4, LOOPBACK4, LOOPBACK6, is_loopback, pack
 from appswitch.model.identity import Identity
 from appswitch.model.policy import groups
+from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance
-from appswitch.model.routing.egress import Nobody, Outside, Virtual, leave
-from appswitch.model.routing.resolve import Deny, Egress, Reach, Refuse, arrives, resolve
+from appswitch.model.routing.decision import Deny, Reach, Refuse
+from appswitch.model.routing.resolve import arrives, resolve
 from appswitch.model.service import Service
 from appswitch.model.states import SLOW, STALLED, UP
 
@@ -60,37 +61,32 @@ def test_tags_other_than_group_decide_nothing(tags):
 
 
 def test_a_service_is_reached_under_its_address_with_the_client_s():
-    found = resolve(who(), WEB, 80, [row()], known=True)
+    found = resolve(who(), WEB, 80, [row()], Access())
     assert isinstance(found, Reach)
     assert (found.source, found.destination) == (CLIENT, WEB)
 
 
 def test_loopback_and_the_wildcard_mean_the_program_s_own_address():
     for asked, shown in ((LOOPBACK4, LOOPBACK4), (ANY4, LOOPBACK4)):
-        found = resolve(who(WEB), asked, 80, [row()], known=True)
+        found = resolve(who(WEB), asked, 80, [row()], Access())
         assert isinstance(found, Reach)
         assert (found.source, found.destination) == (shown, shown)
-    assert isinstance(resolve(who(WEB), LOOPBACK4, 81, [], known=False), Refuse)
+    assert isinstance(resolve(who(WEB), LOOPBACK4, 81, [], Access()), Refuse)
 
 
 def test_a_loopback_listener_is_its_own_address_s_alone():
     hidden = row(bound=LOOPBACK4)
-    assert isinstance(resolve(who(WEB), LOOPBACK4, 80, [hidden], known=True), Reach)
-    assert isinstance(resolve(who(), WEB, 80, [hidden], known=True), Refuse)
-    assert isinstance(resolve(who(WEB), WEB, 80, [hidden], known=True), Refuse)
+    assert isinstance(resolve(who(WEB), LOOPBACK4, 80, [hidden], Access()), Reach)
+    assert isinstance(resolve(who(), WEB, 80, [hidden], Access()), Refuse)
+    assert isinstance(resolve(who(WEB), WEB, 80, [hidden], Access()), Refuse)
 
 
 def test_families_meet_only_where_bind_lets_them():
     six, dual = row(bound=ANY), row(bound=ANY, dual=True)
-    assert isinstance(resolve(who(), WEB, 80, [six], known=True), Refuse)
-    assert isinstance(resolve(who(), WEB, 80, [dual], known=True), Reach)
-    assert isinstance(resolve(who(WEB), LOOPBACK6, 80, [row()], known=True), Refuse)
-    assert isinstance(resolve(who(WEB), LOOPBACK6, 80, [six], known=True), Reach)
-
-
-def test_what_nobody_has_is_outside_and_what_somebody_has_is_refused():
-    assert isinstance(resolve(who(), pack("192.0.2.1"), 80, [], known=False), Egress)
-    assert isinstance(resolve(who(), WEB, 81, [], known=True), Refuse)
+    assert isinstance(resolve(who(), WEB, 80, [six], Access()), Refuse)
+    assert isinstance(resolve(who(), WEB, 80, [dual], Access()), Reach)
+    assert isinstance(resolve(who(WEB), LOOPBACK6, 80, [row()], Access()), Refuse)
+    assert isinstance(resolve(who(WEB), LOOPBACK6, 80, [six], Access()), Reach)
 
 
 @pytest.mark.parametrize("key", ["Group", "GROUP", "gruop", "grup", "groups", "grpup", "Grroup"])
@@ -105,26 +101,26 @@ def test_a_key_of_its_own_is_none(key):
 
 def test_policy_leaves_out_instances_and_denies_when_none_is_left():
     rows = [row(1, tags=(("group", "1"),)), row(2, tags=(("group", "2"),))]
-    found = resolve(who(tags=(("group", "2"),)), WEB, 80, rows, known=True)
+    found = resolve(who(tags=(("group", "2"),)), WEB, 80, rows, Access())
     assert isinstance(found, Reach)
     assert [r.instance for r in found.instances] == [2]
-    denied = resolve(who(tags=(("group", "3"),)), WEB, 80, rows, known=True)
+    denied = resolve(who(tags=(("group", "3"),)), WEB, 80, rows, Access())
     assert isinstance(denied, Deny)
     assert denied.service == "web"
-    own = resolve(who(WEB, (("group", "3"),)), LOOPBACK4, 80, rows, known=True)
+    own = resolve(who(WEB, (("group", "3"),)), LOOPBACK4, 80, rows, Access())
     assert isinstance(own, Deny), "the rule holds inside one virtual IP too"
 
 
 def test_of_one_program_the_nearest_listener_and_of_others_theirs():
     rows = [row(1), row(2, bound=WEB), row(3, bound=ANY, dual=True), row(4, program=2), row(5, program=2, host="b")]
-    found = resolve(who(), WEB, 80, rows, known=True)
+    found = resolve(who(), WEB, 80, rows, Access())
     assert [r.instance for r in found.instances] == [2, 4, 5]
-    found = resolve(who(), WEB, 80, rows[::2], known=True)
+    found = resolve(who(), WEB, 80, rows[::2], Access())
     assert [r.instance for r in found.instances] == [1, 5]
 
 
 def test_an_instance_that_drains_gets_nothing_new():
-    assert isinstance(resolve(who(), WEB, 80, [row(state="draining")], known=True), Refuse)
+    assert isinstance(resolve(who(), WEB, 80, [row(state="draining")], Access()), Refuse)
 
 
 @given(st.integers(1, 6), st.integers(0, 20), st.sampled_from(balance.METHODS), st.integers())
@@ -169,25 +165,6 @@ def test_what_comes_from_another_host_reaches_no_program_without_an_identity():
 
 @given(st.binary(min_size=16, max_size=16))
 def test_sources_are_loopback_exactly_when_destinations_are(destination):
-    found = resolve(who(destination), destination, 80, [row(bound=destination)], known=True)
+    found = resolve(who(destination), destination, 80, [row(bound=destination)], Access())
     if isinstance(found, Reach):
         assert is_loopback(found.source) == is_loopback(found.destination)
-
-
-@pytest.mark.parametrize(
-    ("address", "found"),
-    [
-        ("192.0.2.1", Outside()),
-        ("2001:db8::1", Outside()),
-        ("100.64.0.1", Nobody()),
-        ("100.127.255.255", Nobody()),
-        ("100.128.0.0", Outside()),
-        ("169.254.3.4", Nobody()),
-    ],
-)
-def test_what_no_service_has_is_outside_unless_it_is_virtual(address: str, found: object) -> None:
-    virtual = Virtual("100.64.0.0/10")
-    assert leave(pack(address), virtual, denied=False) == found
-    denied = leave(pack(address), virtual, denied=True)
-    assert isinstance(denied, Deny)
-    assert "--egress deny" in denied.rule

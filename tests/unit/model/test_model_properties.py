@@ -11,8 +11,10 @@ from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invaria
 from appswitch.model import address, identity, virtual_ip
 from appswitch.model.identity import Claim, Identity, Refusal
 from appswitch.model.policy import groups
+from appswitch.model.policy.verdict import Access
 from appswitch.model.routing.balance import METHODS
-from appswitch.model.routing.resolve import Egress, Reach, Refuse, resolve, where
+from appswitch.model.routing.decision import Reach, Refuse
+from appswitch.model.routing.resolve import resolve, where
 from appswitch.model.service import Service
 
 # So few addresses and names that names collide and users meet all the time.
@@ -185,7 +187,7 @@ def test_only_what_may_be_reached_is_reached(data: st.DataObject) -> None:
         st.sampled_from([vip, address.LOOPBACK4, address.LOOPBACK6, address.ANY4] if own else [vip])
     )
     found = data.draw(st.lists(rows(vip), max_size=5, unique_by=lambda row: row.program))
-    check_decision(client, destination, found, own=own, known=data.draw(st.booleans()))
+    check_decision(client, destination, found, own=own)
 
 
 def test_every_kind_of_row_is_reached_by_those_alone_who_may() -> None:
@@ -201,11 +203,11 @@ def test_every_kind_of_row_is_reached_by_those_alone_who_may() -> None:
     ):
         row = dataclasses.replace(plain, bound=bound, state=state, alone=alone, tags=tags, program=2)
         for found in ([], [row], [plain, row]):
-            check_decision(Identity("c", source, (), 0), destination, found, own=source == vip, known=False)
+            check_decision(Identity("c", source, (), 0), destination, found, own=source == vip)
 
 
-def check_decision(client: Identity, destination: bytes, found: list[Service], *, own: bool, known: bool) -> None:
-    decision = resolve(client, destination, 80, found, known=known)
+def check_decision(client: Identity, destination: bytes, found: list[Service], *, own: bool) -> None:
+    decision = resolve(client, destination, 80, found, Access())
     reached = decision.instances if isinstance(decision, Reach) else []
     for row in found:
         may = (
@@ -215,12 +217,8 @@ def check_decision(client: Identity, destination: bytes, found: list[Service], *
             and row.takes(where(client, destination)[1])
         )
         assert (row in reached) == may
-    if isinstance(decision, Egress):
-        assert not own
-        assert not known
-        assert not found
     if isinstance(decision, Reach):
         assert address.is_v4(decision.source) == address.is_v4(decision.destination)
         assert address.is_loopback(decision.source) == address.is_loopback(decision.destination)
     elif not found:
-        assert isinstance(decision, (Refuse, Egress))
+        assert isinstance(decision, Refuse)

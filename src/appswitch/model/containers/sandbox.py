@@ -7,18 +7,16 @@ virtual IP. It is made directly if the engine would let it through, and otherwis
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from appswitch.model.address import is_link_local, is_v4, pack
 from appswitch.model.containers.container import Attachment, Container
 from appswitch.model.containers.engine_tags import NETWORK
 from appswitch.model.identity import Identity, Tags
-from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance
-from appswitch.model.routing.resolve import Audited, Deny, Egress, Reach
+from appswitch.model.routing.decision import Audited, ByEngine, Deny, Reach
 from appswitch.model.service import Service
 from appswitch.model.states import DOWN, OPEN
 
@@ -96,14 +94,6 @@ def _attachment(fields: Sequence[Any]) -> Attachment:
     return found
 
 
-@dataclass(frozen=True, slots=True)
-class Routed(Egress):
-    """Policy lets the client reach this container, and the engine's network decides whether it can."""
-
-    service: str
-    verdict: Verdict
-
-
 def holder(candidates: Iterable[Sandbox], address: bytes, viewer: Sandbox | None) -> Sandbox | None:
     """Which of the sandboxes with this address it means to the viewer (None: a program of this host).
 
@@ -154,7 +144,7 @@ def resolve(
     protocol: int,
     rows: Sequence[Service],
     access: Access,
-) -> Reach | Routed | Deny:
+) -> Reach | ByEngine | Deny:
     """What becomes of a connection to one of the target's addresses. `rows`: the target's, at that port."""
     address, port = destination
     rows = [row for row in rows if row.takes(address)]
@@ -168,7 +158,7 @@ def resolve(
     if not balance.usable(rows):  # drained, so there is nothing to balance
         rows = rows[:1]
     if source is None or not rows:
-        return Routed(server.label, verdict)
+        return ByEngine(party, verdict, server.label, no_listener=source is not None)
     return (Audited if verdict.audit else Reach)(rows, address, source, party, [verdict] * len(rows))
 
 

@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from appswitch.model.address import is_v4, pack
-from appswitch.model.containers.sandbox import Routed, Sandbox
-from appswitch.model.routing.resolve import Decision, Deny, Egress
+from appswitch.model.containers.sandbox import Sandbox
+from appswitch.model.flow import NO_LISTENER
+from appswitch.model.routing.decision import ByEngine, Decision, Deny, Refuse
 
 #: A larger Service is left to kube-proxy.
 MAX_ENDPOINTS = 2000
@@ -21,16 +22,20 @@ Address = tuple[bytes, int]
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterIp(Egress):
-    """One TCP port of a Service. To code that does not pick an endpoint, it is an address outside the table."""
+class ClusterIp:
+    """One TCP port of a Service."""
 
     name: str
     endpoints: tuple[Address, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class NoListener(Routed):
-    """The connection could be direct, but the table has no listener at that port."""
+class Translate:
+    """The destination is a ClusterIP, so each connect picks an endpoint and takes that one's decision."""
+
+    service: ClusterIp
+    #: The decision for the address itself. It applies if another Service has this one as an endpoint.
+    untranslated: Decision
 
 
 class Choice(NamedTuple):
@@ -46,19 +51,25 @@ def applies_to(client: Sandbox | None) -> bool:
     return client is not None and client.pod and not any(each.isolated for each in client.attachments)
 
 
-def choices(service: ClusterIp, first: int, decide: Callable[[bytes, int], Decision]) -> Iterator[Choice]:
+def choices(
+    service: ClusterIp, at: Address, first: int, decide: Callable[[bytes, int], Decision | Translate]
+) -> Iterator[Choice]:
     """The endpoints in the order in which to try them, from number `first` on. Each is decided when it is needed.
 
-    Those without a listener come last. One that policy denies is given only if policy denies them all.
+    Those without a listener come last. One that policy denies is given only if policy denies them all. Without
+    endpoints, the only choice is a refusal at the ClusterIP, `at`.
     """
+    if not service.endpoints:
+        yield Choice(*at, Refuse(NO_LISTENER, cluster_ip=service.name))
     closed: list[Choice] = []
     denied, count = [], len(service.endpoints)
     for index in range(first, first + count):
         address, port = service.endpoints[index % count]
-        choice = Choice(address, port, decide(address, port))
+        found = decide(address, port)
+        choice = Choice(address, port, found.untranslated if isinstance(found, Translate) else found)
         if isinstance(choice.decision, Deny):
             denied.append(choice)
-        elif isinstance(choice.decision, NoListener):
+        elif isinstance(choice.decision, ByEngine) and choice.decision.no_listener:
             closed.append(choice)
         else:
             yield choice

@@ -1,31 +1,17 @@
-"""What no service has: an address of the host's network, or a virtual IP that is nobody's."""
+"""Tells the addresses that may leave the host from those that may not."""
 
 from __future__ import annotations
 
 import ipaddress
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from appswitch.model.address import MAPPED, is_any, is_link_local, is_loopback, is_multicast
 from appswitch.model.identity import behind
-from appswitch.model.policy.groups import Verdict
-from appswitch.model.routing.resolve import Deny
 
 #: Of programs that have neither a name nor an address (RFC 3927).
 _LINK_LOCAL = "169.254.0.0/16"
 #: What denials name as the service.
 OUTSIDE = "outside"
-_DENIED = Deny("this program was started with --egress deny", OUTSIDE)
-
-
-@dataclass(frozen=True, slots=True)
-class Outside:
-    """The network beyond the table: directly, or by a gateway."""
-
-
-@dataclass(frozen=True, slots=True)
-class Nobody:
-    """A virtual IP that nobody has, which never leaves the host: EHOSTUNREACH."""
 
 
 class Virtual:
@@ -48,21 +34,6 @@ class Virtual:
 def virtual_spans(network: str) -> list[tuple[bytes, bytes]]:
     """The first and last address of the range, and of the link-local ones."""
     return [_bounds(network), _bounds(_LINK_LOCAL)]
-
-
-def leave(
-    destination: bytes, virtual: Virtual, *, denied: bool, verdict: Verdict | None = None, engine: bool = False
-) -> Outside | Nobody | Deny:
-    """What becomes of a packed address that `resolve` found to be no service's.
-
-    `denied`: `--egress deny`. `verdict`: policy's, of this destination as one outside. `engine`: see
-    `sandbox.way_out`.
-    """
-    if denied and not engine:
-        return _DENIED
-    if not engine and destination in virtual:
-        return Nobody()
-    return Outside() if verdict is None or verdict.allowed else Deny(verdict.rule, OUTSIDE, verdict.line)
 
 
 def is_local(address: bytes) -> bool:

@@ -1,56 +1,18 @@
-"""resolve → policy: what becomes of a connect(), from the client's identity, the address and the table's rows."""
+"""Finds the instances that a client may reach at a virtual IP, and checks connections that arrive for one."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 from appswitch.model.address import OWN_LINK, is_any, is_loopback, is_v4, loopback_like, show
+from appswitch.model.flow import refusal_reason
 from appswitch.model.identity import Identity, behind, link_local
-from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance
+from appswitch.model.routing.decision import Audited, Deny, Reach, Refuse
 from appswitch.model.service import Service
 from appswitch.model.states import OPEN
-
-
-@dataclass(frozen=True, slots=True)
-class Reach:
-    """Connect to one of these; `source` and `destination` are what both sides will see. `verdicts`: one for each."""
-
-    instances: Sequence[Service]
-    destination: bytes
-    source: bytes
-    client: Party
-    verdicts: Sequence[Verdict]
-
-
-@dataclass(frozen=True, slots=True)
-class Audited(Reach):
-    """A rule asks that such connections be told of. The compiled core leaves them to Python."""
-
-
-@dataclass(frozen=True, slots=True)
-class Refuse:
-    """Nothing listens there: ECONNREFUSED."""
-
-
-@dataclass(frozen=True, slots=True)
-class Deny:
-    """Policy forbids it: EACCES (connect(2)), recorded under `rule`."""
-
-    rule: str
-    service: str
-    line: int = 0
-
-
-@dataclass(frozen=True, slots=True)
-class Egress:
-    """Not an address of ours: the host's network, if the program may."""
-
-
-Decision = Reach | Refuse | Deny | Egress
 
 
 def where(client: Identity, destination: bytes) -> tuple[bytes, bytes]:
@@ -65,24 +27,17 @@ def where(client: Identity, destination: bytes) -> tuple[bytes, bytes]:
 
 
 def resolve(
-    client: Identity,
-    destination: bytes,
-    port: int,
-    rows: Sequence[Service],
-    *,
-    known: bool,
-    access: Access | None = None,
-) -> Decision:
-    """`rows`: all instances under (`where()`'s virtual IP, port); `known`: whether that virtual IP is anybody's."""
+    client: Identity, destination: bytes, port: int, rows: Sequence[Service], access: Access
+) -> Reach | Refuse | Deny:
+    """Decide a connection to a virtual IP. `rows` are all instances at that port of the IP that `where` returns."""
     vip, shown = where(client, destination)
     own = vip == client.vip
     instances = [row for row in rows if row.takes(shown) and (own or (row.state in OPEN and not row.own_only))]
     if len(instances) > 1:
         instances = _nearest(instances)
     if not instances:
-        return Refuse() if known or own or rows else Egress()
+        return Refuse(refusal_reason(rows), service=rows[0].label if rows else None)
     # One virtual IP may have programs of several groups: the rule holds inside it too.
-    access = access or Access()
     party = access.party(client)
     verdicts = [access.verdict(party, access.party(row), port, row.proto) for row in instances]
     allowed = [row for row, verdict in zip(instances, verdicts, strict=True) if verdict.allowed]

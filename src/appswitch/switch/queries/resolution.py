@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import signal
 from collections.abc import Iterable
 from random import Random
@@ -9,24 +10,23 @@ from typing import Any
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ResolveTarget
-from appswitch.linux.routes import is_routed
 from appswitch.linux.signals import dispositions
 from appswitch.model.address import pack, show, unpack
-from appswitch.model.containers.sandbox import Routed, way_out
+from appswitch.model.flow import ALL_DRAINING, NO_LISTENER, NO_OWNER
 from appswitch.model.identity import Identity, Refusal, behind, check_name, check_tags, link_local
-from appswitch.model.policy.party import outsider
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance, cluster_ip
-from appswitch.model.routing.egress import Nobody, Virtual, leave
-from appswitch.model.routing.resolve import Decision, Deny, Reach, Refuse, where
+from appswitch.model.routing.decision import ByEngine, ByGateway, Decision, Deny, Reach, Refuse
+from appswitch.model.routing.route import Caller
 from appswitch.model.service import TCP, Service
+from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.peer.handoff import Buffers
 from appswitch.switch import short_names
 from appswitch.switch.policy import users
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Entry
-from appswitch.table import routes
 from appswitch.table.names import matches
+from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 from appswitch.text.similar import similar_names
 from appswitch.trap import options
@@ -35,6 +35,12 @@ from appswitch.trap.sigpipe import AUTO_TCP
 Row = dict[str, Any]
 
 _DNS = 53
+#: The reasons of refusals that `resolve` words differently from `flows`.
+_REASONS = {
+    NO_LISTENER: "nothing that it can reach listens there",
+    ALL_DRAINING: "its instances are drained",
+    NO_OWNER: "no program has this virtual IP",
+}
 
 
 def resolution(view: View, table: Table, live: list[Service], request: ResolveTarget) -> Row:
@@ -136,37 +142,45 @@ def _access(table: Table) -> Access:
 def _at(
     view: View, table: Table, live: set[int], client: Identity, entry: Entry | None, destination: bytes, port: int
 ) -> Row:
-    vip, _ = where(client, destination)
-    rows, _ = table.lookup(vip, port, client=client)
-    access, container = _access(table), entry.container if entry else None
+    caller = Caller(client, entry.options.egress, entry.container) if entry else Caller(client)
+    routes, access = Routes(table, str(view.network), EgressGateways(table).all), _access(table)
 
     def is_live(row: Service) -> bool:
         """What a worker learns at its first try: a listener that its program has closed is passed over."""
         return row.remote or row.cookie in live
 
-    def decide(address: bytes, at_port: int) -> Decision:
-        return routes.decide(table, client, container, address, at_port, access=access, is_live=is_live)[0]
+    def decide(address: bytes, at_port: int) -> Decision | cluster_ip.Translate:
+        return routes.connect(caller, address, at_port, access=access, is_live=is_live)[0]
 
-    decision, rows = decide(destination, port), list(filter(is_live, rows))
     found: Row = {"port": port, "decision": "", "rule": "", "error": None, "balance": None, "instances": []}
     found |= {"line": None, "audit": False}
     if port == _DNS:
         return found | {"decision": "switch", "rule": "DNS, which the switch answers"}
-    if isinstance(decision, cluster_ip.ClusterIp):
-        if not decision.endpoints:
-            rule = f"{decision.name} has no ready endpoint"
-            return found | {"decision": "refused", "rule": rule, "error": "ECONNREFUSED"}
-        name, (destination, at_port, decision) = decision.name, next(cluster_ip.choices(decision, 0, decide))
-        if not isinstance(decision, cluster_ip.ClusterIp):  # an endpoint that is a ClusterIP is not followed
-            found = _at(view, table, live, client, entry, destination, at_port)
-            return found | {
-                "port": port,
-                "rule": f"{name}, at its endpoint {show(destination, at_port)}: {found['rule']}",
-            }
+    decision = decide(destination, port)
+    if not isinstance(decision, cluster_ip.Translate):
+        return found | _describe(view, decision, client, entry)
+    service = decision.service
+    choice = next(cluster_ip.choices(service, (destination, port), 0, decide))
+    found |= _describe(view, choice.decision, client, entry)
+    if not service.endpoints:
+        return found | {"rule": f"{service.name} has no ready endpoint"}
+    return found | {"rule": f"{service.name}, at its endpoint {show(choice.address, choice.port)}: {found['rule']}"}
+
+
+def _describe(view: View, decision: Decision, client: Identity, entry: Entry | None) -> Row:
+    """Return the keys of a port's row that state the decision."""
+    if isinstance(decision, Refuse):
+        rule = _REASONS.get(decision.reason, decision.reason)
+        return {"decision": "refused", "rule": rule, "error": errno.errorcode[decision.error]}
+    if isinstance(decision, Deny):
+        rule = decision.rule
+        if decision.outside:
+            rule = f"{decision.service}, and {rule}" + " denies it" * bool(decision.line)
+        return {"decision": "denied", "rule": rule, "line": decision.line or None, "error": "EACCES"}
     if isinstance(decision, Reach):
         chosen = balance.order(decision.instances, 0, Random(0), client=client.vip) or decision.instances
         verdict = decision.verdicts[decision.instances.index(chosen[0])]
-        return found | {
+        return {
             "decision": "allowed",
             "rule": verdict.rule,
             "line": verdict.line or None,
@@ -174,32 +188,13 @@ def _at(
             "balance": balance.method(decision.instances),
             "instances": [_instance(view, row, entry) for row in chosen],
         }
-    if isinstance(decision, Deny):
-        return found | {"decision": "denied", "rule": decision.rule, "line": decision.line or None, "error": "EACCES"}
-    if isinstance(decision, Refuse):
-        why = (
-            "its instances are drained"
-            if rows and not balance.usable(rows)
-            else ("nothing that it can reach listens there")
-        )
-        return found | {"decision": "refused", "rule": why, "error": "ECONNREFUSED"}
-    if isinstance(decision, Routed) and container is not None:
-        rule = f"{decision.service}, if its engine's network lets it through ({decision.verdict.rule})"
-        return found | {"decision": "outside", "rule": rule, "line": decision.verdict.line or None}
-    denied = entry is not None and entry.options.egress == options.DENY
-    verdict = access.verdict(access.party(client), outsider(destination), port, TCP)
-    virtual, way = Virtual(str(view.network), is_routed), entry.options.egress if entry else options.ALLOW
-    engine = way_out(container, table.sandboxes.of(container), vip, egress=way, virtual=vip in virtual)
-    outcome = leave(vip, virtual, denied=denied, verdict=verdict, engine=engine)
-    if isinstance(outcome, Deny):
-        rule = f"{outcome.service}, and {outcome.rule}" + " denies it" * bool(outcome.line)
-        return found | {"decision": "denied", "rule": rule, "line": outcome.line or None, "error": "EACCES"}
-    if isinstance(outcome, Nobody):
-        return found | {"decision": "refused", "rule": "no program has this virtual IP", "error": "EHOSTUNREACH"}
-    by_gateway = way == options.GATEWAY and not engine
-    rule = f"not an AppSwitch address: {'by an egress gateway' if by_gateway else 'straight to the network'}"
-    rule += f", as {verdict.rule} allows" if verdict.line else ""
-    return found | {"decision": "outside", "rule": rule, "line": verdict.line or None, "audit": verdict.audit}
+    verdict = decision.verdict
+    if isinstance(decision, ByEngine) and decision.service:
+        rule = f"{decision.service}, if its engine's network lets it through ({verdict.rule})"
+    else:
+        way = "by an egress gateway" if isinstance(decision, ByGateway) else "straight to the network"
+        rule = f"not an AppSwitch address: {way}" + f", as {verdict.rule} allows" * bool(verdict.line)
+    return {"decision": "outside", "rule": rule, "line": verdict.line or None, "audit": verdict.audit}
 
 
 def _is_killed_by_sigpipe(client: Entry | None) -> bool:

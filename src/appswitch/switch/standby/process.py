@@ -23,7 +23,8 @@ from appswitch.channel.codec import Message
 from appswitch.control import wire
 from appswitch.control.paths import RunDir
 from appswitch.linux import control_groups, device, procfs, program_cgroup, signalfd
-from appswitch.model.routing.resolve import Refuse
+from appswitch.model.flow import NO_LISTENER
+from appswitch.model.routing.decision import Refuse
 from appswitch.relay import packets
 from appswitch.switch import logfile
 from appswitch.switch.fd_store import Item, Kept, below
@@ -72,7 +73,7 @@ class Standby(WorkerLoop):
         #: The descriptor and watch of each program's network device.
         self._devices: dict[int, tuple[int, int]] = {}
         super().__init__(_LocalLink(self._held, self._forgotten), settings)
-        self._worker.decide = lambda program, destination, port: Refuse()
+        self._worker.decide = lambda program, destination, port: Refuse(NO_LISTENER)
         self._worker.listeners.changed = lambda row: None  # no container's port is published
 
     def serve(self, snapshot: Snapshot, listener: socket.socket, terminated: int) -> NoReturn:

@@ -1,4 +1,4 @@
-"""connect(2): resolve → policy → pick, then one of the transports.
+"""connect(2): executes the routing decision with one of the transports.
 
 A refusal is a native connect() to a port where nothing listens, in the program's own namespace: so the kernel plays
 the rest of the scene (EINPROGRESS, poll events, SO_ERROR) as it always does.
@@ -23,13 +23,9 @@ from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_ERROR
 from appswitch.model.address import is_loopback, is_v4, pack, unpack
 from appswitch.model.containers.container import DOCKER_DNS
-from appswitch.model.containers.sandbox import Routed, way_out
-from appswitch.model.flow import NO_OWNER, Flow, refusal_reason
-from appswitch.model.gateway import ALL_DRAINED, NO_WAY_OUT
-from appswitch.model.policy.party import outsider
+from appswitch.model.flow import NO_LISTENER
 from appswitch.model.routing import cluster_ip
-from appswitch.model.routing.egress import OUTSIDE, Nobody, Outside, leave
-from appswitch.model.routing.resolve import Audited, Decision, Deny, Reach, Refuse, where
+from appswitch.model.routing.decision import ByGateway, Decision, Deny, Leave, Reach, Refuse
 from appswitch.model.service import KERNEL_LISTENER, Service
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
@@ -233,32 +229,33 @@ def _go(attempt: Attempt, destination: bytes, port: int) -> None:
         _ask_switch(attempt, destination, port)
         return
     decision = attempt.worker.decide(attempt.program, destination, port)
-    if not isinstance(decision, cluster_ip.ClusterIp):
+    if not isinstance(decision, cluster_ip.Translate):
         _carry_out(attempt, destination, port, decision)
-    elif decision.endpoints:
-        first, decide = random.randrange(len(decision.endpoints)), partial(attempt.worker.decide, attempt.program)
-        attempt.cluster_ip, attempt.fallbacks = (destination, port), cluster_ip.choices(decision, first, decide)
-        _carry_out(attempt, *next(attempt.fallbacks))
-    else:
-        _refuse(attempt, destination, port, decision.name)
+        return
+    first, decide = (
+        random.randrange(len(decision.service.endpoints) or 1),
+        partial(attempt.worker.decide, attempt.program),
+    )
+    attempt.cluster_ip = destination, port
+    attempt.fallbacks = cluster_ip.choices(decision.service, attempt.cluster_ip, first, decide)
+    _carry_out(attempt, *next(attempt.fallbacks))
 
 
 def _carry_out(attempt: Attempt, destination: bytes, port: int, decision: Decision) -> None:
-    if isinstance(decision, Audited):
-        attempt.worker.flows.audit_reach(decision, attempt.program.number, port)
+    if type(decision) is not Reach:
+        attempt.worker.flows.audit_decision(decision, attempt.program.number, (destination, port))
     if isinstance(decision, Reach):
         _reach(attempt, decision, port)
-    elif isinstance(decision, Refuse):
-        if _engine_listens(attempt.program, destination, port):
-            egress.join(attempt, destination, port, attempt.flow(destination, port)._replace(transport="egress"))
-        else:
-            _refuse_unless_new(attempt, destination, port)
-    elif isinstance(decision, Deny):
-        _deny(attempt, decision.service, destination, port, decision.rule)
-    elif isinstance(decision, Routed) and attempt.program.engine is not None:
-        _by_engine(attempt, decision, destination, port)
+    elif isinstance(decision, ByGateway):
+        attempt.cluster_ip = None  # the gateway is asked for the address that the program sees
+        flow = attempt.flow(destination, port).decided(decision)
+        GatewayConnect(_in_background(attempt, destination, port), decision, flow, attempt.began).start()
+    elif isinstance(decision, Leave):
+        egress.join(attempt, destination, port, attempt.flow(destination, port).decided(decision))
+    elif isinstance(decision, Refuse) and decision.error == errno.ECONNREFUSED and not decision.cluster_ip:
+        _refuse_unless_unlisted(attempt, destination, port, decision)
     else:
-        _leave(attempt, destination, port)
+        _reject(attempt, destination, port, decision)
 
 
 def _is_own_dns_server(attempt: Attempt, destination: bytes) -> bool:
@@ -280,77 +277,32 @@ def _engine_listens(program: TrappedProgram, destination: bytes, port: int) -> b
         return False
 
 
-def _by_engine(attempt: Attempt, routed: Routed, destination: bytes, port: int) -> None:
-    worker, program = attempt.worker, attempt.program
-    client = worker.table.policy.access().party(program.identity)
-    worker.flows.audit(routed.verdict, client, program.number, routed.service, (destination, port))
-    flow = attempt.flow(destination, port)._replace(service=routed.service)
-    egress.join(attempt, destination, port, flow.judged(routed.verdict, "egress"))
-
-
-def _leave(attempt: Attempt, destination: bytes, port: int) -> None:
-    worker, program = attempt.worker, attempt.program
-    way, access = program.options.egress, worker.table.policy.access()
-    container = None if program.engine is None else program.engine.container
-    own = worker.table.sandboxes.of(container)
-    engine = own is not None and way_out(container, own, destination, egress=way, virtual=destination in worker.virtual)
-    client = access.party(program.identity)
-    verdict = access.verdict(client, outsider(destination), port, IPPROTO_TCP)
-    decision = leave(destination, worker.virtual, denied=way == options.DENY, verdict=verdict, engine=engine)
-    flow = attempt.flow(destination, port)
-    if isinstance(decision, Outside):
-        worker.flows.audit(verdict, client, program.number, OUTSIDE, (destination, port))
-    if isinstance(decision, Deny):
-        _deny(attempt, decision.service, destination, port, decision.rule)
-    elif isinstance(decision, Nobody):
-        attempt.record(flow.refused(NO_OWNER))
-        raise Failure(errno.EHOSTUNREACH)
-    elif way == options.GATEWAY and not engine:
-        _by_gateway(attempt, destination, port, flow.judged(verdict, "gateway"))
-    else:
-        egress.join(attempt, destination, port, flow.judged(verdict, "egress"))
-
-
-def _by_gateway(attempt: Attempt, destination: bytes, port: int, flow: Flow) -> None:
-    attempt.cluster_ip = None  # the gateway is asked for the address that the program sees
-    if gateways := attempt.worker.gateways_for(attempt.program, destination):
-        GatewayConnect(_in_background(attempt, destination, port), gateways, flow, attempt.began).start()
-    elif attempt.worker.egress_gateways.all():
-        attempt.record(flow.ended(errno.ENETUNREACH)._replace(rule=ALL_DRAINED))
-        raise Failure(errno.ENETUNREACH)
-    else:
-        _deny(attempt, OUTSIDE, destination, port, NO_WAY_OUT)
-
-
 def _in_background(attempt: Attempt, destination: bytes, port: int) -> BackgroundConnect:
     source = attempt.source_name(attempt.program.identity.source_for(destination))
     return BackgroundConnect.begin(attempt, Note(REMOTE, *source, destination, port))
 
 
-def _refuse_unless_new(attempt: Attempt, destination: bytes, port: int) -> None:
-    if until := unknown_port.deadline(attempt.worker, attempt.program, destination, port):
+def _refuse_unless_unlisted(attempt: Attempt, destination: bytes, port: int, refusal: Refuse) -> None:
+    """Refuse, unless the table lacks a listener: a native container's, or a new one on another host."""
+    if _engine_listens(attempt.program, destination, port):
+        egress.join(attempt, destination, port, attempt.flow(destination, port)._replace(transport="egress"))
+    elif until := unknown_port.deadline(attempt.worker, attempt.program, destination, port):
         background, flow = _in_background(attempt, destination, port), attempt.flow(destination, port)
         unknown_port.wait(background, until, flow, attempt.began, partial(reconnect.resolve, background, attempt.began))
     else:
-        _refuse(attempt, destination, port)
+        _reject(attempt, destination, port, refusal)
 
 
-def _refuse(attempt: Attempt, destination: bytes, port: int, service: str = "") -> None:
-    attempt.worker.counters.add("refused")
-    rows, _ = attempt.worker.table.lookup(where(attempt.program.identity, destination)[0], port, IPPROTO_TCP)
-    flow = attempt.flow(destination, port).to_part(rows[0].label if rows else None).refused(refusal_reason(rows))
-    attempt.record(flow._replace(service=service) if service else flow)
+def _reject(attempt: Attempt, destination: bytes, port: int, decision: Deny | Refuse) -> None:
+    flow = attempt.flow(destination, port)
+    attempt.worker.flows.rejected(attempt.program.identity, decision, (destination, port), flow, attempt.began)
+    if decision.error != errno.ECONNREFUSED:
+        raise Failure(decision.error)
     nobody = inside(attempt.family, _NOBODY_PORT, v4=is_v4(destination))
     code = attempt.connect_native(nobody) if attempt.is_native else errno.ECONNREFUSED
     if code == errno.EINPROGRESS:
         attempt.program.note_refused(attempt.cookie)
     raise Failure(code if code in _ITS_OWN_STATE else errno.ECONNREFUSED)
-
-
-def _deny(attempt: Attempt, service: str, destination: bytes, port: int, rule: str) -> None:
-    flow = attempt.flow(destination, port)
-    attempt.worker.flows.denied(attempt.program.identity, service, (destination, port), rule, flow, attempt.began)
-    raise Failure(errno.EACCES)
 
 
 def _reach(attempt: Attempt, reach: Reach, port: int) -> None:
@@ -397,7 +349,7 @@ def try_instances(attempt: Attempt, reach: Reach, ordered: Sequence[Service], no
         if isinstance(rest, Reach) and not set(rest.instances) <= set(reach.instances):
             _reach(attempt, rest, port)
         else:
-            _refuse(attempt, reach.destination, port)
+            _reject(attempt, reach.destination, port, Refuse(NO_LISTENER, service=reach.instances[0].label))
     else:
         raise Failure(code)
 

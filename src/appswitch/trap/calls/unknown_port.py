@@ -12,7 +12,8 @@ from collections.abc import Callable
 
 from appswitch.linux.timers import Timer
 from appswitch.model.flow import Flow
-from appswitch.model.routing.resolve import Egress, Refuse, where
+from appswitch.model.routing.decision import found_service
+from appswitch.model.routing.resolve import where
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.worker import Worker
@@ -44,7 +45,7 @@ def wait(connect: DetachedConnect, until: float, flow: Flow, began: int, found: 
         timer.cancel()
 
     def look() -> bool:
-        if waiting and not isinstance(worker.decide(connect.program, destination, port), Refuse | Egress):
+        if waiting and found_service(worker.decide(connect.program, destination, port)):
             stop()
             waiters.on_port_found(destination, port)
             found()

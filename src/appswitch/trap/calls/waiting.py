@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING
 from appswitch.linux.view import release
 from appswitch.model.address import is_v4
 from appswitch.model.containers.sandbox import direct_source
-from appswitch.model.routing.resolve import Egress, Refuse, where
+from appswitch.model.routing.decision import Refuse, found_service
+from appswitch.model.routing.resolve import where
 from appswitch.table import names
 from appswitch.trap.program import cookie_of
 from appswitch.trap.waiting_calls import deadline_of
@@ -48,11 +49,11 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, again: Han
     worker, program, call = attempt.worker, attempt.program, attempt.call
     worker.table_waiters.forget(attempt.cookie)
     decision = worker.decide(program, destination, port)
-    if not isinstance(decision, Refuse | Egress) or not _waited_for(attempt, destination, port):
+    if found_service(decision) or not _waited_for(attempt, destination, port):
         return False
     key = call.tid, destination, port
     deadline = worker.table_waiters.deadline_for_thread(key, time.monotonic(), program.options.wait_timeout)
-    code = errno.ECONNREFUSED if isinstance(decision, Refuse) else errno.EHOSTUNREACH
+    code = decision.error if isinstance(decision, Refuse) else errno.EHOSTUNREACH
     latest = deadline_of(attempt.sock, SO_SNDTIMEO)
     if latest < deadline:
         deadline, code = latest, errno.EINPROGRESS  # socket(7), SO_SNDTIMEO
@@ -63,7 +64,7 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, again: Han
         """Does it go on waiting?"""
         if waiting.is_pending():
             decision = worker.decide(program, meant(worker, program, destination, port), port)
-            if not isinstance(decision, Refuse | Egress):
+            if found_service(decision):
                 waiting.resume(go_on)
         return not waiting.done
 

@@ -11,25 +11,20 @@ import errno
 import os
 import select
 import socket
-from functools import partial
 
 from appswitch.kernel import layout
 from appswitch.kernel.hooks import Hooks
 from appswitch.linux import clock
 from appswitch.linux.acceptor import Acceptor
 from appswitch.model.address import is_v4, unpack
-from appswitch.model.flow import FALLBACK, NO_OWNER, Flow
-from appswitch.model.gateway import NO_WAY_OUT
-from appswitch.model.policy.party import outsider
-from appswitch.model.routing.egress import OUTSIDE, Nobody, leave
-from appswitch.model.routing.resolve import Audited, Deny, Reach, Refuse
-from appswitch.model.service import TCP, Service
+from appswitch.model.flow import FALLBACK, Flow
+from appswitch.model.routing.decision import Reach
+from appswitch.model.service import Service
 from appswitch.peer import tcp
 from appswitch.peer.gateway_dialer import DESTINATION_TIMEOUT
 from appswitch.peer.handoff import Note
 from appswitch.table.ends import REMOTE, End
-from appswitch.trap import options
-from appswitch.trap.calls import unknown_port
+from appswitch.trap.calls import detached_route
 from appswitch.trap.calls.connect import dns_delivery
 from appswitch.trap.inbound import ingress_delivery
 from appswitch.trap.kernel.inbound import splice
@@ -37,7 +32,6 @@ from appswitch.trap.program import Failure, TrappedProgram
 from appswitch.trap.transports import full_queue, remote
 from appswitch.trap.transports.attempt import flow_of
 from appswitch.trap.transports.detached import DetachedConnect
-from appswitch.trap.transports.gateway import GatewayConnect
 from appswitch.trap.transports.local_failover import offer
 from appswitch.trap.worker import Worker
 
@@ -87,24 +81,10 @@ class _Connect(DetachedConnect):
         tcp.reset(self._near)
 
     def start(self) -> None:
-        worker, program, (destination, port) = self.worker, self.program, self.end.peer
-        if port == _DNS:
+        if self.end.peer[1] == _DNS:
             self._ask_relay()
-            return
-        decision, flow = worker.decide(program, destination, port), partial(flow_of, worker, program, destination, port)
-        if isinstance(decision, Audited):
-            worker.flows.audit_reach(decision, program.number, port)
-        if isinstance(decision, Reach):
-            self._reach(decision)
-        elif isinstance(decision, Deny):
-            self._deny(decision, flow())
-        elif isinstance(decision, Refuse):
-            if until := unknown_port.deadline(worker, program, destination, port):
-                unknown_port.wait(self, until, flow(), self._began, self.start)
-            else:
-                self._refuse(flow().refused())
         else:
-            self._leave(flow())
+            detached_route.execute(self, self._began, lambda reach, _port: self._reach(reach), self._dial_outside)
 
     def _ask_relay(self) -> None:
         try:
@@ -134,30 +114,11 @@ class _Connect(DetachedConnect):
         self.worker.flows.reached(self.program.number, reach, row, FALLBACK, self._began)
         self._near.close()
 
-    def _leave(self, flow: Flow) -> None:
-        worker, program, (destination, port) = self.worker, self.program, self.end.peer
-        access, way = worker.table.policy.access(), program.options.egress
-        verdict = access.verdict(access.party(program.identity), outsider(destination), port, TCP)
-        decision = leave(destination, worker.virtual, denied=way == options.DENY, verdict=verdict)
-        if isinstance(decision, Deny):
-            self._deny(decision, flow)
-            return
-        if isinstance(decision, Nobody):
-            self._refuse(flow.refused(NO_OWNER))
-            return
-        worker.flows.audit(verdict, access.party(program.identity), program.number, OUTSIDE, self.end.peer)
-        if way != options.GATEWAY:
-            self._dial_outside(flow.judged(verdict, FALLBACK))
-        elif gateways := worker.gateways_for(program, destination):
-            GatewayConnect(self, gateways, flow.judged(verdict, "gateway"), self._began).start()
-        else:
-            self._deny(Deny(NO_WAY_OUT, OUTSIDE), flow)
-
     def _dial_outside(self, flow: Flow) -> None:
         destination, port = self.end.peer
 
         def finish(code: int) -> None:
-            self.worker.flows.add(flow.ended(code), self._began)
+            self.worker.flows.add(flow._replace(transport=FALLBACK).ended(code), self._began)
             if code:
                 sock.close()
                 self.fail(code)
@@ -177,10 +138,6 @@ class _Connect(DetachedConnect):
             stop = self.worker.wait(sock, select.EPOLLOUT, waited, DESTINATION_TIMEOUT, waited)
         else:
             finish(code)
-
-    def _deny(self, denial: Deny, flow: Flow) -> None:
-        self.worker.flows.denied(self.program.identity, denial.service, self.end.peer, denial.rule, flow, self._began)
-        self.fail(errno.EACCES)
 
     def _refuse(self, flow: Flow) -> None:
         self.worker.counters.add("refused")

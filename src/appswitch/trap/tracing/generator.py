@@ -12,9 +12,9 @@ from appswitch.linux.seccomp import Call
 from appswitch.linux.view import release, view
 from appswitch.model.address import show
 from appswitch.model.identity import behind
-from appswitch.model.routing.resolve import Deny, Reach, Refuse
+from appswitch.model.routing.decision import Deny, Reach, Refuse
+from appswitch.model.routing.route import EGRESS_DENIED
 from appswitch.table.ends import KINDS, REMOTE, End
-from appswitch.trap import options
 from appswitch.trap.namespaces import is_nested
 from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.tracing import formatting
@@ -25,6 +25,7 @@ from appswitch.trap.worker import Worker
 _LOOK_EVERY = 1.0
 _VALUE_MOST = 64
 _DNS = 53
+_REFUSALS = {errno.ECONNREFUSED: "nothing listens there", errno.EHOSTUNREACH: "no program has this virtual IP"}
 #: What connect() fails with before anything is decided, or after.
 _UNDECIDED = {
     errno.EAFNOSUPPORT,
@@ -163,14 +164,12 @@ class TracingGenerator:
             return way
         decision = self._worker.decide(self._program, *address)
         if isinstance(decision, Deny):
-            return f"denied: {decision.rule}"
+            return "denied: --egress deny" if decision == EGRESS_DENIED else f"denied: {decision.rule}"
         if isinstance(decision, Reach):
             return "all instances failed" if code not in (0, errno.EINPROGRESS) else ""
         if isinstance(decision, Refuse):
-            return "nothing listens there"
-        if self._program.options.egress == options.DENY:
-            return "denied: --egress deny"
-        return "no program has this virtual IP" if address[0] in self._worker.virtual else "egress"
+            return _REFUSALS.get(decision.error, decision.reason)
+        return "egress"
 
     def _is_nested(self, call: Call) -> bool:
         try:

@@ -11,7 +11,6 @@ import errno
 import os
 import select
 import socket
-from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -19,8 +18,9 @@ from appswitch.header import egress
 from appswitch.linux.timers import Timer
 from appswitch.model.flow import Flow
 from appswitch.model.policy.party import outsider
+from appswitch.model.routing.decision import ByGateway
 from appswitch.model.routing.egress import OUTSIDE
-from appswitch.model.service import TCP, Service
+from appswitch.model.service import TCP
 from appswitch.peer import tcp
 from appswitch.peer.dialer import State
 from appswitch.peer.gateway_dialer import Declined, GatewayDialer
@@ -33,10 +33,14 @@ _EVENTS = select.EPOLLOUT | select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET
 class GatewayConnect(GatewayDialer):
     """The I/O of one connect(). `flow` and `began` are what `flows` is to show of it."""
 
-    def __init__(self, connect: DetachedConnect, gateways: Sequence[Service], flow: Flow, began: int) -> None:
+    def __init__(self, connect: DetachedConnect, decision: ByGateway, flow: Flow, began: int) -> None:
         destination, port = connect.end.peer
-        super().__init__(connect.worker.hosts, [replace(row, vip=destination, port=port) for row in gateways])
-        self._connect, self._worker, self._flow, self._flow_began = connect, connect.worker, flow, began
+        worker, program = connect.worker, connect.program
+        gateways = worker.egress_gateways.order(
+            decision.gateways, program.number, program.identity.vip, destination, worker.hosts.silent()
+        )
+        super().__init__(worker.hosts, [replace(row, vip=destination, port=port) for row in gateways])
+        self._connect, self._worker, self._flow, self._flow_began = connect, worker, flow, began
         self._sock: _socket.socket | None = None
         self._handle, self._header_sent = 0, False
         self._timer = Timer(self._worker.events, self._resume)

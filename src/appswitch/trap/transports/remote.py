@@ -21,7 +21,7 @@ from appswitch.linux.seccomp import Call
 from appswitch.linux.timers import Timer
 from appswitch.linux.view import view
 from appswitch.model.policy.party import Party
-from appswitch.model.routing.resolve import Reach
+from appswitch.model.routing.decision import Reach
 from appswitch.model.service import Service
 from appswitch.peer.dialer import CONNECT_TIMEOUT, State
 from appswitch.peer.handoff import Note

@@ -1,0 +1,90 @@
+"""The possible results of `route.route`."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import ClassVar
+
+from appswitch.model.policy.groups import Verdict
+from appswitch.model.policy.party import Party
+from appswitch.model.service import Service
+
+
+@dataclass(frozen=True, slots=True)
+class Reach:
+    """Connect to one of `instances`, each of which has a verdict. Both sides see `source` and `destination`."""
+
+    instances: Sequence[Service]
+    destination: bytes
+    source: bytes
+    client: Party
+    verdicts: Sequence[Verdict]
+
+
+@dataclass(frozen=True, slots=True)
+class Audited(Reach):
+    """A `Reach` that an audit rule applies to. The compiled core leaves it to Python."""
+
+
+@dataclass(frozen=True, slots=True)
+class Leave:
+    """Connect to the address itself, over a real network. The subclass says which."""
+
+    client: Party
+    verdict: Verdict
+
+
+@dataclass(frozen=True, slots=True)
+class Direct(Leave):
+    """Use the host's network, or a container's usual way out."""
+
+
+@dataclass(frozen=True, slots=True)
+class ByGateway(Leave):
+    """Use one of these egress gateways. There is at least one, and none is drained."""
+
+    gateways: Sequence[Service]
+
+
+@dataclass(frozen=True, slots=True)
+class ByEngine(Leave):
+    """Use the container engine's network, which may still drop the connection."""
+
+    #: The container that has the address, if the table knows one.
+    service: str = ""
+    #: The connection would be a `Reach` if that container had a listener at the port.
+    no_listener: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Deny:
+    """The connection is forbidden by `rule`, which is at `line` of the policy, if that is not 0."""
+
+    error: ClassVar[int] = errno.EACCES
+    rule: str
+    service: str
+    line: int = 0
+    #: The destination is outside the table.
+    outside: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Refuse:
+    """The connection is not forbidden, but nothing can accept it."""
+
+    reason: str
+    error: int = errno.ECONNREFUSED
+    #: The label of the instances at that port, if there are any.
+    service: str | None = None
+    #: The Kubernetes Service, if the address is a ClusterIP.
+    cluster_ip: str = ""
+
+
+Decision = Reach | Direct | ByGateway | ByEngine | Deny | Refuse
+
+
+def found_service(decision: object) -> bool:
+    """Return whether the decision is about a service in the table, so that waiting for one to appear is pointless."""
+    return isinstance(decision, Reach) or (isinstance(decision, Deny) and not decision.outside)

@@ -1,0 +1,87 @@
+"""The routing decision, for every protocol and generator."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from appswitch.model.address import is_multicast
+from appswitch.model.containers import sandbox
+from appswitch.model.containers.container import Container
+from appswitch.model.containers.sandbox import Sandbox
+from appswitch.model.flow import NO_OWNER
+from appswitch.model.gateway import ALL_DRAINED, NO_WAY_OUT
+from appswitch.model.identity import Identity
+from appswitch.model.policy.party import outsider
+from appswitch.model.policy.verdict import Access
+from appswitch.model.routing import balance
+from appswitch.model.routing.decision import ByEngine, ByGateway, Decision, Deny, Direct, Refuse
+from appswitch.model.routing.egress import OUTSIDE
+from appswitch.model.routing.resolve import resolve
+from appswitch.model.service import UDP, Service
+
+EGRESS_DENIED = Deny("this program was started with --egress deny", OUTSIDE, outside=True)
+NO_GATEWAY = Deny(NO_WAY_OUT, OUTSIDE, outside=True)
+_NO_OWNER = Refuse(NO_OWNER, errno.EHOSTUNREACH)
+
+
+class Caller(NamedTuple):
+    """The program that connects. `egress` is its setting of `--egress`."""
+
+    identity: Identity
+    egress: str = "allow"
+    container: Container | None = None
+
+
+class Lookup(NamedTuple):
+    """A destination, and what the table says about it. The fields after `known` matter only if that is false."""
+
+    address: bytes
+    port: int
+    protocol: int
+    #: The instances at that port: those of the virtual IP, or of `target`.
+    rows: Sequence[Service] = ()
+    #: The address is a program's virtual IP, or means the caller itself.
+    known: bool = False
+    #: The caller's sandbox, and the one that has the address on its engine's network.
+    own: Sandbox | None = None
+    target: Sandbox | None = None
+    #: The address is of a range that only switches assign (`egress.Virtual`).
+    virtual: bool = False
+    #: The egress gateways, including drained ones.
+    gateways: Sequence[Service] = ()
+
+
+def route(caller: Caller, to: Lookup, access: Access) -> Decision:
+    """Decide where a connection goes: to a virtual IP, else to a container's address, else outside."""
+    if to.known:
+        return resolve(caller.identity, to.address, to.port, to.rows, access)
+    if to.target is not None:
+        found = sandbox.resolve(caller.identity, to.own, to.target, (to.address, to.port), to.protocol, to.rows, access)
+        # A program of the host is on no engine's network: to it, that network is outside.
+        if caller.container is not None or not isinstance(found, ByEngine):
+            return found
+    return _outside(caller, to, access)
+
+
+def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
+    """The kernel generator compiles the same order of checks into address ranges (`kernel.routes`)."""
+    by_engine = sandbox.way_out(caller.container, to.own, to.address, egress=caller.egress, virtual=to.virtual)
+    if caller.egress == "deny" and not by_engine:
+        return EGRESS_DENIED
+    if to.virtual and not by_engine:
+        return _NO_OWNER
+    client = access.party(caller.identity)
+    verdict = access.verdict(client, outsider(to.address), to.port, to.protocol)
+    if not verdict.allowed:
+        return Deny(verdict.rule, OUTSIDE, verdict.line, outside=True)
+    if to.protocol == UDP and is_multicast(to.address):
+        return _NO_OWNER
+    if by_engine:
+        return ByEngine(client, verdict)
+    if caller.egress != "gateway":
+        return Direct(client, verdict)
+    if usable := balance.usable(to.gateways):
+        return ByGateway(client, verdict, usable)
+    return Refuse(ALL_DRAINED, errno.ENETUNREACH) if to.gateways else NO_GATEWAY
