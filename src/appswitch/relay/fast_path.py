@@ -159,7 +159,7 @@ class FastPath:
         return True
 
     def flush(self) -> None:
-        """Deliver the buffered datagrams. Call this before handling any other packet of the program, to keep the order."""
+        """Deliver the buffered datagrams. Call this before handling any other packet, to keep the order."""
         buffered, hop = self._buffered, self._hop
         if not buffered or hop is None:
             return
@@ -177,7 +177,7 @@ class FastPath:
             os.writev(hop.to.fd, parts)
 
     def _forward_batch(self, frame: bytes, to: Program, hop: Hop, now: float) -> int:
-        """Forward a batch that the program sent to a receiver that accepts batches. Return the cost as `forward` does."""
+        """Forward a program's own batch to a receiver that accepts batches. Return the cost as `forward` does."""
         ip_offset, link = self._ip_offset, self._link
         ethernet = device.V4_HEADER if frame[ip_offset] == _PLAIN_V4 else device.V6_HEADER
         if not self._has_header or (link and frame[ip_offset - link : ip_offset] != ethernet):

@@ -11,7 +11,7 @@ from appswitch.trap.worker import Worker
 SOURCES: int
 
 def attach(worker: Worker, support: ModuleType, /) -> None:
-    """Work on this worker for the life of the process; `support` is trap.core_support."""
+    """Bind the core to this worker for the lifetime of the process. `support` is trap.core_support."""
 
 def run(
     programs: dict[int, TrappedProgram],
@@ -19,10 +19,10 @@ def run(
     ended: Callable[[TrappedProgram], None],
     /,
 ) -> NoReturn:
-    """The worker's loop. `programs`: by their seccomp listeners."""
+    """Run the event loop. `programs` maps the descriptor of each seccomp listener to its program."""
 
 def answer(program: TrappedProgram, call: Call, /) -> bool:
-    """Answer one call or park it, as the loop does. False: it is declined."""
+    """Answer or park one call, as the loop does. Returns False if the core declines it."""
 
 def arrive(arrivals: Arrivals, worker: Worker, listener: Listener, /) -> None:
-    """In place of Arrivals.take."""
+    """Accept one connection at a real port, in place of `Arrivals.take`."""

@@ -70,8 +70,8 @@ CLASSES = (
     sockets.Listener, BlockedAccepts, AcceptedSockets, waiting_calls.PendingCalls, WaitingCall, Note, handoff.Buffers,
     handoff.Peers, handoff.Receiver, Hosts, Peer, remote_connect.RemoteConnects, connection.Sender, KeyRing, Key,
     Windows, Arrivals, Handshake, handshakes.Handshakes, Rotation, type(hashlib.sha256()),
-    sockets.Admitted, connection.Header, Party, BacklogWaiters, TableWaiters, counters.Counters, worker_memory.MemoryMonitor,
-    OptionOracle, SourcePorts, Recorder, Entry, Writer, epoll.LastReference, _socket.socket, frozenset,
+    sockets.Admitted, connection.Header, Party, BacklogWaiters, TableWaiters, counters.Counters, frozenset,
+    OptionOracle, SourcePorts, Recorder, Entry, Writer, epoll.LastReference, _socket.socket, worker_memory.MemoryMonitor,
 )  # fmt: skip
 
 #: The counters' indexes, in the order of `enum counter` in native/core.h.

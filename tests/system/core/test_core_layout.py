@@ -23,7 +23,7 @@ CHANGES = {
 
 def test_a_mismatch_is_reported_and_disables_the_core(tmp_path):
     package = shutil.copytree(Path(appswitch.__file__).parent, tmp_path / "appswitch")
-    command = [sys.executable, "-c", "from appswitch.trap import core; print(core.why_not())"]
+    command = [sys.executable, "-c", "from appswitch.trap import core; print(core.unavailable_reason())"]
     assert subprocess.check_output(command, cwd=tmp_path, text=True) == "None\n"
     for file, old, new in CHANGES.values():
         (package / file).write_text((package / file).read_text().replace(old, new))

@@ -135,7 +135,7 @@ def test_a_user_who_has_as_many_as_one_may_have_need_not_wait_for_those_of_other
     program = SimpleNamespace(identity=SimpleNamespace(uid=7))
     with pytest.raises(Failure):
         scene.listeners.check_limit(program)
-    monkeypatch.setattr(scene.listeners, "_swept", -1.0)
+    monkeypatch.setattr(scene.listeners, "_swept_at", -1.0)
     scene.live.clear()
     scene.listeners.check_limit(program)
     assert not {listener.cookie for listener in mine} & {row.cookie for row in scene.table.services()}
