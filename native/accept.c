@@ -79,7 +79,7 @@ void give_to_waiter(Object listener, Object waiter, int end, const struct note *
     bool ours = (Object)Py_TYPE(GET(call.program, generator)) == SUPPORT(SeccompGenerator);
     if (!ours || IS(waiter, done) || GET(waiter, _timer) != Py_None ||
         !answer_accept(&call, waiter, listener, end, note))
-        PYTHON(to_waiting_call, core.worker, listener, integer(end), note_object(note));
+        PYTHON(deliver_established, core.worker, listener, integer(end), note_object(note));
 }
 
 /* Return the socket at the head of the listener's queue, or -1 if there is no valid one. */

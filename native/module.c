@@ -37,7 +37,7 @@ static Object attach(Object arguments)
     uint64_t *counters = words_of(GET(GET(worker, counters), _values));
     for (int which = 0; which < COUNTER_COUNT; which++)
         core.counters[which] = counters + as_int(item(SUPPORT(COUNTERS), which));
-    copy_bytes(&core.min_timeout, sizeof core.min_timeout, SUPPORT(SHORTEST));
+    copy_bytes(&core.min_timeout, sizeof core.min_timeout, SUPPORT(MIN_TIMEOUT));
     Object buffers = GET(worker, buffers);
     core.buffer_option = (int)GET_INT(buffers, option);
     core.buffer_size = (int)GET_INT(core.support, SEND_BUFFER);

@@ -71,7 +71,8 @@ CLASSES = (
     handoff.Peers, handoff.Receiver, Hosts, Peer, remote_connect.RemoteConnects, connection.Sender, KeyRing, Key,
     Windows, Arrivals, Handshake, handshakes.Handshakes, Rotation, type(hashlib.sha256()),
     sockets.Admitted, connection.Header, Party, BacklogWaiters, TableWaiters, counters.Counters, frozenset,
-    OptionOracle, SourcePorts, Recorder, Entry, Writer, epoll.LastReference, _socket.socket, worker_memory.MemoryMonitor,
+    OptionOracle, SourcePorts, Recorder, Entry, Writer, epoll.LastReference, _socket.socket,
+    worker_memory.MemoryMonitor,
 )  # fmt: skip
 
 #: The counters' indexes, in the order of `enum counter` in native/core.h.
@@ -89,7 +90,7 @@ EPOLL_LARGE = epolls.EPOLL_LARGE
 MAX_EPOLLS_SEARCHED = epolls.MAX_EPOLLS_SEARCHED
 RECEIVE_BUFFER = SOL_SOCKET, SO_RCVBUF
 SEND_BUFFER = handoff.SEND_BUFFER
-SHORTEST = listen.SHORTEST
+MIN_TIMEOUT = listen.MIN_TIMEOUT
 TCP_ONLY = unix.TCP_ONLY
 
 acceptor_for = tcp.acceptor_for
@@ -99,12 +100,12 @@ exchange_dups = dups.exchange
 host_family = remote_connect.host_family
 inherit = accept.inherit
 dies_of_sigpipe = sigpipe.dies_of_sigpipe
-wait_target = waiting.meant
+wait_target = waiting.wait_target
 memory = worker_memory.monitor
 never_lent = epoll.never_lent
 pattern = lru_cache(maxsize=4096)(connection.pattern)
 put_back = accept.put_back
-to_waiting_call = accept.to_waiting_call
+deliver_established = accept.deliver_established
 unix_is_wanted = lru_cache(options.unix_is_wanted)
 wait_in_accept = accept.wait
 
@@ -153,7 +154,7 @@ def continue_remote(
     """
     with Attempt(worker, program, call, view(old)) as attempt, closing(_socket.socket(fileno=new)) as sock:
         attempt.examine()
-        attempt.begun = sock, unsent
+        attempt.started_remote = sock, unsent
         connect.try_instances(attempt, reach, rows, note)
 
 

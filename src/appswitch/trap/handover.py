@@ -93,7 +93,7 @@ def resume(worker: Worker, arrivals: Arrivals, opened: OpenedPorts, fd: int, dat
     elif listener is None:
         reset(socket_of(fd))
     elif details[0] == _NOTE:
-        accept.announced_late(worker, fd)
+        accept.await_late_note(worker, fd)
     elif details[0] == _QUEUE_SPACE:
         note = Note._make(bytes.fromhex(value) if isinstance(value, str) else value for value in details[1:])
         arrivals.bring(worker, listener, socket_of(fd), note)

@@ -118,7 +118,7 @@ class QueueExport:
         with suppress(accept.ShutDown):
             for _ in range(length):
                 _require_spare_descriptors()
-                if (taken := accept.take(worker, sock)) is None:
+                if (taken := accept.dequeue(worker, sock)) is None:
                     return
                 try:
                     yield taken[0], listener.program, taken[1]

@@ -16,5 +16,5 @@ class ListenerReactions:
         self.queue_ready = accept.resume
         self.real_port_acceptor = self.arrivals.new_acceptor
         self.row_changed = self.published.changed
-        self.on_late_note = accept.announced_late
+        self.on_late_note = accept.await_late_note
         self.handshake_escalated = remote.take_over

@@ -15,9 +15,9 @@ Start = Callable[..., Actor]
 #: A version whose workers leave nothing of the real ports to the next one.
 OLDER = """
 from appswitch.trap import reserved_ports
-def keep_again(self, listener):
-    self._supervisor.keep(reserved_ports.key_of(listener.cookie), listener.program, [listener.native])
-reserved_ports.ReservedPorts.keep_again = keep_again
+def store_again(self, listener):
+    self._supervisor.store(reserved_ports.key_of(listener.cookie), listener.program, [listener.native])
+reserved_ports.ReservedPorts.store_again = store_again
 """
 
 

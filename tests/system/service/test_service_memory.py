@@ -20,7 +20,7 @@ pytestmark = pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indi
 OURS = """
 from appswitch.trap import memory
 memory.memory.groups = lambda: [{group!r}]
-memory.MANY, memory.FIRST = 100, 0.5
+memory.MANY_ENDS, memory.FIRST_SWEEP_DELAY = 100, 0.5
 """
 
 

@@ -24,7 +24,7 @@ class Supervisor:
     def __init__(self):
         self.forgotten = []
 
-    def use(self, events):
+    def set_events(self, events):
         pass
 
     def forget(self, key):

@@ -1,4 +1,10 @@
-"""The trapped calls, one file a family. A handler gets the worker, the program and the call, and answers it."""
+"""The handlers of trapped calls, with one file for each family of calls.
+
+A handler receives the worker, the program and the call. It answers the call, lets the kernel continue it, raises
+`Failure` with an errno, or parks it. A *native* socket is one that the program created in its own empty namespace.
+connect() and listen() replace it, and the other handlers make the replacement look like the original. `or_nested` adds
+a second handler for sockets of namespaces that the program created itself.
+"""
 
 from __future__ import annotations
 

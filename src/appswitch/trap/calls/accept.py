@@ -1,4 +1,8 @@
-"""accept(2), accept4(2): the next connection from the kernel's queue, put into the caller in one atomic step."""
+"""Handles accept(2) and accept4(2).
+
+A listener is a Unix socket. Each entry in its queue is a *carrier*: a connection that brings the server's real socket,
+and a `Note` with its virtual addresses (`peer.handoff`). The handler installs that socket in the caller atomically.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,7 @@ from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import END_AT_CLOSE
 from appswitch.table.ends import INGRESS, TCP, UNIX, End, Options
 from appswitch.trap import sigpipe
-from appswitch.trap.calls.listen import SHORTEST, adopt
+from appswitch.trap.calls.listen import MIN_TIMEOUT, adopt
 from appswitch.trap.namespaces import NestedNamespace, is_nested
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import Listener, apply_options
@@ -30,14 +34,14 @@ _FLAGS = int(socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
 _DEFER_ACCEPT = (socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT)  # the one option that is not inherited
 
 
-#: Seconds until another try when there was no descriptor for a connection.
-_SHORT = 0.1
-#: Calls on one listener that are served before others have their turn.
-_AT_ONCE = 64
+#: Seconds before a retry when no descriptor was available for a connection.
+_RETRY_DELAY = 0.1
+#: The maximum number of calls on one listener that are served before other events.
+_MAX_BATCH = 64
 
 
 class ShutDown(Exception):
-    """The listener was shut down: accept() gives EINVAL (accept(2))."""
+    """Raised when the listener was shut down. accept() then fails with EINVAL."""
 
 
 def _flags_of(call: Call) -> int:
@@ -45,33 +49,34 @@ def _flags_of(call: Call) -> int:
 
 
 def accept(worker: Worker, program: TrappedProgram, call: Call) -> None:
+    """Answer with the next queued connection, or park the call if the listener is blocking."""
     flags = _flags_of(call)
     sock = program.borrow(call, call.a0)
     try:
         cookie = cookie_of(sock)
         listener = worker.listeners.of(cookie, sock)
         if listener is None:
-            known = worker.listeners.replacement_for(cookie)
-            if known is None:
+            replacement = worker.listeners.replacement_for(cookie)
+            if replacement is None:
                 if is_nested(sock):
                     raise NestedNamespace
                 program.proceed(call)
                 return
-            native, sock, listener = sock, adopt(program, call, sock, known), known
+            native, sock, listener = sock, adopt(program, call, sock, replacement), replacement
             release(native)
         if flags & ~_FLAGS:
             raise Failure(errno.EINVAL)
         sigpipe.at_accept(worker, program, call, listener, flags)
         if listener.waiting:
-            # a parked call of this thread is over if the thread calls again
+            # A new call from this thread means that its parked one was interrupted.
             worker.listeners.accepting.forget_waiter(listener, call.tid)
         try:
-            taken = take(worker, sock)
+            dequeued = dequeue(worker, sock)
         except ShutDown:
             raise Failure(errno.EINVAL) from None
-        if taken is not None:
-            if not _give(worker, program, call, flags, listener, *taken):
-                put_back(worker, listener, *taken)
+        if dequeued is not None:
+            if not _answer_accept(worker, program, call, flags, listener, *dequeued):
+                put_back(worker, listener, *dequeued)
             worker.backlog_waiters.wake_one(listener.cookie)
         elif fcntl.fcntl(sock.fileno(), fcntl.F_GETFL) & os.O_NONBLOCK:
             raise Failure(errno.EAGAIN)
@@ -82,75 +87,74 @@ def accept(worker: Worker, program: TrappedProgram, call: Call) -> None:
         release(sock)
 
 
-def take(worker: Worker, sock: Borrowed) -> tuple[int, Note] | None:
-    """The next end in the listener's queue, as a descriptor of ours; None when there is none now."""
+def dequeue(worker: Worker, sock: Borrowed) -> tuple[int, Note] | None:
+    """Dequeue the next connection. Returns our descriptor for it and its addresses, or None if the queue is empty."""
     while True:
-        events = handoff.poll_now(sock.fileno())  # the listener may be a blocking one
+        events = handoff.poll_now(sock.fileno())  # poll first, because the listener may be blocking
         if not events:
             return None
         if events & handoff.SHUT:
             raise ShutDown
         try:
-            fd = _next(sock) if worker.alone else _next_in_time(sock)
+            fd = _accept(sock) if worker.alone else _accept_with_timeout(sock)
         except BlockingIOError:
             return None
-        taken = worker.receiver.receive(fd)
-        if taken is not None:
-            return taken
+        dequeued = worker.receiver.receive(fd)
+        if dequeued is not None:
+            return dequeued
 
 
-def _next(sock: Borrowed) -> int:
+def _accept(sock: Borrowed) -> int:
     fd: int = sock._accept()[0]  # type: ignore[attr-defined]
     return fd
 
 
-def _next_in_time(sock: Borrowed) -> int:
-    """Another worker may empty the queue between poll() and accept(): never wait for longer than a tick."""
-    before: bytes = sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, 16)
-    if before == SHORTEST:
-        return _next(sock)
-    sock.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, SHORTEST)
+def _accept_with_timeout(sock: Borrowed) -> int:
+    """Accept with a timeout of one tick, because another worker may empty the queue after our poll()."""
+    saved_timeout: bytes = sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, 16)
+    if saved_timeout == MIN_TIMEOUT:
+        return _accept(sock)
+    sock.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, MIN_TIMEOUT)
     try:
-        return _next(sock)
+        return _accept(sock)
     finally:
-        sock.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, before)
+        sock.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, saved_timeout)
 
 
-def bring(worker: Worker, listener: Listener, end: int, note: Note) -> None:
-    """Bring the server's end of a connection (a descriptor that stays ours) to one of our listeners.
+def deliver(worker: Worker, listener: Listener, end: int, note: Note) -> None:
+    """Deliver the server's socket to a thread that is blocked in accept(), or else into the listener's queue.
 
-    To a thread that waits in accept(), or into the queue. BlockingIOError: that is full. Another OSError: the listener
-    is closed.
+    The caller keeps `end`. Raises BlockingIOError if the queue is full, and another OSError if the listener is closed.
     """
     while (waiter := worker.listeners.accepting.next_waiter(listener)) is not None:
         copy = os.dup(end)
-        if give(worker, waiter, listener, copy, note):
+        if answer_waiter(worker, waiter, listener, copy, note):
             return
         os.close(copy)
     handoff.send(handoff.open_carrier(listener.row.listener), end, note)
 
 
-def to_waiting_call(worker: Worker, listener: Listener, end: int, note: Note) -> None:
-    """As `bring`, for a connection that stands already: it waits for room if it must."""
+def deliver_established(worker: Worker, listener: Listener, end: int, note: Note) -> None:
+    """Like `deliver`, for a connection that is already established. It waits for queue space if necessary."""
     try:
-        bring(worker, listener, end, note)
+        deliver(worker, listener, end, note)
     except BlockingIOError:
         full_queue.put(worker, listener.row, end, note)
     except OSError:
-        pass  # closed in this very moment: the caller sees a connection that ends at once
+        pass  # the listener has just closed, so the client sees the connection end immediately
 
 
-def give(worker: Worker, waiter: WaitingCall, listener: Listener, end: int, note: Note) -> bool:
-    """Put an end into the caller of a parked accept(); False when the call is gone: the end is still ours.
+def answer_waiter(worker: Worker, waiter: WaitingCall, listener: Listener, end: int, note: Note) -> bool:
+    """Answer a parked accept() with a socket. Returns False if the call was cancelled, and the caller then keeps `end`.
 
-    Anything else that goes wrong is the caller's own (EMFILE, EFAULT): it is told, and the connection is lost
-    only where the kernel loses it too.
+    Other failures (EMFILE, EFAULT) are reported to the program. The connection is lost only where the kernel loses it
+    too.
     """
     with waiter:
-        return _give(worker, waiter.program, waiter.call, _flags_of(waiter.call), listener, end, note)
+        return _answer_accept(worker, waiter.program, waiter.call, _flags_of(waiter.call), listener, end, note)
 
 
-def _give(
+def _answer_accept(
     worker: Worker, program: TrappedProgram, call: Call, flags: int, listener: Listener, end: int, note: Note
 ) -> bool:
     client, server = (note.client, note.client_port), (note.server, note.server_port)
@@ -173,7 +177,7 @@ def _give(
         program.hand_over(call, end, bool(flags & socket.SOCK_CLOEXEC))
     except OSError as error:
         worker.ends.forget(cookie)
-        fcntl.fcntl(end, fcntl.F_SETFL, 0)  # the next call may want one that blocks
+        fcntl.fcntl(end, fcntl.F_SETFL, 0)  # the next accept() may want a blocking socket
         if error.errno in (errno.ENOENT, errno.ESRCH, errno.EINPROGRESS):
             return False
         program.fail(call, errno.EMFILE)
@@ -186,9 +190,9 @@ def _give(
 
 
 def inherit(listener: Listener, end: int, kind: int) -> Options:
-    """Give an end its listener's options; returns those that the worker must remember with it."""
+    """Copy a listener's options to an accepted socket. Returns the emulated options to store with it."""
     sock = view(end)
-    if kind in (TCP, INGRESS):  # in the queue they reset when they are closed
+    if kind in (TCP, INGRESS):  # while queued, these are set to reset on close
         sock.setsockopt(SOL_SOCKET, socket.SO_LINGER, END_AT_CLOSE)
     for level, name, value in listener.inherited:
         sock.setsockopt(level, name, value)
@@ -202,60 +206,62 @@ def inherit(listener: Listener, end: int, kind: int) -> Options:
 
 
 def put_back(worker: Worker, listener: Listener, end: int, note: Note) -> None:
-    """Nobody took it: back into the kernel's queue, at its end; reset if the listener has gone meanwhile."""
+    """Return an undelivered connection to the back of the queue, and close `end`. It is reset if the listener is
+    gone.
+    """
     full_queue.put(worker, listener.row, end, note)
     os.close(end)
 
 
 def wait(worker: Worker, listener: Listener, program: TrappedProgram, call: Call, fd: int) -> None:
-    """Park a call; `fd` is a copy of the listener."""
+    """Park an accept(). `fd` is a copy of the listener."""
     sock = view(fd)
-    untimed = sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, len(SHORTEST)) == SHORTEST
+    untimed = sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, len(MIN_TIMEOUT)) == MIN_TIMEOUT
     deadline = math.inf if untimed else deadline_of(sock, socket.SO_RCVTIMEO)
     worker.listeners.accepting.wait(listener, program, call, fd, deadline)
 
 
 def resume(worker: Worker, listener: Listener) -> None:
-    """Something has arrived (or the listener was shut down): serve the parked calls, so many in a turn."""
+    """Serve a batch of parked calls, because a connection has arrived or the listener was shut down."""
     listeners = worker.listeners
-    for _ in range(_AT_ONCE):
+    for _ in range(_MAX_BATCH):
         if not listeners.accepting.has_waiters(listener):
             return
         try:
-            taken = take(worker, view(listener.number))
+            dequeued = dequeue(worker, view(listener.number))
         except OSError as error:
             if not worker.handle_fd_shortage(error):
                 raise
-            worker.events.call_later(_SHORT, lambda: resume(worker, listener))
+            worker.events.call_later(_RETRY_DELAY, lambda: resume(worker, listener))
             return
         except ShutDown:
             if (waiter := listeners.accepting.next_waiter(listener)) is not None:
                 waiter.answer(errno.EINVAL)
             continue
-        if taken is None:
+        if dequeued is None:
             listeners.accepting.arm(listener, listener.number)
             return
         waiter = listeners.accepting.next_waiter(listener)
-        if waiter is None or not give(worker, waiter, listener, *taken):
-            put_back(worker, listener, *taken)
+        if waiter is None or not answer_waiter(worker, waiter, listener, *dequeued):
+            put_back(worker, listener, *dequeued)
         worker.backlog_waiters.wake_one(listener.cookie)
     worker.events.call_later(0, lambda: resume(worker, listener))
 
 
-def announced_late(worker: Worker, carrier: int) -> None:
-    """The worker that made this connection is held up before it said what it is: nobody waits for that."""
+def await_late_note(worker: Worker, carrier: int) -> None:
+    """Deliver a carrier's socket later, without blocking: the worker that sent it has not written its note yet."""
     path = worker.receiver.late_carriers[carrier] = view(carrier).getsockname()
 
-    def announced(_: int) -> None:
+    def on_note(_: int) -> None:
         worker.events.unwatch(view(carrier), handle)
         del worker.receiver.late_carriers[carrier]
-        taken = worker.receiver.receive(carrier)
-        if taken is None:
+        dequeued = worker.receiver.receive(carrier)
+        if dequeued is None:
             return
-        end, note = taken
+        end, note = dequeued
         listener = worker.listeners.at_path(path)
         if listener is not None:
-            to_waiting_call(worker, listener, end, note)
+            deliver_established(worker, listener, end, note)
         os.close(end)
 
-    handle = worker.events.watch(carrier, announced)
+    handle = worker.events.watch(carrier, on_note)

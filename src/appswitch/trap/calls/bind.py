@@ -1,7 +1,7 @@
-"""bind(2): native, in the program's own namespace, whose `lo` carries the virtual IP.
+"""Handles bind(2). It runs natively in the program's namespace, whose `lo` has the virtual IP.
 
-Of TCP only port 0 is answered here: the ephemeral port must be one that no other program of the same virtual IP serves,
-or the two would be taken for instances of one service. UDP has no listen(): its bind() is when a service begins.
+For TCP, only port 0 needs the worker: the ephemeral port must be one that no other program of the same virtual IP
+serves, or the two would become instances of one service. UDP has no listen(), so its bind() creates the service.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from appswitch.trap.namespaces import is_nested, is_of_host
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.worker import Worker
 
-#: relay.loopback's directory, below the current one.
-_SHARED = "shared"
-#: Seconds that the relay has to prepare a bind(2): it may have died. A busy machine keeps it waiting, too.
-_PATIENCE = 2.0
-#: Interrupted or unfinished calls of a program that are remembered.
-_KEPT = 4096
-#: Ports that are not given again until so many others were: a peer on another host might still know the one before.
-_LATELY = 1024
+#: The directory of `relay.loopback`, relative to the run directory.
+_SHARED_DIR = "shared"
+#: Seconds to wait for the relay to prepare a bind(). It may have died, or be delayed by a busy machine.
+_RELAY_TIMEOUT = 2.0
+#: The maximum number of interrupted or unfinished calls that are remembered for a program.
+_MAX_TRACKED = 4096
+#: A port is not reused until this many others were, because a peer on another host may still know its previous use.
+_MAX_RECENT_PORTS = 1024
 _DNS_PORT = 53
 
 
@@ -41,13 +41,13 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
         if family not in (AF_INET, AF_INET6) or sock.getsockopt(SOL_SOCKET, SO_TYPE) != SOCK_STREAM:
             if family in (AF_INET, AF_INET6) and sock.getsockopt(SOL_SOCKET, SO_PROTOCOL) == IPPROTO_UDP:
                 _bind_udp(worker, program, call, sock)
-            elif family == AF_UNIX and (known := _family_of(worker, program, sock)):
-                _refuse(program, call, known)
+            elif family == AF_UNIX and (apparent_family := _apparent_family(worker, program, sock)):
+                _refuse(program, call, apparent_family)
             else:
                 program.proceed(call)
             return
         if is_of_host(sock):
-            raise Failure(errno.EINVAL)  # never: it would take a port of the host
+            raise Failure(errno.EINVAL)  # it would occupy a port of the host
         minimum = sockaddr.IN_SIZE if family == AF_INET else sockaddr.IN6_MINIMUM
         if not minimum <= length <= sockaddr.LARGEST:
             program.proceed(call)
@@ -59,30 +59,30 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
             worker.listeners.reserved_ports.when_free(program, port, call, lambda: program.proceed(call))
             return
         cookie = cookie_of(sock)
-        if not _is_done(worker, program, sock, cookie):
-            with _noted(worker, sock, cookie):
+        if not _was_bound_earlier(worker, program, sock, cookie):
+            with _recording_bind(worker, sock, cookie):
                 bind_ephemeral(worker, program, sock, raw)
         _reply(worker, program, call, cookie)
     finally:
         release(sock)
 
 
-def _family_of(worker: Worker, program: TrappedProgram, sock: Borrowed) -> int:
-    """What the program takes a Unix socket of the switch's for; 0 when it is none."""
+def _apparent_family(worker: Worker, program: TrappedProgram, sock: Borrowed) -> int:
+    """Return the family that the program expects of a Unix socket that replaced its TCP socket, or 0 for any other."""
     if program.owns(sock) or is_nested(sock):
         return 0
     cookie = cookie_of(sock)
-    known = worker.listeners.of(cookie, sock) or worker.end_of(cookie, sock)
-    return known.family if known is not None else 0
+    record = worker.listeners.of(cookie, sock) or worker.end_of(cookie, sock)
+    return record.family if record is not None else 0
 
 
 def _refuse(program: TrappedProgram, call: Call, family: int) -> None:
-    """It is bound already: EINVAL, unless there is more wrong with the call, which the kernel tells first."""
+    """Fail a bind() on a bound socket with EINVAL, or with an error that the kernel would report first."""
     length = as_int(call.a2)
     minimum = sockaddr.IN_SIZE if family == AF_INET else sockaddr.IN6_MINIMUM
     if 0 < length <= sockaddr.LARGEST:
         raw = program.read(call, call.a1, length)
-        # No family and no address is IPv4's 0.0.0.0 (af_inet.c).
+        # The kernel reads AF_UNSPEC with a zero address as 0.0.0.0 (af_inet.c).
         unspecified = family == AF_INET and raw[:2] + raw[4:8] == bytes(6)
         if length >= minimum and int.from_bytes(raw[:2], "little") != family and not unspecified:
             raise Failure(errno.EAFNOSUPPORT)
@@ -90,10 +90,10 @@ def _refuse(program: TrappedProgram, call: Call, family: int) -> None:
 
 
 def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
-    """As the kernel would, and the relay hears of it before the program does: other hosts are to know, too."""
+    """Bind a UDP socket, and notify the relay before answering, so that other hosts learn of the port."""
     length = as_int(call.a2)
     if is_of_host(sock):
-        raise Failure(errno.EINVAL)  # never: it would take a port of the host
+        raise Failure(errno.EINVAL)  # it would occupy a port of the host
     if not 2 <= length <= sockaddr.LARGEST:
         program.proceed(call)
         return
@@ -102,10 +102,11 @@ def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowe
     port = int.from_bytes(raw[2:4], "big")
     privileged = program.engine is not None and 0 < port < program.engine.first_unprivileged_port
     if privileged and not capabilities.has(call.tid, capabilities.NET_BIND_SERVICE, sock.fileno()):
-        raise Failure(errno.EACCES)  # the kernel would ask for the worker's capability
-    if _is_done(worker, program, sock, cookie):
+        raise Failure(errno.EACCES)  # the kernel would check the worker's capability instead
+    if _was_bound_earlier(worker, program, sock, cookie):
         if port:
-            worker.relay.udp_bound(program.number, cookie, port)  # a worker that died may not have told
+            # The previous worker may have died before it reported this.
+            worker.relay.udp_bound(program.number, cookie, port)
     else:
         announced = cookie in program.announced
         if port and not announced and _is_shared(program.identity.vip):
@@ -113,7 +114,7 @@ def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowe
             return
         program.announced.discard(cookie)
         program.announcing.pop(cookie, None)
-        with _noted(worker, sock, cookie):
+        with _recording_bind(worker, sock, cookie):
             code = raw_bind(sock.fileno(), raw)
             if code == errno.EADDRINUSE and port == _DNS_PORT:
                 code = _bind_beside_resolver(sock, raw)
@@ -139,34 +140,34 @@ def _bind_beside_resolver(sock: Borrowed, raw: bytes) -> int:
 
 
 def _is_shared(vip: bytes) -> bool:
-    """Have several programs of this host the virtual IP, which are to reach each other by UDP (relay.loopback)?"""
-    return os.path.exists(f"{_SHARED}/{vip.hex()}")
+    """Return whether several programs of this host share the virtual IP, and so its UDP ports (relay.loopback)."""
+    return os.path.exists(f"{_SHARED_DIR}/{vip.hex()}")
 
 
 def _announce(worker: Worker, program: TrappedProgram, call: Call, cookie: int, port: int) -> None:
-    """Hold the call until the relay has led the others' datagrams to this port."""
+    """Park the call until the relay has routed the other programs' datagrams to this port."""
     waiting = worker.pending.park(program, call)
 
-    def go_on() -> None:
-        if len(program.announced) >= _KEPT:  # of sockets that were replaced meanwhile
+    def retry() -> None:
+        if len(program.announced) >= _MAX_TRACKED:  # stale entries of sockets that were closed meanwhile
             program.announced.clear()
         program.announced.add(cookie)
         worker.handle(bind, program, call)
 
-    def take_back() -> None:
+    def cancel_announcement() -> None:
         if waiting.cancelled:
             worker.relay.udp_bound(program.number, cookie, port)
 
-    if len(program.announcing) >= _KEPT:
+    if len(program.announcing) >= _MAX_TRACKED:
         program.announcing.clear()
-    # A call that signals interrupt again and again waits no longer than any other.
-    waiting.until(program.announcing.setdefault(cookie, time.monotonic() + _PATIENCE), go_on)
-    waiting.at_end(take_back)
-    worker.relay.announce(program.number, port, lambda _: waiting.resume(go_on))
+    # A restarted call keeps its first deadline, however often signals interrupt it.
+    waiting.until(program.announcing.setdefault(cookie, time.monotonic() + _RELAY_TIMEOUT), retry)
+    waiting.at_end(cancel_announcement)
+    worker.relay.announce(program.number, port, lambda _: waiting.resume(retry))
 
 
-def _is_done(worker: Worker, program: TrappedProgram, sock: Borrowed, cookie: int) -> bool:
-    """Was the socket bound when this very call was made before, and nobody lived to answer it, or to hear of it?"""
+def _was_bound_earlier(worker: Worker, program: TrappedProgram, sock: Borrowed, cookie: int) -> bool:
+    """Return whether an earlier run of this call bound the socket, but was interrupted or lost its worker."""
     return cookie in program.bound_unanswered or (worker.pending_binds.is_started(cookie) and _is_bound(sock))
 
 
@@ -175,8 +176,8 @@ def _is_bound(sock: Borrowed) -> bool:
 
 
 @contextmanager
-def _noted(worker: Worker, sock: Borrowed, cookie: int) -> Iterator[None]:
-    """For a worker after this one; but what is bound before its call is refused, as ever."""
+def _recording_bind(worker: Worker, sock: Borrowed, cookie: int) -> Iterator[None]:
+    """Record a bind() in progress for the next worker, unless the socket is already bound and the call must fail."""
     if not _is_bound(sock):
         worker.pending_binds.begin(cookie)
     try:
@@ -191,37 +192,37 @@ def _reply(worker: Worker, program: TrappedProgram, call: Call, cookie: int) -> 
     if program.reply(call):
         worker.pending_binds.end(cookie)
     else:
-        if len(program.bound_unanswered) >= _KEPT:
+        if len(program.bound_unanswered) >= _MAX_TRACKED:
             program.bound_unanswered.clear()
-        program.bound_unanswered.add(cookie)  # interrupted: the call comes again
+        program.bound_unanswered.add(cookie)  # the call was interrupted, and will be restarted
 
 
 def bind_ephemeral(worker: Worker, program: TrappedProgram, sock: Borrowed, raw: bytes) -> None:
-    """Bind to a port of the program's range that nobody known serves under its virtual IP.
+    """Bind to a port of the program's range that no known program serves under the same virtual IP.
 
-    Not to the kernel's choice: a socket cannot give that back.
+    The kernel cannot be left to choose, because a socket cannot give a port back.
     """
     fd = sock.fileno()
     vip, recent = program.identity.vip, worker.pending_binds.recent_ports
-    asked = bool(program.touched) and port_range.LOCAL_PORT_RANGE in program.touched.get(cookie_of(sock), ())
-    first, last = port_range.bounds(program.port_range(), sock, asked)
-    many = last - first >= port_range.MAX_TRIES
+    narrowed = bool(program.touched) and port_range.LOCAL_PORT_RANGE in program.touched.get(cookie_of(sock), ())
+    first, last = port_range.bounds(program.port_range(), sock, narrowed)
+    is_large_range = last - first >= port_range.MAX_TRIES
     code = errno.EADDRINUSE
     for port in port_range.candidates(first, last):
-        if (many and (vip, port) in recent) or worker.table.lookup(vip, port)[0]:
+        if (is_large_range and (vip, port) in recent) or worker.table.lookup(vip, port)[0]:
             continue
         code = raw_bind(fd, raw[:2] + port.to_bytes(2, "big") + raw[4:])
         if code != errno.EADDRINUSE:
             break
     if code:
         raise Failure(code)
-    if len(recent) >= _LATELY:
+    if len(recent) >= _MAX_RECENT_PORTS:
         del recent[next(iter(recent))]
     recent[vip, port] = None
 
 
 def raw_bind(fd: int, address: bytes) -> int:
-    """bind() with the bytes as they are; returns the errno, 0 when done."""
+    """Call bind() with a raw address. Returns the errno, or 0."""
     try:
         libc.call("bind", fd, address, len(address))
     except OSError as error:

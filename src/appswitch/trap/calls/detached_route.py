@@ -17,13 +17,13 @@ from appswitch.trap.transports.gateway import GatewayConnect
 
 def execute(
     connect: DetachedConnect,
-    began: int,
+    started_at: int,
     reach: Callable[[Reach, int], None],
     direct: Callable[[Flow], None] | None = None,
 ) -> None:
-    """Decide the connect and start it.
+    """Decide where the connect goes, and start it.
 
-    `reach` connects to an instance at a port, and `direct` to an outside address. Without `direct` that is refused.
+    `reach` connects to an instance at a port, and `direct` to an outside address. Without `direct`, that is refused.
     """
     worker, program, (address, port) = connect.worker, connect.program, connect.end.peer
     decision, flow = worker.decide(program, address, port), partial(flow_of, worker, program, address, port)
@@ -35,13 +35,13 @@ def execute(
     if isinstance(decision, Reach):
         reach(decision, port)
     elif isinstance(decision, ByGateway):
-        GatewayConnect(connect, decision, flow().decided(decision), began).start()
+        GatewayConnect(connect, decision, flow().decided(decision), started_at).start()
     elif isinstance(decision, Leave) and direct is not None:
         direct(flow().decided(decision))
     else:
         failure = decision if isinstance(decision, Deny | Refuse) else Refuse(NO_LISTENER)
         if failure.error == errno.ECONNREFUSED and (until := unknown_port.deadline(worker, program, address, port)):
-            unknown_port.wait(connect, until, flow(), began, partial(execute, connect, began, reach, direct))
+            unknown_port.wait(connect, until, flow(), started_at, partial(execute, connect, started_at, reach, direct))
         else:
-            worker.flows.rejected(program.identity, failure, (address, port), flow(), began)
+            worker.flows.rejected(program.identity, failure, (address, port), flow(), started_at)
             connect.fail(failure.error)

@@ -1,6 +1,6 @@
-"""epoll_create(2): made natively. It is trapped so that the worker knows who has epolls.
+"""Handles epoll_create(2), which runs natively. It is trapped only so that the worker knows which programs have epolls.
 
-When connect() puts another socket in the place of the caller's, it registers that one where the caller's was.
+When connect() replaces a socket, it must move the socket's epoll registrations to the replacement.
 """
 
 from __future__ import annotations

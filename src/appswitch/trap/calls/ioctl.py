@@ -1,6 +1,7 @@
-"""ioctl(2) of interfaces (netdevice(7)): asked of the program's own namespace, or one that it made; never the host's.
+"""Handles the ioctl(2) requests about interfaces (netdevice(7)), so that a program never sees the host's.
 
-Answered here, not continued: the descriptor could be exchanged meanwhile for one that belongs to the host.
+The worker makes each request in the program's own or nested namespace. The kernel cannot simply continue the call,
+because the descriptor could be swapped for one of the host's meanwhile.
 """
 
 from __future__ import annotations
@@ -37,21 +38,21 @@ _QUERIES = {
 }
 #: SIOCSIFFLAGS, ADDR, DSTADDR, BRDADDR, NETMASK, METRIC, MTU, NAME, HWADDR, TXQLEN: they take a plain struct ifreq.
 _SETTINGS = {0x8914, 0x8916, 0x8918, 0x891A, 0x891C, 0x891E, 0x8922, 0x8923, 0x8924, 0x8943}
-#: What the kernel says to others; ENOTTY to all that are not here.
+#: The errors that the kernel gives an unprivileged process. Requests that are not listed get ENOTTY.
 _ERRORS = {
-    # Routes, multicast, time stamps, ARP, bonds and bridges take a privilege; SIOCGSKNS would give the host's away.
+    # Routes, multicast, timestamps, ARP, bonds and bridges need a privilege. SIOCGSKNS would leak the host's namespace.
     **dict.fromkeys((0x890B, 0x890C, 0x8930, 0x8931, 0x8932, 0x8937, 0x8947, 0x8948, 0x8949), errno.EPERM),
     **dict.fromkeys((capabilities.SIOCGSKNS, 0x8953, 0x8955, 0x8971, 0x8990, 0x8991, 0x8992, 0x8995), errno.EPERM),
     **dict.fromkeys((0x89A0, 0x89A1, 0x89A2, 0x89A3, 0x89B0), errno.EPERM),
-    # What drivers may know, and these do not: SIOCETHTOOL among them.
+    # Driver requests that our devices do not support, including SIOCETHTOOL.
     **dict.fromkeys((0x8940, 0x8941, 0x8946, 0x894A, 0x8993, 0x8994, 0x89B1), errno.EOPNOTSUPP),
     **dict.fromkeys(range(0x89F0, 0x8A00), errno.EOPNOTSUPP),
     **dict.fromkeys((0x890D, 0x8929, 0x8934, 0x8935), errno.EINVAL),
     0x8954: errno.ENXIO,  # SIOCGARP: there are no neighbours
 }
-_IFREQ = 40
+_IFREQ_SIZE = 40
 _IFCONF = struct.Struct("=i4xQ")
-_LONGEST = 4096
+_MAX_IFCONF_SIZE = 4096
 
 
 def ioctl(worker: Worker, program: TrappedProgram, call: Call) -> None:
@@ -62,31 +63,31 @@ def ioctl(worker: Worker, program: TrappedProgram, call: Call) -> None:
         except OSError as error:
             raise Failure(errno.ENOTTY if error.errno == errno.ENOTSOCK else errno.EBADF) from None
         nested = is_nested(sock)
-        place = sock.fileno() if nested else next(iter(program.acceptors.values())).fileno()
-        _answer(program, call, place, nested)
+        fd = sock.fileno() if nested else next(iter(program.acceptors.values())).fileno()
+        _answer(program, call, fd, nested)
     finally:
         release(sock)
 
 
-def _answer(program: TrappedProgram, call: Call, place: int, nested: bool) -> None:
-    """Ask by a socket of ours, or of the program's, in the namespace that is meant."""
+def _answer(program: TrappedProgram, call: Call, fd: int, nested: bool) -> None:
+    """Answer a request by making it on `fd`, a socket in the namespace that the program should see."""
     request = call.a1 & 0xFFFFFFFF
     if request == SIOCOUTQNSD and nested:
         unsent = bytearray(4)
-        _ask(place, request, unsent)
+        _request(fd, request, unsent)
         program.write(call, call.a2, bytes(unsent))
         program.reply(call)
     elif request == SIOCOUTQNSD:
         program.proceed(call)
     elif request == SIOCGIFCONF:
-        _configuration(program, call, place)
+        _list_interfaces(program, call, fd)
     elif request in _QUERIES:
-        buffer = bytearray(program.read(call, call.a2, _IFREQ))
-        _ask(place, request, buffer)
+        buffer = bytearray(program.read(call, call.a2, _IFREQ_SIZE))
+        _request(fd, request, buffer)
         program.write(call, call.a2, bytes(buffer))
         program.reply(call)
-    elif request in _SETTINGS and nested and capabilities.has(call.tid, capabilities.NET_ADMIN, place):
-        _ask(place, request, bytearray(program.read(call, call.a2, _IFREQ)))
+    elif request in _SETTINGS and nested and capabilities.has(call.tid, capabilities.NET_ADMIN, fd):
+        _request(fd, request, bytearray(program.read(call, call.a2, _IFREQ_SIZE)))
         program.reply(call)
     elif request in _SETTINGS:
         raise Failure(errno.EPERM)
@@ -94,13 +95,13 @@ def _answer(program: TrappedProgram, call: Call, place: int, nested: bool) -> No
         raise Failure(_ERRORS.get(request, errno.ENOTTY))
 
 
-def _configuration(program: TrappedProgram, call: Call, place: int) -> None:
-    """All interfaces; without a buffer only the size that they take, and then any length is right."""
+def _list_interfaces(program: TrappedProgram, call: Call, fd: int) -> None:
+    """Answer SIOCGIFCONF. Without a buffer it returns only the required size, and accepts any length."""
     length, pointer = _IFCONF.unpack(program.read(call, call.a2, _IFCONF.size))
-    length = max(0, min(length, _LONGEST))
-    buffer = ctypes.create_string_buffer(_LONGEST)
+    length = max(0, min(length, _MAX_IFCONF_SIZE))
+    buffer = ctypes.create_string_buffer(_MAX_IFCONF_SIZE)
     request = bytearray(_IFCONF.pack(length, ctypes.addressof(buffer) if pointer else 0))
-    _ask(place, SIOCGIFCONF, request)
+    _request(fd, SIOCGIFCONF, request)
     filled, _ = _IFCONF.unpack(request)
     if pointer:
         program.write(call, pointer, buffer.raw[:filled])
@@ -108,9 +109,9 @@ def _configuration(program: TrappedProgram, call: Call, place: int) -> None:
     program.reply(call)
 
 
-def _ask(place: int, request: int, buffer: bytearray) -> None:
-    """The kernel's answer, in the buffer; its error is the program's."""
+def _request(fd: int, request: int, buffer: bytearray) -> None:
+    """Make a request, which fills `buffer`. Raises Failure with the kernel's errno."""
     try:
-        fcntl.ioctl(place, request, buffer)
+        fcntl.ioctl(fd, request, buffer)
     except OSError as error:
         raise Failure(error.errno or errno.EINVAL) from None

@@ -1,8 +1,8 @@
-"""listen(2): the program's socket is replaced by a Unix listener that only the switch connects to.
+"""Handles listen(2) by replacing the program's socket with a Unix listener, to which only the switch connects.
 
-The kernel then supplies readiness, backlog, refusal after close and wake-up, and no stranger can wake the program.
-The native socket stays bound and listening in the worker's hands, so that the program's namespace refuses the same
-port as natively. The row is in the table before listen() returns: a connect() that starts afterwards finds it.
+The kernel then provides readiness, the backlog, refusal after close and wake-ups, and no outsider can wake the program.
+The worker keeps the native socket bound and listening, so that the port stays taken in the program's namespace. The row
+is in the service table before listen() returns, so any later connect() finds it.
 """
 
 from __future__ import annotations
@@ -34,21 +34,21 @@ from appswitch.trap.worker import Worker
 
 _IPV6_V6ONLY = 26
 
-#: What accepted sockets have from this listener, their close() as a reset: only TCP can do that.
-_RESETS = (SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
-#: A negative backlog, which the kernel takes for as much as net.core.somaxconn allows.
+#: With this inherited option, close() resets accepted connections. Only TCP can do that.
+_RESET_ON_CLOSE = (SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
+#: The value for a negative backlog, which the kernel limits to net.core.somaxconn.
 _UNLIMITED = 0x7FFFFFFF
 
 
-def _shortest() -> bytes:
+def _one_tick() -> bytes:
     with socket.socket(socket.AF_UNIX) as sock:
         sock.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("qq", 0, 1))
         return sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, 16)
 
 
-#: SO_RCVTIMEO of one tick, on every listener that has none of its program's: should somebody else empty its queue
-#: between the worker's poll() and accept(), the worker waits no longer than that.
-SHORTEST = _shortest()
+#: An SO_RCVTIMEO of one tick, set on every listener that has no timeout of its own. If another process empties the
+#: queue between the worker's poll() and accept(), the worker blocks no longer than that.
+MIN_TIMEOUT = _one_tick()
 
 
 def listen(worker: Worker, program: TrappedProgram, call: Call) -> None:
@@ -61,35 +61,35 @@ def listen(worker: Worker, program: TrappedProgram, call: Call) -> None:
         if replacing is None and (
             family not in (AF_INET, AF_INET6) or sock.getsockopt(SOL_SOCKET, SO_TYPE) != SOCK_STREAM
         ):
-            known = worker.listeners.get(cookie)
-            if known is not None and known.native >= 0 and handoff.poll_now(sock.fileno()) & handoff.SHUT:
-                _begin_again(worker, program, call, sock, known, backlog)
+            existing = worker.listeners.get(cookie)
+            if existing is not None and existing.native >= 0 and handoff.poll_now(sock.fileno()) & handoff.SHUT:
+                _listen_again(worker, program, call, sock, existing, backlog)
                 return
-            # done here, never continued: the descriptor could be exchanged for a host's socket meanwhile
-            if family == socket.AF_UNIX and known is None and os.geteuid() == 0:
+            # The kernel must not continue the call, because the descriptor could be swapped for a host's socket.
+            if family == socket.AF_UNIX and existing is None and os.geteuid() == 0:
                 _listen_as_caller(program, call, sock, backlog)
             else:
                 listen_natively(sock, backlog)
             program.reply(call)
         elif replacing is not None:
             try:
-                stand_in = adopt(program, call, sock, replacing)
+                unix_listener = adopt(program, call, sock, replacing)
             except Failure:
                 if family not in (AF_INET, AF_INET6):
                     raise
                 worker.listeners.drop(replacing)
-                _begin(worker, program, call, sock, sock, family, backlog)
+                _create_listener(worker, program, call, sock, sock, family, backlog)
                 return
-            stand_in.listen(backlog)
-            release(stand_in)
+            unix_listener.listen(backlog)
+            release(unix_listener)
             program.reply(call)
         elif is_of_host(sock):
-            raise Failure(errno.EINVAL)  # never: it would open a port of the host
+            raise Failure(errno.EINVAL)  # it would open a port of the host
         elif worker.ends.get(cookie) is not None:
-            listen_natively(sock, backlog)  # connected: the kernel's own EINVAL
+            listen_natively(sock, backlog)  # the socket is connected, so the kernel returns EINVAL
             program.reply(call)
         else:
-            _begin(worker, program, call, sock, sock, family, backlog)
+            _create_listener(worker, program, call, sock, sock, family, backlog)
     finally:
         release(sock)
 
@@ -99,28 +99,28 @@ def backlog_of(call: Call) -> int:
     return _UNLIMITED if backlog < 0 else backlog
 
 
-def _begin_again(
-    worker: Worker, program: TrappedProgram, call: Call, held: Borrowed, known: Listener, backlog: int
+def _listen_again(
+    worker: Worker, program: TrappedProgram, call: Call, held: Borrowed, existing: Listener, backlog: int
 ) -> None:
-    """A TCP listener that was shut down can listen again; a Unix one cannot: it gets a successor."""
-    native = view(os.dup(known.native))
+    """Replace a shut-down listener with a new one. TCP can listen again after shutdown(), but a Unix socket cannot."""
+    native = view(os.dup(existing.native))
     try:
-        options, inherited = known.options, known.inherited
-        worker.listeners.drop(known)
-        _begin(worker, program, call, native, held, known.family, backlog)
+        options, inherited = existing.options, existing.inherited
+        worker.listeners.drop(existing)
+        _create_listener(worker, program, call, native, held, existing.family, backlog)
         successor = worker.listeners.replacement_for(cookie_of(native))
         if successor is not None:
-            worker.listeners.mark_replacement(successor, known.cookie)
+            worker.listeners.mark_replacement(successor, existing.cookie)
             successor.options, successor.inherited = options, inherited
             receive_windows.publish(successor.cookie, options)
     finally:
         release(native)
 
 
-def _begin(
+def _create_listener(
     worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, held: Borrowed, family: int, backlog: int
 ) -> None:
-    """Begin to listen on the native socket `sock`, in whose place the program has `held`: the same as a rule."""
+    """Create the listener for the native socket `sock`. `held` is the socket that the program has, usually the same."""
     worker.listeners.check_limit(program)
     number = as_int(call.a0)
     address, port = name_of(sock)
@@ -128,7 +128,7 @@ def _begin(
         bind_ephemeral(worker, program, sock, sockaddr.encode(family, address, 0))
         address, port = name_of(sock)
     try:
-        listen_natively(sock, 1)  # natively first: EADDRINUSE and EINVAL are the kernel's to find
+        listen_natively(sock, 1)  # listen natively first, so that the kernel detects EADDRINUSE and EINVAL
     except Failure as failure:
         if failure.errno != errno.EADDRINUSE or not worker.listeners.drop_closed(program, port):
             raise
@@ -136,22 +136,24 @@ def _begin(
         return
     flags = program.status_flags(call, number)
     instance = worker.listeners.new_instance(program)
-    stand_in = _socket.socket(socket.AF_UNIX, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)
+    unix_listener = _socket.socket(socket.AF_UNIX, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)
     native = -1
     try:
-        stand_in.bind(_path(instance))
-        stand_in.listen(backlog)
+        unix_listener.bind(_path(instance))
+        unix_listener.listen(backlog)
         if flags & os.O_NONBLOCK:
-            fcntl.fcntl(stand_in.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
+            fcntl.fcntl(unix_listener.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
         options = program.touched_options(cookie_of(sock), sock)
         inherited = listener_options.inherited(sock) + [
             (*key, options.pop(key)) for key in SUPPORTED_BY_UNIX.intersection(options)
         ]
-        inherited = [item for item in inherited if _takes(stand_in, *item) and item[1] != SO_PRIORITY]
+        inherited = [item for item in inherited if _try_set(unix_listener, *item) and item[1] != SO_PRIORITY]
         timeout: bytes = sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, 16)
-        stand_in.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, timeout if any(timeout) else SHORTEST)
-        transport = options_of.TCP if _RESETS in inherited else sigpipe.at_listen(call, program.options.transport)
-        row = new_row(program, instance, sock, stand_in, transport)
+        unix_listener.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, timeout if any(timeout) else MIN_TIMEOUT)
+        transport = (
+            options_of.TCP if _RESET_ON_CLOSE in inherited else sigpipe.at_listen(call, program.options.transport)
+        )
+        row = new_row(program, instance, sock, unix_listener, transport)
         native = os.dup(sock.fileno())
         listener = Listener(
             cookie=row.cookie,
@@ -168,13 +170,13 @@ def _begin(
         )
         try:
             publish(worker, program, listener)
-            program.exchange(call, number, held.fileno(), stand_in.fileno())
+            program.exchange(call, number, held.fileno(), unix_listener.fileno())
             worker.listeners.changed(listener.row)
         except BaseException:
             worker.listeners.drop(listener)
             raise
     finally:
-        stand_in.close()
+        unix_listener.close()
     worker.compiled_maps.reply_when_current(program, call)
 
 
@@ -183,18 +185,18 @@ def _path(instance: int) -> str:
 
 
 def new_row(
-    program: TrappedProgram, instance: int, native: Borrowed, stand_in: _socket.socket, transport: str
+    program: TrappedProgram, instance: int, native: Borrowed, unix_listener: _socket.socket, transport: str
 ) -> Service:
-    """For the listener `native` in the program's namespace."""
-    who, (address, port) = program.identity, name_of(native)
+    """Return the service table's row for the listener `native` of the program's namespace."""
+    identity, (address, port) = program.identity, name_of(native)
     is_v6 = native.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_INET6
     return Service(
-        vip=who.vip,
+        vip=identity.vip,
         port=port,
         instance=instance,
         program=program.number,
-        name=who.name,
-        tags=who.tags,
+        name=identity.name,
+        tags=identity.tags,
         bound=address,
         dual=is_v6 and not native.getsockopt(socket.IPPROTO_IPV6, _IPV6_V6ONLY),
         listener=_path(instance),
@@ -202,10 +204,10 @@ def new_row(
         balance=program.options.balance,
         transport=transport,
         since=time.time(),
-        uid=who.uid,
-        cookie=cookie_of(stand_in),
+        uid=identity.uid,
+        cookie=cookie_of(unix_listener),
         weight=program.options.weight,
-        alone=not who.named,
+        alone=not identity.named,
     )
 
 
@@ -218,7 +220,7 @@ def publish(worker: Worker, program: TrappedProgram, listener: Listener) -> None
 
 
 def listen_natively(sock: Borrowed, backlog: int) -> None:
-    """Natively; its error is the program's."""
+    """Call listen() on the socket itself. Raises Failure with the kernel's errno."""
     try:
         sock.listen(backlog)
     except OSError as error:
@@ -226,7 +228,7 @@ def listen_natively(sock: Borrowed, backlog: int) -> None:
 
 
 def _listen_as_caller(program: TrappedProgram, call: Call, sock: Borrowed, backlog: int) -> None:
-    """Clients of a Unix socket see the credentials of whoever called listen() (SO_PEERCRED): not root's, therefore."""
+    """Listen with the caller's credentials, because clients of a Unix socket see them in SO_PEERCRED."""
     caller = credentials.of_thread(call.tid)
     if not program.generator.valid(call):
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
@@ -236,8 +238,8 @@ def _listen_as_caller(program: TrappedProgram, call: Call, sock: Borrowed, backl
         raise Failure(error.errno or errno.EINVAL) from None
 
 
-def _takes(sock: _socket.socket, level: int, name: int, value: bytes) -> bool:
-    """Set an option; False when this process may not."""
+def _try_set(sock: _socket.socket, level: int, name: int, value: bytes) -> bool:
+    """Set an option, and return whether this process was allowed to."""
     try:
         sock.setsockopt(level, name, value)
     except OSError:
@@ -246,9 +248,9 @@ def _takes(sock: _socket.socket, level: int, name: int, value: bytes) -> bool:
 
 
 def adopt(program: TrappedProgram, call: Call, native: Borrowed, listener: Listener) -> Borrowed:
-    """A descriptor of a socket that another process's listen() replaced: replace this one too.
+    """Replace a descriptor of a native socket that another process's listen() has already replaced there.
 
-    Returns a copy of the Unix listener; Failure EBADF when its first holder has it no more.
+    Returns a copy of the Unix listener. Raises Failure(EBADF) if that other process has closed it.
     """
     tid, number = listener.holder
     try:
@@ -269,6 +271,6 @@ def adopt(program: TrappedProgram, call: Call, native: Borrowed, listener: Liste
 
 
 def name_of(sock: Borrowed) -> tuple[bytes, int]:
-    """Our own getsockname(), which is native: this process is not trapped."""
+    """Return a socket's real address and port. The worker's own getsockname() is not trapped."""
     host, port = sock.getsockname()[:2]
     return pack(host.split("%")[0]), port

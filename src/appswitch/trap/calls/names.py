@@ -1,4 +1,6 @@
-"""getsockname(2) and getpeername(2): the virtual addresses, the same on both sides."""
+"""Handles getsockname(2) and getpeername(2). They report virtual addresses, on which both sides of a connection
+agree.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +57,7 @@ def getpeername(worker: Worker, program: TrappedProgram, call: Call) -> None:
 
 
 def _is_connected(sock: Borrowed) -> bool:
-    """What the kernel would say: one that is connecting, or has failed, has no peer."""
+    """Return whether the kernel reports a peer. A socket that is connecting, or has failed, has none."""
     try:
         sock.getpeername()
     except OSError:

@@ -1,7 +1,7 @@
-"""Calls on sockets of a network namespace that the program made itself: there the kernel alone decides.
+"""Handles calls on sockets of a nested namespace, which the program created itself. No policy applies there.
 
-The worker makes them on the caller's own socket, never by "continue": that would be carried out on whatever the
-descriptor is by then. `nested_connections` has those that may wait.
+The worker makes each call on a copy of the caller's socket. It never lets the kernel continue the call, because the
+descriptor could be swapped meanwhile. `nested_connections` has the calls that may block.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from appswitch.trap.worker import Handler, Worker
 
 Native = Callable[[Worker, TrappedProgram, Call, Borrowed], None]
 
-#: Ports below this one take a privilege (ip_unprivileged_port_start of a new namespace).
-_UNPRIVILEGED = 1024
-#: Options that take CAP_NET_ADMIN: IP_IPSEC_POLICY, IP_XFRM_POLICY, IP_TRANSPARENT and theirs of IPv6, TCP_REPAIR.
+#: Lower ports need a privilege. This is the default ip_unprivileged_port_start of a new namespace.
+_FIRST_UNPRIVILEGED_PORT = 1024
+#: Options that need CAP_NET_ADMIN: IP_IPSEC_POLICY, IP_XFRM_POLICY, IP_TRANSPARENT, their IPv6 versions, TCP_REPAIR.
 _PRIVILEGED = {
     (SOL_SOCKET, SO_SNDBUFFORCE),
     (SOL_SOCKET, SO_RCVBUFFORCE),
@@ -38,7 +38,7 @@ _PRIVILEGED = {
 
 
 def or_nested(handler: Handler, native: Native) -> Handler:
-    """The handler, but for sockets of nested namespaces."""
+    """Return a handler that runs `handler`, or `native` if the socket belongs to a nested namespace."""
 
     def either(worker: Worker, program: TrappedProgram, call: Call) -> None:
         try:
@@ -50,11 +50,11 @@ def or_nested(handler: Handler, native: Native) -> Handler:
 
 
 def answer(native: Native, worker: Worker, program: TrappedProgram, call: Call) -> None:
-    """Have a call on such a socket answered; what is neither of IPv4 nor of IPv6 is the kernel's, as anywhere."""
+    """Run `native` for an IPv4 or IPv6 socket of a nested namespace. Other families are left to the kernel."""
     sock = program.borrow(call, call.a0)
     try:
         if not is_nested(sock):
-            raise NestedNamespace  # the descriptor was exchanged meanwhile
+            raise NestedNamespace  # the descriptor was swapped meanwhile
         if sock.getsockopt(SOL_SOCKET, SO_DOMAIN) in (AF_INET, AF_INET6):
             native(worker, program, call, sock)
         else:
@@ -63,8 +63,8 @@ def answer(native: Native, worker: Worker, program: TrappedProgram, call: Call) 
         release(sock)
 
 
-def make(name: str, *args: libc.Argument) -> int:
-    """A call of ours on the caller's socket; its error is the program's."""
+def call_libc(name: str, *args: libc.Argument) -> int:
+    """Make a libc call on behalf of the program. Raises Failure with its errno."""
     try:
         return libc.call(name, *args)
     except OSError as error:
@@ -75,9 +75,11 @@ def make(name: str, *args: libc.Argument) -> int:
 
 
 def bind(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
-    raw = given_address(program, call)
+    raw = read_address(program, call)
     port = int.from_bytes(raw[2:4], "big")
-    if 0 < port < _UNPRIVILEGED and not capabilities.has(call.tid, capabilities.NET_BIND_SERVICE, sock.fileno()):
+    if 0 < port < _FIRST_UNPRIVILEGED_PORT and not capabilities.has(
+        call.tid, capabilities.NET_BIND_SERVICE, sock.fileno()
+    ):
         raise Failure(errno.EACCES)
     if code := raw_bind(sock.fileno(), raw):
         raise Failure(code)
@@ -94,7 +96,7 @@ def getpeername(worker: Worker, program: TrappedProgram, call: Call, sock: Borro
     program.reply(call)
 
 
-def given_address(program: TrappedProgram, call: Call) -> bytes:
+def read_address(program: TrappedProgram, call: Call) -> bytes:
     length = as_int(call.a2)
     if not 0 <= length <= sockaddr.LARGEST:
         raise Failure(errno.EINVAL)
@@ -102,8 +104,8 @@ def given_address(program: TrappedProgram, call: Call) -> bytes:
 
 
 def _name(call: str, fd: int) -> bytes:
-    raw, size = ctypes.create_string_buffer(sockaddr.LARGEST), int_of(sockaddr.LARGEST)
-    make(call, fd, raw, size)
+    raw, size = ctypes.create_string_buffer(sockaddr.LARGEST), c_int_buffer(sockaddr.LARGEST)
+    call_libc(call, fd, raw, size)
     return raw.raw[: value_of(size)]
 
 
@@ -111,18 +113,18 @@ def _name(call: str, fd: int) -> bytes:
 
 
 def setsockopt(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
-    """Those are refused whose values have pointers in them: BPF programs and netfilter's."""
+    """Set an option, unless its value contains pointers, as those of BPF programs and netfilter do."""
     level, name, length = as_int(call.a1), as_int(call.a2), as_int(call.a4)
     if length < 0:
         raise Failure(errno.EINVAL)
-    administers = partial(capabilities.has, call.tid, capabilities.NET_ADMIN, sock.fileno())
+    has_net_admin = partial(capabilities.has, call.tid, capabilities.NET_ADMIN, sock.fileno())
     if (level, name) in REUSEPORT:
         raise Failure(errno.ENOPROTOOPT)
-    if is_netfilter(level, name) or ((level, name) in _PRIVILEGED and not administers()):
+    if is_netfilter(level, name) or ((level, name) in _PRIVILEGED and not has_net_admin()):
         raise Failure(errno.EPERM)
     value = program.read_value(call, call.a3, min(length, MAX_OPTION_SIZE))
     with acting_as(program.acting_uid):
-        make("setsockopt", sock.fileno(), level, name, value, len(value))
+        call_libc("setsockopt", sock.fileno(), level, name, value, len(value))
     program.reply(call)
 
 
@@ -131,17 +133,17 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call, sock: Borrow
     if is_netfilter(level, name):
         raise Failure(errno.ENOPROTOOPT)
     length = as_int(int.from_bytes(program.read(call, call.a4, 4), "little"))
-    value, size = ctypes.create_string_buffer(MAX_OPTION_SIZE), int_of(min(length, MAX_OPTION_SIZE))
-    make("getsockopt", sock.fileno(), level, name, value, size)
+    value, size = ctypes.create_string_buffer(MAX_OPTION_SIZE), c_int_buffer(min(length, MAX_OPTION_SIZE))
+    call_libc("getsockopt", sock.fileno(), level, name, value, size)
     program.write_two(call, call.a3, value.raw[: value_of(size)], call.a4, size.raw)
     program.reply(call)
 
 
-def int_of(length: int) -> ctypes.Array[ctypes.c_char]:
-    """An int for the kernel to write into."""
-    found = ctypes.create_string_buffer(4)
-    found.raw = length.to_bytes(4, "little", signed=True)
-    return found
+def c_int_buffer(length: int) -> ctypes.Array[ctypes.c_char]:
+    """Return a C int that the kernel can write to."""
+    buffer = ctypes.create_string_buffer(4)
+    buffer.raw = length.to_bytes(4, "little", signed=True)
+    return buffer
 
 
 def value_of(size: ctypes.Array[ctypes.c_char]) -> int:

@@ -1,6 +1,6 @@
-"""Connections in network namespaces that the program made itself (see `nested`): calls that may wait.
+"""Handles connect(), listen() and accept() in a nested namespace, which the program created itself (see `nested`).
 
-The worker tries them without waiting, and again when the socket is ready.
+The worker tries each call without blocking, and retries it when the socket is ready.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from appswitch.linux import libc, pidfd, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_ACCEPTCONN, SO_PROTOCOL
 from appswitch.peer import handoff
-from appswitch.trap.calls.listen import SHORTEST
-from appswitch.trap.calls.nested import answer, given_address, int_of, make, value_of
+from appswitch.trap.calls.listen import MIN_TIMEOUT
+from appswitch.trap.calls.nested import answer, c_int_buffer, call_libc, read_address, value_of
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.transports.attempt import raw_connect
 from appswitch.trap.waiting_calls import deadline_of
@@ -31,41 +31,43 @@ from appswitch.trap.worker import Worker
 
 _ACCEPT_FLAGS = int(socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
 _UNSPEC = bytes(2)
-_GONE = (errno.ENOENT, errno.ESRCH, errno.EINPROGRESS)
-_UNDER_WAY = (errno.EINPROGRESS, errno.EALREADY)
+_CANCELLED = (errno.ENOENT, errno.ESRCH, errno.EINPROGRESS)
+_IN_PROGRESS = (errno.EINPROGRESS, errno.EALREADY)
 
 
 def connect(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, deadline: float | None = None) -> None:
-    raw, fd = given_address(program, call), sock.fileno()
+    raw, fd = read_address(program, call), sock.fileno()
     if raw[:2] == _UNSPEC or sock.getsockopt(SOL_SOCKET, SO_PROTOCOL) != IPPROTO_TCP:
-        code = raw_connect(fd, raw)  # does not wait
+        code = raw_connect(fd, raw)  # this never blocks
     else:
-        code = _connect_at_once(sock, raw)
-        if code in _UNDER_WAY and not _is_nonblocking(sock):
-            code = _connect_at_once(sock, raw)  # to a neighbour it stands already: this one says so
-            if code in _UNDER_WAY:
-                _wait(worker, program, call, sock, _STANDS, connect, deadline)
+        code = _connect_nonblocking(sock, raw)
+        if code in _IN_PROGRESS and not _is_nonblocking(sock):
+            code = _connect_nonblocking(
+                sock, raw
+            )  # a local connection is established by now, which a second call reports
+            if code in _IN_PROGRESS:
+                _wait(worker, program, call, sock, _CONNECTED, connect, deadline)
                 return
     if code:
         raise Failure(code)
     program.reply(call)
 
 
-def _connect_at_once(sock: Borrowed, raw: bytes) -> int:
-    """Begin a connection, or ask after it, without waiting and without touching O_NONBLOCK; the errno."""
+def _connect_nonblocking(sock: Borrowed, raw: bytes) -> int:
+    """Start or check a connection without blocking, and without changing O_NONBLOCK. Returns the errno, or 0."""
     flags = MSG_FASTOPEN | socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL
     try:
         libc.call("sendto", sock.fileno(), b"", 0, flags, raw, len(raw))
     except OSError as error:
         if error.errno != errno.EOPNOTSUPP:
             return error.errno or errno.EINVAL
-        with _briefly(sock, socket.SO_SNDTIMEO):  # net.ipv4.tcp_fastopen is off there
+        with _with_min_timeout(sock, socket.SO_SNDTIMEO):  # net.ipv4.tcp_fastopen is off in that namespace
             return raw_connect(sock.fileno(), raw)
     return 0
 
 
 def listen(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
-    make("listen", sock.fileno(), as_int(call.a1))
+    call_libc("listen", sock.fileno(), as_int(call.a1))
     program.reply(call)
 
 
@@ -82,55 +84,55 @@ def _accept(
 ) -> None:
     if flags & ~_ACCEPT_FLAGS:
         raise Failure(errno.EINVAL)
-    untaken = program.undelivered.pop(cookie_of(sock), None)
-    if untaken is None:
+    accepted = program.undelivered.pop(cookie_of(sock), None)
+    if accepted is None:
         if sock.getsockopt(SOL_SOCKET, SO_ACCEPTCONN) and not handoff.poll_now(sock.fileno()):
             if _is_nonblocking(sock):
                 raise Failure(errno.EAGAIN)
-            _wait(worker, program, call, sock, _ARRIVES, partial(_accept, flags=flags), deadline)
+            _wait(worker, program, call, sock, _ACCEPTABLE, partial(_accept, flags=flags), deadline)
             return
-        with _briefly(sock, socket.SO_RCVTIMEO):  # another worker's program may have the listener, too
-            untaken = _accept_now(sock.fileno())
-    end, address = untaken
+        with _with_min_timeout(sock, socket.SO_RCVTIMEO):  # a program of another worker may share the listener
+            accepted = _accept_now(sock.fileno())
+    end, address = accepted
     if call.a1:
         try:
             program.write_sized(call, call.a1, call.a2, address)
-        except FileNotFoundError:  # interrupted: it is for the next call
-            program.undelivered[cookie_of(sock)] = untaken
+        except FileNotFoundError:  # the call was interrupted, so the next one gets the connection
+            program.undelivered[cookie_of(sock)] = accepted
             return
         except (Failure, OSError):
-            os.close(end)  # as the kernel does
+            os.close(end)  # the kernel drops the connection too
             raise
     fcntl.fcntl(end, fcntl.F_SETFL, os.O_NONBLOCK if flags & socket.SOCK_NONBLOCK else 0)
     try:
         program.hand_over(call, end, bool(flags & socket.SOCK_CLOEXEC))
     except OSError as error:
-        program.undelivered[cookie_of(sock)] = untaken
-        if error.errno not in _GONE:
+        program.undelivered[cookie_of(sock)] = accepted
+        if error.errno not in _CANCELLED:
             raise Failure(errno.EMFILE) from None
     else:
         os.close(end)
 
 
 def _accept_now(listener: int) -> tuple[int, bytes]:
-    """The next connection of a queue, and whose it is."""
-    raw, size = ctypes.create_string_buffer(sockaddr.LARGEST), int_of(sockaddr.LARGEST)
-    return make("accept4", listener, raw, size, socket.SOCK_CLOEXEC), raw.raw[: value_of(size)]
+    """Accept a connection, and return its descriptor and its peer's address."""
+    raw, size = ctypes.create_string_buffer(sockaddr.LARGEST), c_int_buffer(sockaddr.LARGEST)
+    return call_libc("accept4", listener, raw, size, socket.SOCK_CLOEXEC), raw.raw[: value_of(size)]
 
 
-# calls that wait --------------------------------------------------------------------------------------
+# blocked calls ----------------------------------------------------------------------------------------
 
 
-class _Until(NamedTuple):
-    """What a call waits for: the socket's events, the option that limits it, and the error when that is over."""
+class _WaitCondition(NamedTuple):
+    """What a blocked call waits for: the socket's events, the option with its timeout, and the errno on timeout."""
 
     events: int
     option: int
-    late: int
+    timeout_error: int
 
 
-_ARRIVES = _Until(select.EPOLLIN, socket.SO_RCVTIMEO, errno.EAGAIN)
-_STANDS = _Until(select.EPOLLOUT, socket.SO_SNDTIMEO, errno.EINPROGRESS)
+_ACCEPTABLE = _WaitCondition(select.EPOLLIN, socket.SO_RCVTIMEO, errno.EAGAIN)
+_CONNECTED = _WaitCondition(select.EPOLLOUT, socket.SO_SNDTIMEO, errno.EINPROGRESS)
 
 
 def _wait(
@@ -138,27 +140,27 @@ def _wait(
     program: TrappedProgram,
     call: Call,
     sock: Borrowed,
-    until: _Until,
+    condition: _WaitCondition,
     native: Callable[..., None],
     deadline: float | None,
 ) -> None:
-    """Park the call until its socket is ready or its thread has ended, then make it again.
+    """Park the call until its socket is ready or its thread has exited, and then retry it.
 
-    An epoll holds no file open: should the program close the socket, it is closed.
+    An epoll holds no file open, so the program can still close the socket.
     """
     if deadline is None:
-        deadline = deadline_of(sock, until.option)
-    again = partial(worker.handle, partial(answer, partial(native, deadline=deadline)), program, call)
-    with contextlib.ExitStack() as made:
-        ready = made.enter_context(select.epoll())
-        ready.register(sock.fileno(), until.events)
+        deadline = deadline_of(sock, condition.option)
+    retry = partial(worker.handle, partial(answer, partial(native, deadline=deadline)), program, call)
+    with contextlib.ExitStack() as cleanup:
+        ready = cleanup.enter_context(select.epoll())
+        ready.register(sock.fileno(), condition.events)
         thread = pidfd.open_thread(call.tid)
-        made.callback(os.close, thread)
+        cleanup.callback(os.close, thread)
         ready.register(thread, select.EPOLLIN)
         waiting = worker.pending.park(program, call)
-        waiting.at_end(made.pop_all().close)
-    waiting.until(deadline, until.late)
-    waiting.watch(ready.fileno(), lambda: waiting.resume(again))
+        waiting.at_end(cleanup.pop_all().close)
+    waiting.until(deadline, condition.timeout_error)
+    waiting.watch(ready.fileno(), lambda: waiting.resume(retry))
 
 
 def _is_nonblocking(sock: Borrowed) -> bool:
@@ -166,11 +168,11 @@ def _is_nonblocking(sock: Borrowed) -> bool:
 
 
 @contextlib.contextmanager
-def _briefly(sock: Borrowed, option: int) -> Iterator[None]:
-    """Have what could wait on the socket wait for no longer than a tick."""
-    before: bytes = sock.getsockopt(SOL_SOCKET, option, len(SHORTEST))
-    sock.setsockopt(SOL_SOCKET, option, SHORTEST)
+def _with_min_timeout(sock: Borrowed, option: int) -> Iterator[None]:
+    """Limit blocking on the socket to one tick during the block."""
+    saved: bytes = sock.getsockopt(SOL_SOCKET, option, len(MIN_TIMEOUT))
+    sock.setsockopt(SOL_SOCKET, option, MIN_TIMEOUT)
     try:
         yield
     finally:
-        sock.setsockopt(SOL_SOCKET, option, before)
+        sock.setsockopt(SOL_SOCKET, option, saved)

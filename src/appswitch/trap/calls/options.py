@@ -1,8 +1,8 @@
-"""setsockopt(2) and getsockopt(2) where a Unix socket would answer otherwise than TCP.
+"""Handles setsockopt(2) and getsockopt(2) where a Unix socket would behave differently from the TCP socket it replaced.
 
-The kernel is asked, not imitated: a real TCP connection on loopback (the "reference") takes each option and gives
-the error or the value that the program gets; what was set is remembered with the end. Native sockets are left to
-the kernel; that an option was set on one is noted, so that connect() can carry it over.
+The worker does not imitate the kernel. It tries each option on a real loopback TCP socket (`option_oracle`), passes on
+the result, and stores the value with the connection's end. Options on native sockets are left to the kernel, but are
+recorded so that connect() can copy them.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ from appswitch.table.ends import INGRESS, OF_HOST, REMOTE, UNIX, Options
 from appswitch.trap import listener_options, receive_windows
 from appswitch.trap.calls import waiting
 from appswitch.trap.calls.connect import connect_to
-from appswitch.trap.calls.listen import SHORTEST
+from appswitch.trap.calls.listen import MIN_TIMEOUT
 from appswitch.trap.lost_ends import end_or_placeholder
 from appswitch.trap.option_oracle import MAX_OPTION_SIZE
 from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
@@ -66,7 +66,7 @@ from appswitch.trap.worker import Worker
 _BINDTODEVICE = (SOL_SOCKET, SO_BINDTODEVICE)
 _BINDING = (_BINDTODEVICE, (SOL_SOCKET, SO_BINDTOIFINDEX))
 _TOS, _UNSET = (IPPROTO_IP, IP_TOS), bytes(4)
-#: The priority that goes with each (ip(7)): by the bits that say which (net/ipv4/route.c, ip_tos2prio).
+#: The SO_PRIORITY that each type of service implies (ip(7); ip_tos2prio in net/ipv4/route.c).
 _PRIORITY_OF_TOS = (0, 0, 0, 0, 2, 2, 2, 2, 6, 6, 6, 6, 4, 4, 4, 4)
 _NODELAY = (IPPROTO_TCP, TCP_NODELAY)
 _RCVTIMEO = ((SOL_SOCKET, SO_RCVTIMEO), (SOL_SOCKET, SO_RCVTIMEO_NEW))
@@ -76,12 +76,12 @@ _V6ONLY = (IPPROTO_IPV6, IPV6_V6ONLY)
 _ERROR = (SOL_SOCKET, SO_ERROR)
 _DOMAIN = (SOL_SOCKET, SO_DOMAIN)
 _DEVICES = (b"", b"lo", DEVICE.encode())
-#: Where the options of netfilter and IPVS begin (linux/netfilter*/ip*_tables.h): they would change this host's rules.
+#: The first option of netfilter and IPVS (linux/netfilter*/ip*_tables.h). These would change the host's rules.
 _NETFILTER_IP = 64
 _NETFILTER_IPV6 = {64, 65, 68, 69, 80}
 REUSEPORT = {(SOL_SOCKET, name) for name in REUSEPORT_PROGRAMS}
-#: What a Unix end cannot do, with the error that makes programs do without (kTLS falls back on ENOENT).
-_CANNOT = {
+#: Options that a Unix socket cannot emulate, with the errno that makes programs fall back (ENOENT for kTLS).
+_UNSUPPORTED = {
     (IPPROTO_TCP, TCP_ULP): errno.ENOENT,
     (IPPROTO_TCP, TCP_REPAIR): errno.EPERM,
     (IPPROTO_TCP, TCP_MD5SIG): errno.ENOPROTOOPT,
@@ -98,13 +98,13 @@ def is_netfilter(level: int, name: int) -> bool:
 
 def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     level, name, length = as_int(call.a1), as_int(call.a2), as_int(call.a4)
-    subject = _subject(worker, program, call, level, name)
-    if subject is None:
+    emulated = _emulated_socket(worker, program, call, level, name)
+    if emulated is None:
         program.proceed(call)
         return
-    family, listening, options, cookie = subject
-    if (level, name) in _CANNOT:
-        raise Failure(_CANNOT[level, name])
+    family, listening, options, cookie = emulated
+    if (level, name) in _UNSUPPORTED:
+        raise Failure(_UNSUPPORTED[level, name])
     if is_netfilter(level, name):
         raise Failure(errno.EPERM)
     if length < 0:
@@ -124,20 +124,20 @@ def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
         return
     if (level, name) == _BINDTODEVICE:
         if value.rstrip(b"\0") not in _DEVICES:
-            raise Failure(errno.ENODEV)  # whether the host has such a device is not to be told
+            raise Failure(errno.ENODEV)  # do not reveal whether the host has such a device
         options[_BINDTODEVICE] = value
         program.reply(call)
         return
     try:
-        taken = worker.option_oracle.set(family, listening, level, name, value, program.acting_uid)
+        effective = worker.option_oracle.set(family, listening, level, name, value, program.acting_uid)
     except OSError as error:
         raise Failure(error.errno or errno.ENOPROTOOPT) from None
-    if taken is not None:
-        if (level, name) == _TOS and options.get(_TOS, _UNSET) != taken:
-            _set_priority(program, call, taken[0])
-        options[level, name] = taken
+    if effective is not None:
+        if (level, name) == _TOS and options.get(_TOS, _UNSET) != effective:
+            _set_priority(program, call, effective[0])
+        options[level, name] = effective
         if listening and (listener := worker.listeners.get(cookie)):
-            listener_options.save(listener, (level, name), taken)
+            listener_options.save(listener, (level, name), effective)
         if listening and (level, name) == receive_windows.OPTION:
             receive_windows.publish(cookie, options)
     program.reply(call)
@@ -148,11 +148,11 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     if (level, name) == _ERROR:
         _pending_error(worker, program, call)
         return
-    subject = _subject(worker, program, call, level, name, setting=False)
-    if subject is None:
+    emulated = _emulated_socket(worker, program, call, level, name, setting=False)
+    if emulated is None:
         program.proceed(call)
         return
-    family, listening, options, cookie = subject
+    family, listening, options, cookie = emulated
     if (level, name) == _DOMAIN:
         _answer_int(program, call, family)
         return
@@ -165,7 +165,7 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     if length < 0:
         if level != IPPROTO_IPV6:
             raise Failure(errno.EINVAL)
-        length = MAX_OPTION_SIZE  # there it is unsigned
+        length = MAX_OPTION_SIZE  # IPv6 treats the length as unsigned
     if is_netfilter(level, name):
         raise Failure(errno.ENOPROTOOPT)
     value = options.get((level, name))
@@ -182,10 +182,10 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
             value = worker.option_oracle.get(family, listening).getsockopt(level, name, min(length, MAX_OPTION_SIZE))
         except OSError as error:
             raise Failure(error.errno or errno.ENOPROTOOPT) from None
-        if isinstance(value, int):  # a length of 0 was asked for
+        if isinstance(value, int):  # the requested length was 0
             value = b""
     value = value[:length]
-    if (level, name) == _INFO and value and not listening and _has_ended(program, call):
+    if (level, name) == _INFO and value and not listening and _peer_has_closed(program, call):
         value = _TCP_CLOSE_WAIT + value[1:]
     program.write_two(call, call.a3, value, call.a4, len(value).to_bytes(4, "little"))
     program.reply(call)
@@ -200,14 +200,16 @@ def _set_priority(program: TrappedProgram, call: Call, tos: int) -> None:
 
 
 def _pending_error(worker: Worker, program: TrappedProgram, call: Call) -> None:
-    """SO_ERROR: the kernel's, unless the connect() runs in the background, fails over, or waits for its service."""
+    """Answer SO_ERROR. The kernel's value is used unless the connect() is in the background, failing over, or
+    waiting.
+    """
     if worker.table_waiters.held and (raw := waiting.interrupted(worker, program, call)) is not None:
         _write_int(program, call, 0)
 
-        def go_on(worker: Worker, program: TrappedProgram, call: Call) -> None:
-            connect_to(worker, program, call, raw, go_on)
+        def retry(worker: Worker, program: TrappedProgram, call: Call) -> None:
+            connect_to(worker, program, call, raw, retry)
 
-        go_on(worker, program, call)
+        retry(worker, program, call)
         return
     if worker.background:
         with Attempt(worker, program, call, program.borrow(call, call.a0)) as attempt:
@@ -238,8 +240,10 @@ def _write_int(program: TrappedProgram, call: Call, number: int) -> None:
     program.write_two(call, call.a3, value, call.a4, len(value).to_bytes(4, "little"))
 
 
-def _has_ended(program: TrappedProgram, call: Call) -> bool:
-    """Does the other side send no more? Servers ask TCP_INFO for that, to spare themselves an answer to nobody."""
+def _peer_has_closed(program: TrappedProgram, call: Call) -> bool:
+    """Return whether the peer has stopped sending. Servers check TCP_INFO for that, to avoid replying to a closed
+    client.
+    """
     sock = program.borrow(call, call.a0)
     try:
         return bool(handoff.poll_now(sock.fileno()) & select.POLLRDHUP)
@@ -248,7 +252,7 @@ def _has_ended(program: TrappedProgram, call: Call) -> bool:
 
 
 def _peer(worker: Worker, program: TrappedProgram, call: Call) -> bytes:
-    """The address of the other side, as getpeername() writes it."""
+    """Return the peer's virtual address, encoded as getpeername() returns it."""
     sock = program.borrow(call, call.a0)
     try:
         end = end_or_placeholder(worker, program, sock)
@@ -260,30 +264,35 @@ def _peer(worker: Worker, program: TrappedProgram, call: Call) -> bytes:
 
 
 def _is_untimed(program: TrappedProgram, call: Call) -> bool:
-    """Has the listener no time-out but ours?"""
+    """Return whether the listener's only timeout is the one that the switch has set."""
     sock = program.borrow(call, call.a0)
     try:
-        return bool(sock.getsockopt(SOL_SOCKET, SO_RCVTIMEO, len(SHORTEST)) == SHORTEST)
+        return bool(sock.getsockopt(SOL_SOCKET, SO_RCVTIMEO, len(MIN_TIMEOUT)) == MIN_TIMEOUT)
     finally:
         release(sock)
 
 
-def _subject(
+def _emulated_socket(
     worker: Worker, program: TrappedProgram, call: Call, level: int, name: int, *, setting: bool = True
 ) -> tuple[int, bool, Options, int] | None:
-    """(family, listening, remembered options, cookie) of a Unix socket that stands for TCP; None: the kernel's own."""
+    """Return (family, listening, stored options, cookie) if the option must be emulated, or None if it is native.
+
+    For an unconnected TCP socket, this also records that the option is being set.
+    """
     sock = program.borrow(call, call.a0)
     try:
         cookie = cookie_of(sock)
         end = worker.end_of(cookie, sock) if setting else end_or_placeholder(worker, program, sock)
         if end is not None:
             if end.kind in OF_HOST and (is_netfilter(level, name) or (level, name) in _BINDING):
-                raise Failure(errno.EPERM)  # those are the host's
+                raise Failure(errno.EPERM)  # these would act on the host
             if setting and cookie in worker.background:
                 program.touch(cookie, level, name)
-            stands_in = end.kind == UNIX or (end.kind in (REMOTE, INGRESS) and (level, name) == _DOMAIN and not setting)
-            stands_in |= (level, name) == _PEERNAME and not setting
-            return (end.family, False, end.options, cookie) if stands_in else None
+            is_emulated = end.kind == UNIX or (
+                end.kind in (REMOTE, INGRESS) and (level, name) == _DOMAIN and not setting
+            )
+            is_emulated |= (level, name) == _PEERNAME and not setting
+            return (end.family, False, end.options, cookie) if is_emulated else None
         listener = worker.listeners.of(cookie, sock)
         if listener is not None:
             return listener.family, True, listener.options, cookie
@@ -293,7 +302,7 @@ def _subject(
             and sock.getsockopt(SOL_SOCKET, SO_TYPE) == SOCK_STREAM
         ):
             if (level, name) in REUSEPORT:
-                raise Failure(errno.ENOPROTOOPT)  # the switch shares out, and asks no program
+                raise Failure(errno.ENOPROTOOPT)  # the switch does the balancing, and runs no program's BPF
             if (level, name) != _INFO:
                 program.touch(cookie, level, name)
             if (level, name) == _TOS:

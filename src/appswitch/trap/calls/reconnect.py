@@ -1,4 +1,4 @@
-"""Resolves a `background` connect anew, without a call: when its port has become known, and in the next worker."""
+"""Routes a background connect again without a trapped call: when its port has appeared, or after a worker restart."""
 
 from __future__ import annotations
 
@@ -25,38 +25,38 @@ _COMMON_OPTIONS = [
 ]
 
 
-def resolve(connect: BackgroundConnect, began: int) -> None:
+def resolve(connect: BackgroundConnect, started_at: int) -> None:
     def reach(decision: Reach, port: int) -> None:
         rows = connect.worker.balancer.order(decision, connect.program)
         connect.worker.balancer.count(rows)
-        remote.dial(connect, decision, port, rows, began)
+        remote.dial(connect, decision, port, rows, started_at)
 
-    detached_route.execute(connect, began, reach)
+    detached_route.execute(connect, started_at, reach)
 
 
 def left_over(worker: Worker) -> dict[int, int]:
-    """The inodes of the placeholders that an earlier worker has left pending, by cookie."""
+    """Return the inodes of the placeholder sockets that an earlier worker left connecting, by cookie."""
     with suppress(OSError):
         return sock_diag.tcp_connecting_to(worker.diag, pack(placeholder.LOOPBACK))
     return {}
 
 
 def recover(worker: Worker, program: TrappedProgram, placeholders: Mapping[int, int]) -> None:
-    """Start this program's pending connects again. `placeholders`: from `left_over`."""
+    """Restart this program's pending connects. `placeholders` is the result of `left_over`."""
     for cookie, inode in placeholders.items():
         end = worker.ends.get(cookie)
         if end is not None and end.program == program.number and end.kind == REMOTE:
-            holder = SocketFinder(namespace.of_socket(program.diag.fileno()), inode)
-            if (fd := holder.copy()) >= 0:
+            finder = SocketFinder(namespace.of_socket(program.diag.fileno()), inode)
+            if (fd := finder.copy()) >= 0:
                 with closing(_socket.socket(fileno=fd)) as sock:
-                    _recover(worker, program, end, holder, sock)
+                    _recover(worker, program, end, finder, sock)
 
 
-def _recover(worker: Worker, program: TrappedProgram, end: End, holder: SocketFinder, sock: _socket.socket) -> None:
+def _recover(worker: Worker, program: TrappedProgram, end: End, finder: SocketFinder, sock: _socket.socket) -> None:
     end.in_progress, end.options = False, read_options(sock, _COMMON_OPTIONS)
     try:
         peer = placeholder.new_peer(placeholder.peer_port(sock))
     except OSError:
         placeholder.fail(sock)
         return
-    resolve(BackgroundConnect(worker, program, end, holder, sock.getsockname()[1], peer), clock.now())
+    resolve(BackgroundConnect(worker, program, end, finder, sock.getsockname()[1], peer), clock.now())

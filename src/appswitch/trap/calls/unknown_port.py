@@ -1,7 +1,8 @@
-"""A connect() to a port of another host's program that is not in the table: it may be brand new.
+"""Handles a connect() to a port of another host's program that is not in the table, because it may be brand new.
 
-A server can tell its client of a port (FTP's PORT) before its switch has told ours. So the hosts that have the virtual
-IP are asked, in the `background`. If none has a listener, the connect is refused; otherwise it waits for the row.
+A server can send its client a port number (as FTP does) before its switch has replicated the row. So the hosts that
+have the virtual IP are queried in the background. If none has a listener the connect is refused, and otherwise it waits
+for the row.
 """
 
 from __future__ import annotations
@@ -18,14 +19,15 @@ from appswitch.trap.program import TrappedProgram
 from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.worker import Worker
 
-#: Seconds for the hosts' answers, or the row. It covers one lost update, which is requested again after 0.2 s.
+#: Seconds to wait for the hosts' answers, or for the row. It covers one lost update, which is requested again after 0.2
+#: s.
 ANSWER_TIMEOUT = 0.3
-#: Seconds for the row, once a host has said that it has a listener.
+#: Seconds to wait for the row once a host has confirmed its listener.
 ROW_TIMEOUT = 5.0
 
 
 def deadline(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> float | None:
-    """Until when to wait; None if the connect can be refused now."""
+    """Return the deadline for the port to appear, or None if the connect can be refused now."""
     vip, _ = where(program.identity, destination)
     if worker.hosts.ring is None or vip == program.identity.vip or worker.table.own_claims(vip):
         return None
@@ -34,8 +36,8 @@ def deadline(worker: Worker, program: TrappedProgram, destination: bytes, port: 
     return until if until > now else None
 
 
-def wait(connect: DetachedConnect, until: float, flow: Flow, began: int, found: Callable[[], object]) -> None:
-    """Call `found` when the table has the port, or refuse the connect."""
+def wait(connect: DetachedConnect, until: float, flow: Flow, started_at: int, on_found: Callable[[], object]) -> None:
+    """Call `on_found` when the table has the port, or refuse the connect at the deadline `until`."""
     worker, (destination, port) = connect.worker, connect.end.peer
     waiters, waiting = worker.table_waiters, True
 
@@ -44,23 +46,23 @@ def wait(connect: DetachedConnect, until: float, flow: Flow, began: int, found: 
         waiting = False
         timer.cancel()
 
-    def look() -> bool:
+    def check() -> bool:
         if waiting and found_service(worker.decide(connect.program, destination, port)):
             stop()
             waiters.on_port_found(destination, port)
-            found()
+            on_found()
         return waiting
 
     def refuse() -> None:
-        if look():
+        if check():
             stop()
             worker.counters.add("refused")
-            worker.flows.add(flow.refused(), began)
+            worker.flows.add(flow.refused(), started_at)
             connect.fail(errno.ECONNREFUSED)
 
-    def answered(listens: bool) -> None:
+    def on_answer(listens: bool) -> None:
         if not listens:
-            waiters.on_port_found(destination, port)  # they can be asked again
+            waiters.on_port_found(destination, port)  # the hosts answered, so the next connect may query them again
             refuse()
         elif waiting:
             waiters.extend_port_deadline(destination, port, time.monotonic() + ROW_TIMEOUT)
@@ -69,5 +71,5 @@ def wait(connect: DetachedConnect, until: float, flow: Flow, began: int, found: 
     timer = Timer(worker.events, refuse)
     timer.start(until - time.monotonic())
     connect.abort = stop
-    waiters.add(look)
-    worker.relay.ask(destination, port, answered)
+    waiters.add(check)
+    worker.relay.ask(destination, port, on_answer)

@@ -1,7 +1,8 @@
-"""`--wait-for`: a connect() to a service that is not there yet is held until it is, or until the time-out.
+"""Implements `--wait-for`: a connect() to a service that does not exist yet is held until it does, or until a timeout.
 
-It is decided again when the table has changed. A non-blocking connect() is held as well, in the call itself
-(docs/transparency.md)."""
+The connect is routed again whenever the table changes. A non-blocking connect() is also held, inside the call
+(docs/transparency.md).
+"""
 
 from __future__ import annotations
 
@@ -26,13 +27,13 @@ if TYPE_CHECKING:
     from appswitch.trap.worker import Handler, Worker
 
 
-def meant(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> bytes:
-    """The address to decide on: where the name that is waited for lives, if that is not where it was expected."""
-    for name, wanted, vip in program.options.wait_for:
-        if destination == vip and wanted in (0, port):
-            there = _vip_of(worker, program, name)
-            if there is not None and is_v4(there) == is_v4(destination):
-                return there
+def wait_target(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> bytes:
+    """Return the address to route: the awaited name's real virtual IP, if that differs from the predicted one."""
+    for name, awaited_port, vip in program.options.wait_for:
+        if destination == vip and awaited_port in (0, port):
+            actual_vip = _vip_of(worker, program, name)
+            if actual_vip is not None and is_v4(actual_vip) == is_v4(destination):
+                return actual_vip
     return destination
 
 
@@ -41,36 +42,36 @@ def _vip_of(worker: Worker, program: TrappedProgram, name: str) -> bytes | None:
     return names.vip_for(worker.table, program.options.linked(name), program.identity, container)
 
 
-def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, again: Handler) -> bool:
-    """Park this connect() if it goes to a service that the program waits for and that is not there.
+def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Handler) -> bool:
+    """Park this connect(), and return True, if it goes to an awaited service that does not exist yet.
 
-    `raw`: the address as the program gave it; `again` makes the call anew.
+    `raw` is the address as the program passed it, and `retry` repeats the call.
     """
     worker, program, call = attempt.worker, attempt.program, attempt.call
     worker.table_waiters.forget(attempt.cookie)
     decision = worker.decide(program, destination, port)
-    if found_service(decision) or not _waited_for(attempt, destination, port):
+    if found_service(decision) or not _is_awaited(attempt, destination, port):
         return False
     key = call.tid, destination, port
     deadline = worker.table_waiters.deadline_for_thread(key, time.monotonic(), program.options.wait_timeout)
     code = decision.error if isinstance(decision, Refuse) else errno.EHOSTUNREACH
-    latest = deadline_of(attempt.sock, SO_SNDTIMEO)
-    if latest < deadline:
-        deadline, code = latest, errno.EINPROGRESS  # socket(7), SO_SNDTIMEO
+    socket_deadline = deadline_of(attempt.sock, SO_SNDTIMEO)
+    if socket_deadline < deadline:
+        deadline, code = socket_deadline, errno.EINPROGRESS  # socket(7), SO_SNDTIMEO
     waiting = worker.pending.park(program, call)
     cookie = attempt.cookie
 
-    def look() -> bool:
-        """Does it go on waiting?"""
+    def check() -> bool:
+        """Resume the call if the service exists now. Returns whether it is still waiting."""
         if waiting.is_pending():
-            decision = worker.decide(program, meant(worker, program, destination, port), port)
+            decision = worker.decide(program, wait_target(worker, program, destination, port), port)
             if found_service(decision):
-                waiting.resume(go_on)
+                waiting.resume(resume)
         return not waiting.done
 
-    def go_on() -> None:
+    def resume() -> None:
         worker.table_waiters.forget(cookie, key)
-        worker.handle(again, program, call)
+        worker.handle(retry, program, call)
 
     def give_up() -> None:
         worker.table_waiters.forget(cookie, key)
@@ -80,14 +81,14 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, again: Han
 
     waiting.until(deadline, give_up)
     worker.table_waiters.hold(cookie, raw)
-    worker.table_waiters.add(look)
+    worker.table_waiters.add(check)
     return True
 
 
 def interrupted(worker: Worker, program: TrappedProgram, call: Call) -> bytes | None:
-    """The address to which the socket of a call is still to be connected: a signal ended the call that waited.
+    """Return the destination of this socket's held connect() if a signal interrupted it, and otherwise None.
 
-    As natively the connect() goes on then; its outcome is what SO_ERROR tells.
+    As in the kernel, such a connect continues, and SO_ERROR reports its outcome.
     """
     sock = program.borrow(call, call.a0)
     try:
@@ -96,21 +97,22 @@ def interrupted(worker: Worker, program: TrappedProgram, call: Call) -> bytes | 
         release(sock)
 
 
-def _waited_for(attempt: Attempt, destination: bytes, port: int) -> bool:
+def _is_awaited(attempt: Attempt, destination: bytes, port: int) -> bool:
+    """Return whether `--wait-for` covers this destination."""
     identity = attempt.program.identity
     vip, _ = where(identity, destination)
     own = vip == identity.vip
     if (engine := attempt.program.engine) is not None:
-        # The engine's resolver may have given the address of a container that does not listen yet.
+        # The engine's resolver may have returned the address of a container that is not listening yet.
         sandboxes = attempt.worker.table.sandboxes
         target = sandboxes.at(destination, ours := sandboxes.of(engine.container))
         if target is not None and direct_source(identity, ours, target, destination) is not None:
             vip = target.vip
-    for name, wanted, expected in attempt.program.options.wait_for:
-        if wanted not in (0, port):
+    for name, awaited_port, expected in attempt.program.options.wait_for:
+        if awaited_port not in (0, port):
             continue
-        there = _vip_of(attempt.worker, attempt.program, name)
-        # Programs of one virtual IP reach each other over loopback, whatever name they will have.
-        if vip in (there, expected) or (own and wanted and there is None):
+        actual_vip = _vip_of(attempt.worker, attempt.program, name)
+        # Programs that share a virtual IP reach each other over loopback, whatever their names will be.
+        if vip in (actual_vip, expected) or (own and awaited_port and actual_vip is None):
             return True
     return False

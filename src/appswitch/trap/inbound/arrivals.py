@@ -170,7 +170,7 @@ def _remember(listener: Listener, header: Header, ring: KeyRing, version: int, s
 def _bring(worker: Worker, listener: Listener, sock: _socket.socket, note: Note) -> bool:
     """False when there is no room now; else the connection has been dealt with."""
     try:
-        accept.bring(worker, listener, sock.fileno(), note)
+        accept.deliver(worker, listener, sock.fileno(), note)
     except BlockingIOError:
         return False
     except OSError:

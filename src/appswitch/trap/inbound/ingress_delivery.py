@@ -38,6 +38,6 @@ def bring(worker: Worker, row: Service, sock: _socket.socket, note: Note) -> Non
         os.fchown(sock.fileno(), row.uid, -1)  # for rules that go by a socket's user
     listener = worker.listeners.get(row.cookie)
     if listener is not None:
-        accept.bring(worker, listener, sock.fileno(), note)
+        accept.deliver(worker, listener, sock.fileno(), note)
     else:
         handoff.send(handoff.open_carrier(row.listener), sock.fileno(), note)

@@ -28,7 +28,7 @@ from appswitch.model.service import KERNEL_LISTENER, TCP
 from appswitch.peer import tcp
 from appswitch.trap.calls import HANDLERS, listen
 from appswitch.trap.calls.bind import bind_ephemeral, raw_bind
-from appswitch.trap.calls.nested import given_address
+from appswitch.trap.calls.nested import read_address
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.kernel import inbound
 from appswitch.trap.kernel.inbound import Server
@@ -144,7 +144,7 @@ class KernelPrograms:
         otherwise(worker, program, call)
 
     def _bind(self, program: TrappedProgram, call: Call, sock: Borrowed, hooks: Hooks) -> None:
-        raw, state = given_address(program, call), hooks.state(sock)
+        raw, state = read_address(program, call), hooks.state(sock)
         if self._waits_for_port(program, call, int.from_bytes(raw[2:4])):
             return
         with closing(_twin(program, sock, state)) as twin:

@@ -1,4 +1,4 @@
-"""One connect() on its way: the caller's socket, and what it takes to put another in its place."""
+"""One connect() in progress: the caller's socket, and the operations that replace it with another."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ from appswitch.trap.program import Borrowed, TrappedProgram, as_int, cookie_of
 from appswitch.trap.transports import dups
 from appswitch.trap.worker import Worker
 
-#: SOL_SOCKET options that a replacement gets when they are not zero; the kernel keeps and answers them there.
-_CARRIED = tuple(
+#: The SOL_SOCKET options that are copied to a replacement if they are non-zero. Any socket supports them natively.
+_COPIED_OPTIONS = tuple(
     (name, size, bytes(size))
     for name, size in (
         (socket.SO_KEEPALIVE, 4),
@@ -48,41 +48,36 @@ _MAPPED_LOOPBACK = pack(MAPPED_LOOPBACK)
 
 
 class Attempt:
-    """Owns `sock`, our copy of the caller's socket, until the end of a `with` block.
+    """One connect() call. It owns `sock`, our copy of the caller's socket, until the end of a `with` block.
 
-    After `examine`: `cookie` names the socket, `family` is what the program made.
-    `bound`, `bound_to`: the port and address that the program bound it to, or 0 and "". `used`: the end it was, when an
-    earlier connect() put it in and it is disconnected or failed. `dual`: the server listens on IPv6, and may be reached
-    by IPv4. `to`: its program. `window`: the SO_RCVBUF that was set on its listener, as getsockopt() tells it, if that
-    is known here. `flags` are known after `describe`, `registered` after `find_registrations`.
-    `reach`: the decision, when it goes to a service. `row`: the instance on this host that it goes to.
-    `cluster_ip`: what the program connects to, if the attempt goes to an endpoint instead. `fallbacks`: the other ones.
+    `examine` fills in what is known about the socket, `describe` the `flags`, and `find_registrations` the epoll items
+    in `registered`. The remaining attributes describe the chosen destination.
     """
 
-    reach: Reach
-    row: Service | None = None
-    cluster_ip: Address | None = None
-    fallbacks: Iterator[Choice] = iter(())
+    reach: Reach  # the routing decision, if it leads to a service
+    row: Service | None = None  # the chosen instance on this host
+    cluster_ip: Address | None = None  # the address that the program gave, if the attempt goes to one of its endpoints
+    fallbacks: Iterator[Choice] = iter(())  # the ClusterIP's other endpoints
 
     def __init__(self, worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
-        self.began = clock.now()
+        self.started_at = clock.now()
         self.worker = worker
         self.program = program
         self.call = call
         self.sock = sock
         self._owns = True
         self.number = as_int(call.a0)
-        self.cookie = self.family = self.bound = self.to = 0
-        self.bound_to = ""
-        self.used: End | None = None
-        self.dual = False
-        self.window: bytes | None = None
-        #: The socket on which the compiled core has begun to connect to another host, and the rest of the header.
-        self.begun: tuple[_socket.socket, bytes] | None = None
+        self.cookie = self.family = self.bound_port = self.server_program = 0
+        self.bound_address = ""
+        self.previous_end: End | None = None  # set if an earlier connect() installed this socket
+        self.dual = False  # whether the server listens on IPv6 and also accepts IPv4
+        self.window: bytes | None = None  # the SO_RCVBUF of the server's listener, if it has set one
+        #: The socket on which the compiled core has started a remote connect, and the unsent rest of the header.
+        self.started_remote: tuple[_socket.socket, bytes] | None = None
         self.flags = -1
         self._description = b""
         self.registered: list[tuple[int, epoll.Item]] = []
-        self._carried: list[tuple[int, bytes]] | None = None
+        self._options_to_copy: list[tuple[int, bytes]] | None = None
 
     def __enter__(self) -> Attempt:
         return self
@@ -94,62 +89,64 @@ class Attempt:
             release(self.sock)
 
     def detach(self) -> Attempt:
-        """The same attempt for a later `with` block; this one owns nothing any more."""
+        """Return a copy of the attempt for a later `with` block, and transfer ownership of the socket to it."""
         later = copy.copy(self)
         self._owns, self.registered = False, []
         return later
 
     def examine(self) -> bool:
-        """Find out what the socket is; False unless the program takes it for TCP that can connect. NestedNamespace."""
+        """Inspect the socket, and return whether the program sees it as connectable TCP. Raises NestedNamespace."""
         sock = self.sock
         self.cookie = cookie_of(sock)
-        self.used = self.worker.end_of(self.cookie, sock)
-        if self.used is not None:
-            self.family = self.used.family
+        self.previous_end = self.worker.end_of(self.cookie, sock)
+        if self.previous_end is not None:
+            self.family = self.previous_end.family
             return True
         if sock.getsockopt(SOL_SOCKET, SO_PROTOCOL) != IPPROTO_TCP:
             return False
         name = sock.getsockname()
-        self.family, self.bound = (_INET if len(name) == 2 else _INET6), name[1]
-        if self.bound:
-            self.bound_to = name[0]
+        self.family, self.bound_port = (_INET if len(name) == 2 else _INET6), name[1]
+        if self.bound_port:
+            self.bound_address = name[0]
         return True
 
     @property
     def is_native(self) -> bool:
-        """The caller's socket is one of its own namespace, not one that an earlier connect() put in."""
-        return self.used is None or self.used.kind == TCP
+        """Whether the caller's socket belongs to its own namespace, rather than being an earlier replacement."""
+        return self.previous_end is None or self.previous_end.kind == TCP
 
     def describe(self) -> int:
-        """The caller's descriptor flags, O_NONBLOCK and O_CLOEXEC among them."""
+        """Return the flags of the caller's descriptor, including O_NONBLOCK and O_CLOEXEC."""
         if self.flags < 0:
             self._description = self.program.description(self.call, self.number)
             self.flags = procfs.open_flags(self._description)
         return self.flags
 
     def bound_source(self, destination: bytes) -> bytes:
-        """The address that the program bound it to, which only programs of its own virtual IP see; else b""."""
-        address = pack(self.bound_to.split("%")[0])
+        """Return the address that the program bound, if the destination shares its virtual IP, and otherwise b""."""
+        address = pack(self.bound_address.split("%")[0])
         own = is_loopback(destination) or destination == self.program.identity.vip
         return address if own and not is_any(address) else b""
 
     def source_name(self, source: bytes) -> tuple[bytes, int]:
-        """The client's address as both sides see it: with the port it bound, else a virtual one."""
-        return source, self.bound or self.worker.source_ports.next(source)
+        """Return the client's address as both sides will see it, with its bound port or else a virtual one."""
+        return source, self.bound_port or self.worker.source_ports.next(source)
 
-    def carried(self) -> list[tuple[int, bytes]]:
-        """The SOL_SOCKET options that a replacement is to get: (name, value)."""
-        found = self._carried
-        if found is None:
+    def options_to_copy(self) -> list[tuple[int, bytes]]:
+        """Return the SOL_SOCKET options to copy to a replacement, as (name, value)."""
+        cached = self._options_to_copy
+        if cached is None:
             get = self.sock.getsockopt
-            found = self._carried = [
-                (name, value) for name, size, unset in _CARRIED if (value := get(SOL_SOCKET, name, size)) != unset
+            cached = self._options_to_copy = [
+                (name, value)
+                for name, size, unset in _COPIED_OPTIONS
+                if (value := get(SOL_SOCKET, name, size)) != unset
             ]
-        return found
+        return cached
 
-    def dress(self, new: _socket.socket) -> bool:
-        """Give the replacement the socket options and O_NONBLOCK of the caller's; True if it is non-blocking."""
-        for name, value in self.carried():
+    def copy_settings(self, new: _socket.socket) -> bool:
+        """Copy the caller's socket options and O_NONBLOCK to the replacement. Returns whether it is non-blocking."""
+        for name, value in self.options_to_copy():
             new.setsockopt(SOL_SOCKET, name, value)
         if self.describe() & os.O_NONBLOCK:
             fcntl.fcntl(new.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
@@ -157,21 +154,21 @@ class Attempt:
         return False
 
     def options(self) -> Options:
-        """Options that the program set before at trapped levels."""
-        if self.used is not None:
-            return dict(self.used.options)
+        """Return the trapped options that the program has set on its socket."""
+        if self.previous_end is not None:
+            return dict(self.previous_end.options)
         return self.program.touched_options(self.cookie, self.sock)
 
-    def keep_options(self, options: Options) -> None:
-        """These were not used after all: the program may try again."""
-        if self.used is None:
+    def restore_options(self, options: Options) -> None:
+        """Record options again that were not used after all, because the program may retry."""
+        if self.previous_end is None:
             for level, name in options:
                 self.program.touch(self.cookie, level, name)
 
-    def remember(
+    def register_end(
         self, cookie: int, kind: int, note: Note, options: Options, *, in_progress: bool, connected: bool = True
     ) -> End:
-        """Know the caller's end by what it must be told from now on; `connected` as for `Ends.add`."""
+        """Register the client's end with its virtual addresses. `connected` is passed to `Ends.add`."""
         end = End(
             cookie,
             self.program.number,
@@ -182,56 +179,57 @@ class Attempt:
             self.cluster_ip or (note.server, note.server_port),
             in_progress,
             options=options,
-            to=self.to,
+            to=self.server_program,
         )
         self.worker.ends.add(end, connected)
         return end
 
     def flow(self, destination: bytes, port: int) -> Flow:
-        """As far as it is known without an instance."""
+        """Return the flow record as far as it is known without an instance."""
         return flow_of(self.worker, self.program, destination, port)
 
     def record(self, flow: Flow) -> None:
-        self.worker.flows.add(flow, self.began)
+        self.worker.flows.add(flow, self.started_at)
 
     def record_connected(self, transport: str) -> None:
-        """Call it before the answer: the program may take our processor."""
+        """Record the connection's flow. Call this before answering, because the woken program may preempt us."""
         if self.row is not None:
-            self.worker.flows.reached(self.program.number, self.reach, self.row, transport, self.began)
+            self.worker.flows.reached(self.program.number, self.reach, self.row, transport, self.started_at)
 
     def recorder(self, transport: str) -> Callable[[Service, int], None]:
-        """What records an instance's errno, or 0, later."""
-        return partial(self.worker.flows.ended, self.program.number, self.reach, transport, self.began)
+        """Return a function that later records an instance's errno, or 0."""
+        return partial(self.worker.flows.ended, self.program.number, self.reach, transport, self.started_at)
 
     def find_registrations(self) -> bool:
-        """Where the caller's epolls have its socket, for `swap`; False when it cannot be moved there."""
+        """Find the epolls that have the caller's socket, for `swap`. Returns False if a registration cannot be
+        moved.
+        """
         release_items(self.registered)
-        found = self.program.epolls.movable(self.call, self.number, self.sock.fileno())
-        self.registered = found or []
-        return found is not None
+        registrations = self.program.epolls.movable(self.call, self.number, self.sock.fileno())
+        self.registered = registrations or []
+        return registrations is not None
 
     def swap(self, ours: _socket.socket) -> bool:
-        """Put `ours` at the caller's number, and at every other number of its process that has the old socket, and in
-        its place in the epolls.
+        """Replace the old socket with `ours` at all its descriptor numbers in the calling process, and in its epolls.
 
-        Closes our copy of the old socket. False, and nothing is changed, when another process has the old one too, or
-        an epoll where it cannot be replaced, or when the call was cancelled: to a program that handles EINTR the
-        connection must seem under way.
+        Closes our copy of the old socket. Returns False, and changes nothing, if another process also has the old
+        socket, if an epoll cannot be updated, or if the call was cancelled: a program that handles EINTR must see its
+        connection still in progress.
         """
-        # The epolls first: whenever we die, the program has one of the two there, and the new one ends with us.
-        for place, item in self.registered:
-            epoll.put(place, item, ours.fileno())
+        # Update the epolls first, so that they have one of the two sockets even if the worker dies here.
+        for epoll_fd, item in self.registered:
+            epoll.put(epoll_fd, item, ours.fileno())
         swapped = False
         try:
-            swapped = self._put_in_place(ours)
+            swapped = self._replace_descriptors(ours)
         finally:
             if not swapped:
-                for place, item in self.registered:
-                    epoll.take(place, item.number, ours.fileno())
+                for epoll_fd, item in self.registered:
+                    epoll.take(epoll_fd, item.number, ours.fileno())
             release_items(self.registered)
         return swapped
 
-    def _put_in_place(self, ours: _socket.socket) -> bool:
+    def _replace_descriptors(self, ours: _socket.socket) -> bool:
         try:
             self.program.replace(self.call, ours.fileno(), self.number, bool(self.describe() & os.O_CLOEXEC))
         except OSError as error:
@@ -248,13 +246,15 @@ class Attempt:
         return old < 0
 
     def _close_last(self) -> bool:
-        """Close our copy of the old socket; True if nobody else has it."""
+        """Close our copy of the old socket, and return whether it was the last one."""
         self._owns = False
         return self.worker.last_reference.close_and_tell(self.sock.fileno())
 
     def exchange(self, new: _socket.socket) -> None:
-        """Put `new`, which is TCP too, at the caller's number and at every other of its process that has the old
-        socket, also in its epolls. Closes our copy of a native one.
+        """Replace the old socket with the TCP socket `new`, at all its numbers in the calling process and in its
+        epolls.
+
+        Closes our copy of the old socket if that is native.
         """
         program, call, ours = self.program, self.call, new.fileno()
         if not self.is_native:
@@ -266,33 +266,30 @@ class Attempt:
             dups.exchange(program, call, self._description, ours)
 
     def connect_native(self, address: bytes) -> int:
-        """connect() the caller's own socket to an address `inside` its own namespace; returns the errno."""
-        # elsewhere it would reach somebody else's port, or nothing for minutes
+        """Connect the caller's own socket to a `loopback_address` of its namespace. Returns the errno, or 0."""
+        # In another namespace this would reach another program's port, or hang for minutes.
         if not self.program.owns(self.sock):
             return errno.ENETUNREACH
         if self.sock.getsockopt(IPPROTO_TCP, TCP_INFO, 1)[0] not in (_TCP_CLOSE, _TCP_LISTEN):
-            # connected by a worker that died before it could say so, and nobody has the other end
+            # A previous worker connected it and died before answering, so no program has the other end.
             raw_connect(self.sock.fileno(), _DISCONNECT)
         return raw_connect(self.sock.fileno(), address)
 
 
 def flow_of(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> Flow:
-    """A connect's flow, as far as it is known without an instance."""
+    """Return a connect's flow record as far as it is known without an instance."""
     vip, _ = where(program.identity, destination)
     name = next(iter(worker.table.names_of(vip) or ()), None)
     return Flow(program.identity.label, program.number, name, unpack(destination), port, IPPROTO_TCP)
 
 
-def inside(family: int, port: int, *, v4: bool, to_v6: bool = False) -> bytes:
-    """A loopback address in the program's own namespace, for its native socket.
-
-    `to_v6`: by IPv4, but to where IPv6 sockets are accepted.
-    """
+def loopback_address(family: int, port: int, *, v4: bool, to_v6: bool = False) -> bytes:
+    """Return a loopback sockaddr for a native socket. With `to_v6` it is the IPv4 address of the IPv6 acceptor."""
     return sockaddr.encode(family, _MAPPED_LOOPBACK if to_v6 else LOOPBACK4 if v4 else LOOPBACK6, port)
 
 
 def raw_connect(fd: int, address: bytes) -> int:
-    """connect() with the bytes as they are; returns the errno, 0 when done."""
+    """Call connect() with a raw address. Returns the errno, or 0."""
     try:
         libc.call("connect", fd, address, len(address))
     except OSError as error:

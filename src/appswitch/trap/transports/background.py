@@ -38,15 +38,15 @@ from appswitch.trap.transports.egress import CONNECTED, confirm
 from appswitch.trap.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.worker import Worker
 
-#: Seconds between checks whether the program still waits: close() is not trapped.
+#: Seconds between checks that the program still has the placeholder, because close() is not trapped.
 CHECK_INTERVAL = 0.25
-#: Seconds that the program has to ask for the result: if the peer has sent something, and otherwise.
-ASK_TIMEOUT_WITH_DATA, ASK_TIMEOUT = 0.1, 2.0
+#: Seconds in which the program must ask for the result: if the peer has already sent data, and otherwise.
+HANDOVER_TIMEOUT_WITH_DATA, HANDOVER_TIMEOUT = 0.1, 2.0
 #: Seconds for which the errno of a failure is kept. After that the kernel reports ECONNRESET.
 ERROR_LIFETIME = 60.0
 
 
-class State(Enum):
+class BackgroundState(Enum):
     PENDING = auto()
     READY = auto()
     FAILED = auto()
@@ -54,16 +54,16 @@ class State(Enum):
 
 
 class BackgroundConnect(DetachedConnect):
-    """Owns `peer`."""
+    """One background connect. It owns `peer`, the worker's side of the placeholder."""
 
     def __init__(
-        self, worker: Worker, program: TrappedProgram, end: End, holder: SocketFinder, port: int, peer: _socket.socket
+        self, worker: Worker, program: TrappedProgram, end: End, finder: SocketFinder, port: int, peer: _socket.socket
     ) -> None:
         super().__init__(worker, program, end)
-        self.state = State.PENDING
+        self.state = BackgroundState.PENDING
         #: SO_ERROR has reported success already.
         self.promised = False
-        self._holder, self._port, self._peer = holder, port, peer
+        self._finder, self._port, self._peer = finder, port, peer
         self._real: _socket.socket | None = None
         self._waiting: list[WaitingCall] = []
         self._readers: set[int] = set()
@@ -75,7 +75,7 @@ class BackgroundConnect(DetachedConnect):
 
     @classmethod
     def begin(cls, attempt: Attempt, note: Note) -> BackgroundConnect:
-        """Put a placeholder into the caller of connect(), and answer EINPROGRESS or park the call."""
+        """Install a placeholder in the caller of connect(), and answer EINPROGRESS or park the call."""
         deadline = deadline_of(attempt.sock, socket.SO_SNDTIMEO)
         self = cls.install(attempt, note)
         if attempt.describe() & os.O_NONBLOCK:
@@ -86,29 +86,29 @@ class BackgroundConnect(DetachedConnect):
 
     @classmethod
     def install(cls, attempt: Attempt, note: Note) -> BackgroundConnect:
-        """Put a placeholder into the caller, and leave the call unanswered."""
+        """Install a placeholder in the caller, and leave the call unanswered."""
         worker, program, call = attempt.worker, attempt.program, attempt.call
         with ExitStack() as on_failure, closing(_socket.socket(attempt.family, socket.SOCK_STREAM)) as sock:
             peer = on_failure.enter_context(closing(placeholder.new_peer()))
-            nonblocking, options = attempt.dress(sock), attempt.options()
-            on_failure.callback(attempt.keep_options, options)
+            nonblocking, options = attempt.copy_settings(sock), attempt.options()
+            on_failure.callback(attempt.restore_options, options)
             copy_to_remote(options, sock)
             fcntl.fcntl(sock, fcntl.F_SETFL, os.O_NONBLOCK)
             placeholder.begin(sock, peer)
             if not nonblocking:
                 fcntl.fcntl(sock, fcntl.F_SETFL, 0)
-            end = attempt.remember(cookie_of(sock), REMOTE, note._replace(kind=REMOTE), options, in_progress=False)
+            end = attempt.register_end(cookie_of(sock), REMOTE, note._replace(kind=REMOTE), options, in_progress=False)
             on_failure.callback(worker.ends.forget, end.cookie)
-            holder = SocketFinder.of_call(program, call, sock)
+            finder = SocketFinder.of_call(program, call, sock)
             try:
                 attempt.exchange(sock)
             except OSError:
-                # A signal can cancel the call after the descriptor was replaced. Then the connect goes on.
-                if (fd := holder.copy(lambda: False)) < 0:
+                # A signal can cancel the call after the descriptor was replaced. The connect then continues.
+                if (fd := finder.copy(lambda: False)) < 0:
                     raise
                 os.close(fd)
             on_failure.pop_all()
-            return cls(worker, program, end, holder, sock.getsockname()[1], peer)
+            return cls(worker, program, end, finder, sock.getsockname()[1], peer)
 
     # The outcome
 
@@ -125,14 +125,14 @@ class BackgroundConnect(DetachedConnect):
                 if not tcp.is_under_way(sock):
                     raise ConnectionAbortedError  # timed out, shut down, or cut by a policy
                 tcp.reset_when_lost(self._peer)  # if this worker dies, the program must not see a clean end
-                self._readers = self._holder.readers()  # now: connecting wakes them for a moment
+                self._readers = self._finder.readers()  # read them now, because connecting wakes them briefly
                 placeholder.connect(sock, self._peer)
             except OSError:
                 placeholder.fail(sock)
                 self.close()
                 return
-        self.state, self._ready_since = State.READY, time.monotonic()
-        self._timer.start(ASK_TIMEOUT_WITH_DATA)
+        self.state, self._ready_since = BackgroundState.READY, time.monotonic()
+        self._timer.start(HANDOVER_TIMEOUT_WITH_DATA)
         if self._waiting:
             self._watch_peer(self._resume_calls, CONNECTED)
         else:
@@ -140,7 +140,7 @@ class BackgroundConnect(DetachedConnect):
 
     def fail(self, code: int) -> None:
         self._release()
-        self.state, self._code = State.FAILED, code
+        self.state, self._code = BackgroundState.FAILED, code
         self._timer.start(ERROR_LIFETIME)
         if (sock := self._copy()) is None:
             self.close()
@@ -150,11 +150,13 @@ class BackgroundConnect(DetachedConnect):
         self._resume_calls()
 
     def splice(self) -> None:
-        """Leave the placeholder with the program for good, if the connection is ready."""
-        if self.state is not State.READY or self._real is None:
+        """If the connection is ready, leave the placeholder with the program, and have the gateway process splice
+        it.
+        """
+        if self.state is not BackgroundState.READY or self._real is None:
             return
         if handoff.poll_now(self._peer.fileno()) & select.POLLRDHUP and not _has_data(self._peer):
-            if (sock := self._copy()) is None:  # only a check whether the port is open
+            if (sock := self._copy()) is None:  # the program only checked whether the port is open
                 self.close(reset=False)
                 return
             sock.close()
@@ -167,13 +169,13 @@ class BackgroundConnect(DetachedConnect):
         self.close(reset=False)
 
     def close(self, *, reset: bool = True) -> None:
-        """Forget it. Calls that still wait get what the kernel has to say."""
-        if self.state is State.CLOSED:
+        """End the background connect. Calls that still wait get the placeholder's own result."""
+        if self.state is BackgroundState.CLOSED:
             return
-        if self.state is State.PENDING:
+        if self.state is BackgroundState.PENDING:
             self.abort()
         self._release(reset=reset)
-        self.state = State.CLOSED
+        self.state = BackgroundState.CLOSED
         self._timer.cancel()
         del self.worker.background[self.end.cookie]
         self._resume_calls()
@@ -181,11 +183,11 @@ class BackgroundConnect(DetachedConnect):
     # The program's calls on the placeholder
 
     def pending_error(self, attempt: Attempt) -> int:
-        """The value of SO_ERROR."""
-        if self.state is State.READY and self._hand_over(attempt):
+        """Return the value of SO_ERROR, and hand over the real socket if it is ready."""
+        if self.state is BackgroundState.READY and self._hand_over(attempt):
             return 0
         code = attempt.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-        if code and self.state is State.FAILED:
+        if code and self.state is BackgroundState.FAILED:
             code = self._code
         if code:
             self.close()
@@ -194,15 +196,17 @@ class BackgroundConnect(DetachedConnect):
     def connect_again(self, attempt: Attempt) -> bool:
         """Answer or park another connect(). Returns False if the socket's own state gives the answer."""
         program, call, sock = attempt.program, attempt.call, attempt.sock
-        if self.state is State.PENDING and tcp.is_under_way(sock):
+        if self.state is BackgroundState.PENDING and tcp.is_under_way(sock):
             if fcntl.fcntl(sock.fileno(), fcntl.F_GETFL) & os.O_NONBLOCK:
                 raise Failure(errno.EALREADY)
             self._park(program, call, deadline_of(sock, socket.SO_SNDTIMEO))
             return True
-        if self.state is State.READY and (end := self._hand_over(attempt, connects=True)):
+        if self.state is BackgroundState.READY and (end := self._hand_over(attempt, connects=True)):
             end.in_progress = not program.reply(call)
             return True
-        code = self._code if self.state is State.FAILED else sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        code = (
+            self._code if self.state is BackgroundState.FAILED else sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        )
         self.close()
         if code:
             tcp.disconnect(sock)
@@ -210,23 +214,23 @@ class BackgroundConnect(DetachedConnect):
         return False
 
     def _hand_over(self, attempt: Attempt, *, connects: bool = False) -> End | None:
-        """Replace the placeholder by the real socket, and return its end; None if it is too late for that."""
+        """Replace the placeholder with the real socket, and return its end. Returns None if it is too late for that."""
         real, old = self._real, self.end
         assert real is not None
-        if handoff.poll_now(self._peer.fileno()) or (self._readers | self._holder.readers()) - {attempt.call.tid}:
+        if handoff.poll_now(self._peer.fileno()) or (self._readers | self._finder.readers()) - {attempt.call.tid}:
             self.splice()  # the program is using the placeholder
             return None
         if code := self.veto():
             self.fail(code)
             return None
-        attempt.family, attempt.used = old.family, None
+        attempt.family, attempt.previous_end = old.family, None
         copy_to_remote(attempt.program.touched_options(old.cookie, attempt.sock), real)
         fcntl.fcntl(real, fcntl.F_SETFL, 0)
-        attempt.dress(real)
+        attempt.copy_settings(real)
         if connects:
             confirm(real)
         self.worker.ends.forget(cookie_of(real))  # the program may have had it before the placeholder
-        end = attempt.remember(cookie_of(real), REMOTE, Note(REMOTE, *old.local, *old.peer), {}, in_progress=False)
+        end = attempt.register_end(cookie_of(real), REMOTE, Note(REMOTE, *old.local, *old.peer), {}, in_progress=False)
         attempt.exchange(real)
         self.close(reset=False)
         return end
@@ -240,13 +244,13 @@ class BackgroundConnect(DetachedConnect):
     def _resume_calls(self) -> None:
         for waiting in self._waiting.copy():
             waiting.resume(partial(self.worker.handle, self._resume, waiting.program, waiting.call))
-        if self.state is State.READY:  # a signal has interrupted them
+        if self.state is BackgroundState.READY:  # a signal has interrupted the calls
             self._watch_peer(self.splice, select.EPOLLIN | select.EPOLLRDHUP)
 
     def _resume(self, worker: Worker, program: TrappedProgram, call: Call) -> None:
         with Attempt(worker, program, call, program.borrow(call, call.a0)) as attempt:
             if cookie_of(attempt.sock) != self.end.cookie:
-                raise Failure(errno.EBADF)  # another thread has put something else there
+                raise Failure(errno.EBADF)  # another thread has replaced the descriptor
             if not self.connect_again(attempt):
                 if tcp.has_failed(attempt.sock) or tcp.is_under_way(attempt.sock):
                     raise Failure(errno.ECONNABORTED)
@@ -255,14 +259,14 @@ class BackgroundConnect(DetachedConnect):
     # Resources
 
     def _on_timer(self) -> None:
-        if self.state is State.READY:
+        if self.state is BackgroundState.READY:
             assert self._real is not None
-            if handoff.poll_now(self._real.fileno()) or time.monotonic() > self._ready_since + ASK_TIMEOUT:
+            if handoff.poll_now(self._real.fileno()) or time.monotonic() > self._ready_since + HANDOVER_TIMEOUT:
                 self.splice()
             else:
-                self._timer.start(ASK_TIMEOUT_WITH_DATA)
+                self._timer.start(HANDOVER_TIMEOUT_WITH_DATA)
             return
-        if self.state is State.PENDING and (sock := self._copy()) is not None:
+        if self.state is BackgroundState.PENDING and (sock := self._copy()) is not None:
             with closing(sock):
                 if tcp.is_under_way(sock):
                     self._timer.start(CHECK_INTERVAL)
@@ -270,7 +274,7 @@ class BackgroundConnect(DetachedConnect):
         self.close()
 
     def _copy(self) -> _socket.socket | None:
-        fd = self._holder.copy(partial(placeholder.is_port_in_use, self._port))
+        fd = self._finder.copy(partial(placeholder.is_port_in_use, self._port))
         return None if fd < 0 else _socket.socket(self.end.family, socket.SOCK_STREAM, 0, fd)
 
     def _watch_peer(self, callback: Callable[[], object], events: int) -> None:

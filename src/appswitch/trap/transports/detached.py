@@ -1,4 +1,4 @@
-"""A connect that the worker completes on a socket of its own, with no call of the program's in hand."""
+"""The base class for a connect that the worker completes on its own socket, outside of any trapped call."""
 
 from __future__ import annotations
 
@@ -16,28 +16,29 @@ from appswitch.trap.worker import Worker
 
 
 class DetachedConnect(ABC):
-    """Whoever does the connecting sets `abort`, and ends with one call of `succeed` or `fail`."""
+    """A detached connect. The code that connects sets `abort`, and finally calls either `succeed` or `fail` once."""
 
     def __init__(self, worker: Worker, program: TrappedProgram, end: End) -> None:
         self.worker, self.program, self.end = worker, program, end
         #: Called if the program gives up first.
         self.abort: Callable[[], object] = lambda: None
-        #: Called before the program gets the connection. An errno makes the connect fail after all.
+        #: Called just before the program gets the connection. If it returns an errno, the connect fails instead.
         self.veto: Callable[[], int] = lambda: 0
 
     def new_socket(self, family: int) -> _socket.socket:
-        """A non-blocking socket of the host's, with the program's user and options. Raises OSError."""
+        """Return a non-blocking socket of the host's network, with the program's user and options. Raises OSError."""
         with ExitStack() as on_failure:
             sock = on_failure.enter_context(closing(_socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)))
             if self.program.identity.uid != os.geteuid():
-                os.fchown(sock.fileno(), self.program.identity.uid, -1)  # for rules that go by a socket's user
+                # For firewall rules that match a socket's owner.
+                os.fchown(sock.fileno(), self.program.identity.uid, -1)
             copy_to_remote(self.end.options, sock)
             on_failure.pop_all()
         return sock
 
     @abstractmethod
     def succeed(self, real: _socket.socket) -> None:
-        """Takes ownership of `real`, which is connected and carries nothing but the program's data from here on."""
+        """Take ownership of `real`, which is connected, and from now on carries only the program's data."""
 
     @abstractmethod
     def fail(self, code: int) -> None: ...

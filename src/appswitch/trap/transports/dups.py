@@ -1,6 +1,6 @@
-"""A socket that connect() has replaced, and that the program still has elsewhere: by dup(), fork() or SCM_RIGHTS.
+"""Replaces the duplicates of a socket that connect() has replaced, which come from dup(), fork() or SCM_RIGHTS.
 
-`description` is what /proc told of the caller's descriptor before; `ours` is the socket that stands there now.
+`description` is the fdinfo of the caller's descriptor before the replacement, and `ours` is the new socket.
 """
 
 from __future__ import annotations
@@ -18,29 +18,30 @@ _CANCELLED = (errno.ENOENT, errno.ESRCH)
 def swap(
     program: TrappedProgram, call: Call, description: bytes, ours: int, registered: list[tuple[int, epoll.Item]]
 ) -> int:
-    """Put a Unix end at the other numbers, too, and return -1. `registered` gets the epolls that it is put into.
+    """Install a Unix socket at the duplicates' numbers too, and return -1. Updated epolls are added to `registered`.
 
-    When another process has the old socket, or an epoll where it cannot be replaced, the caller gets it back. A copy
-    of it is returned then.
+    If another process has the old socket, or an epoll cannot be updated, the caller gets the old socket back, and a
+    copy of it is returned.
     """
-    here = program.group(call.tid)
-    replaced = here, as_int(call.a0)  # a tracer may still be at it
+    caller_pid = program.group(call.tid)
+    replaced = caller_pid, as_int(call.a0)  # a tracer may not have replaced this one yet
     holders = [holder for holder in program.holders(call, procfs.inode(description)) if holder != replaced]
     copies: list[int] = []
     try:
         for pid, number in holders:
-            if (pid != here or program.epolls.any) and (old := pidfd.copy_of(pid, number)) >= 0:
+            if (pid != caller_pid or program.epolls.any) and (old := pidfd.copy_of(pid, number)) >= 0:
                 copies.append(old)
-                if pid != here or not _register(program.epolls.movable(call, number, old), ours, registered):
+                if pid != caller_pid or not _register(program.epolls.movable(call, number, old), ours, registered):
                     program.replace(call, old, as_int(call.a0), bool(procfs.open_flags(description) & os.O_CLOEXEC))
                     return copies.pop()
         for pid, number in holders:
-            if pid == here:
+            if pid == caller_pid:
                 program.replace(call, ours, number, bool(program.status_flags(call, number) & os.O_CLOEXEC))
-        for place, item in registered if copies else ():
-            epoll.take(place, item.number, copies[0])  # should it live on, in a queue, it must not report
+        for epoll_fd, item in registered if copies else ():
+            # The old socket may survive in a queue, and must not report events.
+            epoll.take(epoll_fd, item.number, copies[0])
     except OSError as error:
-        # cancelled: what the caller has now cannot be undone, so let that be connected
+        # The call was cancelled. The replacement cannot be undone, so the new socket gets connected.
         if error.errno not in _CANCELLED:
             raise
     finally:
@@ -49,22 +50,24 @@ def swap(
     return -1
 
 
-def _register(found: list[tuple[int, epoll.Item]] | None, ours: int, registered: list[tuple[int, epoll.Item]]) -> bool:
-    """Have `ours` in the epolls that have the caller's socket under a dup's number; False if that cannot be."""
-    if found is None:
+def _register(
+    registrations: list[tuple[int, epoll.Item]] | None, ours: int, registered: list[tuple[int, epoll.Item]]
+) -> bool:
+    """Add `ours` to the epolls that have the old socket under a duplicate's number. Returns False if it cannot."""
+    if registrations is None:
         return False
-    there = {item.number for _, item in registered}
-    for place, item in found:
-        if item.number in there:
-            os.close(place)
+    done = {item.number for _, item in registered}
+    for epoll_fd, item in registrations:
+        if item.number in done:
+            os.close(epoll_fd)
         else:
-            epoll.put(place, item, ours)
-            registered.append((place, item))
+            epoll.put(epoll_fd, item, ours)
+            registered.append((epoll_fd, item))
     return True
 
 
 def exchange(program: TrappedProgram, call: Call, description: bytes, ours: int) -> None:
-    """Put a TCP socket of the host's at the other numbers of the caller's process, and in their place in its epolls."""
+    """Install a TCP socket at the duplicates' numbers in the calling process, and in its epolls."""
     try:
         for number in procfs.descriptors_of_kind(call.tid, f"socket:[{procfs.inode(description)}]"):
             if number == as_int(call.a0):
@@ -76,6 +79,6 @@ def exchange(program: TrappedProgram, call: Call, description: bytes, ours: int)
             finally:
                 os.close(old)
     except OSError as error:
-        # cancelled: what the caller has now cannot be undone
+        # The call was cancelled, and the replacement cannot be undone.
         if error.errno not in _CANCELLED:
             raise

@@ -1,4 +1,4 @@
-"""A server's accept queue is full: as natively, the connection waits until there is room (listen(2))."""
+"""Handles a connect() to a server whose accept queue is full. As in the kernel, it waits for space (listen(2))."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from appswitch.trap.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.worker import Worker
 
 
-def wait(attempt: Attempt, row: Service, note: Note, again: Callable[[], None]) -> None:
-    """Put a connecting end into the caller; park a blocking connect(), let a non-blocking one be in progress.
+def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) -> None:
+    """Give the caller a Unix socket that looks like it is connecting, and park the call or answer EINPROGRESS.
 
-    Where the socket must stay TCP a non-blocking connect() succeeds at once and its connection waits, and a
-    blocking one is made `again` from the start.
+    If the socket must stay TCP, a non-blocking connect() succeeds immediately while its connection waits, and a
+    blocking one is restarted by `retry`.
     """
     worker = attempt.worker
     nonblocking = bool(attempt.describe() & os.O_NONBLOCK)
@@ -35,12 +35,12 @@ def wait(attempt: Attempt, row: Service, note: Note, again: Callable[[], None]) 
         ours, theirs = _connecting_pair()
         try:
             worker.buffers.apply(theirs)
-            attempt.dress(ours)
+            attempt.copy_settings(ours)
             options = attempt.options()
             if attempt.swap(ours):
-                end = attempt.remember(cookie_of(ours), UNIX, note, options, in_progress=True, connected=False)
-                holder = SocketFinder.of_call(attempt.program, attempt.call, ours)
-                waiting = InProgress(worker, row, note, end, theirs, holder, attempt.recorder("unix"))
+                end = attempt.register_end(cookie_of(ours), UNIX, note, options, in_progress=True, connected=False)
+                finder = SocketFinder.of_call(attempt.program, attempt.call, ours)
+                waiting = QueuedConnect(worker, row, note, end, theirs, finder, attempt.recorder("unix"))
                 if nonblocking:
                     attempt.program.fail(attempt.call, errno.EINPROGRESS)
                 else:
@@ -51,21 +51,21 @@ def wait(attempt: Attempt, row: Service, note: Note, again: Callable[[], None]) 
             raise
         finally:
             ours.close()
-        theirs.close()  # another process has the socket too
+        theirs.close()  # another process also has the socket
     if nonblocking or not attempt.program.generator.valid(attempt.call):
-        tcp.join(attempt, _Later(worker, row), note)
+        tcp.join(attempt, _DeferredDelivery(worker, row), note)
     else:
-        _begin_again(attempt, row, again)
+        _retry_later(attempt, row, retry)
 
 
-def _begin_again(attempt: Attempt, row: Service, again: Callable[[], None]) -> None:
+def _retry_later(attempt: Attempt, row: Service, retry: Callable[[], None]) -> None:
     waiting = attempt.worker.pending.park(attempt.program, attempt.call)
     waiting.until(deadline_of(attempt.sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)
-    attempt.worker.backlog_waiters.wait(row.cookie, lambda: waiting.resume(again))
+    attempt.worker.backlog_waiters.wait(row.cookie, lambda: waiting.resume(retry))
 
 
 def _connecting_pair() -> tuple[socket.socket, socket.socket]:
-    """A Unix pair whose first end polls as a TCP socket that is connecting: nothing to read, no room to write."""
+    """Return a Unix pair whose first end polls like a connecting TCP socket: neither readable nor writable."""
     ours, theirs = socket.socketpair()
     ours.setsockopt(SOL_SOCKET, socket.SO_SNDBUF, 0)
     try:
@@ -75,8 +75,8 @@ def _connecting_pair() -> tuple[socket.socket, socket.socket]:
         return ours, theirs
 
 
-class InProgress:
-    """A connect() that waits for room, whether its call still waits or not."""
+class QueuedConnect:
+    """A connect() over a Unix pair that waits for queue space, with or without a blocked call."""
 
     def __init__(
         self,
@@ -85,7 +85,7 @@ class InProgress:
         note: Note,
         end: End,
         theirs: socket.socket,
-        holder: SocketFinder,
+        finder: SocketFinder,
         record: Callable[[Service, int], None],
     ) -> None:
         self._worker = worker
@@ -93,15 +93,15 @@ class InProgress:
         self._note = note
         self._end = end
         self._theirs = theirs
-        self._holder = holder
+        self._finder = finder
         self._record = record
         self._waiting: list[WaitingCall] = []
         worker.connecting[end.cookie] = self
-        worker.ends.note_closed(end.cookie)  # our death would be its end
+        worker.ends.note_closed(end.cookie)  # if the worker dies, the connection must count as closed
         worker.backlog_waiters.hold(row, theirs.fileno(), note, self._retry)
 
     def park(self, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
-        """Have a blocking connect() on this socket wait for the outcome."""
+        """Park a blocking connect() on this socket until the outcome is known."""
         waiting = self._worker.pending.park(program, call)
         waiting.until(deadline_of(sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)
         waiting.at_end(lambda: self._waiting.remove(waiting))
@@ -111,7 +111,7 @@ class InProgress:
         if handoff.poll_now(self._theirs.fileno()) & select.POLLHUP:  # closed, or cut by a new policy
             self._finish(errno.ECONNABORTED)
             return
-        ours = self._holder.copy()
+        ours = self._finder.copy()
         if ours < 0:
             self._finish(errno.ECONNABORTED)
             return
@@ -122,7 +122,7 @@ class InProgress:
                 self._worker.backlog_waiters.hold(self._row, self._theirs.fileno(), self._note, self._retry)
                 return
             except OSError:
-                self._finish(errno.ECONNREFUSED)  # who polls sees an error and a hang-up
+                self._finish(errno.ECONNREFUSED)  # poll() reports an error and a hang-up
                 return
             try:
                 while self._theirs.recv(1 << 16, socket.MSG_DONTWAIT):
@@ -147,26 +147,26 @@ class InProgress:
 
 
 def put(worker: Worker, row: Service, end: int, note: Note) -> None:
-    """Have an end (it stays ours) lie in the server's queue, at the latest when there is room for it."""
+    """Put the server's socket into a listener's queue, now or when there is space. The caller keeps `end`."""
     try:
         handoff.send(handoff.open_carrier(row.listener), end, note)
     except BlockingIOError:
-        _Later(worker, row)(end, note)
+        _DeferredDelivery(worker, row)(end, note)
     except OSError:
-        pass  # closed in this very moment: the caller sees a connection that ends at once
+        pass  # the listener has just closed, so the client sees the connection end immediately
 
 
-class _Later:
-    """Deliver an end as soon as there is room for it."""
+class _DeferredDelivery:
+    """Delivers the server's socket as soon as the queue has space."""
 
     def __init__(self, worker: Worker, row: Service) -> None:
         self._worker = worker
         self._row = row
 
     def __call__(self, end: int, note: Note) -> None:
-        self._when_room(os.dup(end), note)
+        self._wait_for_space(os.dup(end), note)
 
-    def _when_room(self, copy: int, note: Note) -> None:
+    def _wait_for_space(self, copy: int, note: Note) -> None:
         self._worker.backlog_waiters.hold(self._row, copy, note, lambda: self._retry(copy, note))
 
     def _retry(self, copy: int, note: Note) -> None:
@@ -176,10 +176,10 @@ class _Later:
         try:
             carrier = handoff.open_carrier(self._row.listener)
         except BlockingIOError:
-            self._when_room(copy, note)
+            self._wait_for_space(copy, note)
             return
         except OSError:
-            os.close(copy)  # refused after all: the client sees a reset or an end
+            os.close(copy)  # the listener has closed, so the client sees a reset or an end of file
             return
         try:
             handoff.send(carrier, copy, note)
@@ -189,7 +189,7 @@ class _Later:
 
 
 def _has_given_up(end: int) -> bool:
-    """Has the client closed without a word? Natively such a one would never have been connected."""
+    """Return whether the client has closed without sending. The kernel would never have connected such a client."""
     try:
         return not view(end).recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
     except BlockingIOError:

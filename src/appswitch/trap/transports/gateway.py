@@ -1,7 +1,7 @@
-"""Out of the table by an egress gateway (`header.egress`).
+"""Connects to an outside address through an egress gateway (`header.egress`).
 
-A socket that is connected to the gateway is writable, and would report a success that nobody knows yet. So the
-connect runs in the `background` until the gateway has reported the outcome of its own.
+A socket that is connected to the gateway is writable, and would report success too early. So the connect runs in the
+`background` until the gateway has reported the outcome of its own connect().
 """
 
 from __future__ import annotations
@@ -31,28 +31,28 @@ _EVENTS = select.EPOLLOUT | select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET
 
 
 class GatewayConnect(GatewayDialer):
-    """The I/O of one connect(). `flow` and `began` are what `flows` is to show of it."""
+    """Does the I/O for one connect() through the gateways. `flow` and `started_at` are recorded when it ends."""
 
-    def __init__(self, connect: DetachedConnect, decision: ByGateway, flow: Flow, began: int) -> None:
+    def __init__(self, connect: DetachedConnect, decision: ByGateway, flow: Flow, started_at: int) -> None:
         destination, port = connect.end.peer
         worker, program = connect.worker, connect.program
         gateways = worker.egress_gateways.order(
             decision.gateways, program.number, program.identity.vip, destination, worker.hosts.silent()
         )
         super().__init__(worker.hosts, [replace(row, vip=destination, port=port) for row in gateways])
-        self._connect, self._worker, self._flow, self._flow_began = connect, worker, flow, began
+        self._connect, self._worker, self._flow, self._flow_started_at = connect, worker, flow, started_at
         self._sock: _socket.socket | None = None
         self._handle, self._header_sent = 0, False
         self._timer = Timer(self._worker.events, self._resume)
         connect.abort, connect.veto = self._give_up, self._check_policy
 
     def start(self) -> None:
-        self._enter(self.next())
+        self._on_state(self.next())
 
     def _resume(self, _events: int = 0) -> None:
-        self._enter(self.poll())
+        self._on_state(self.poll())
 
-    def _enter(self, state: State) -> None:
+    def _on_state(self, state: State) -> None:
         if state is State.CONNECTING:
             self._timer.start(self.deadline - self._clock())
             return
@@ -86,7 +86,7 @@ class GatewayConnect(GatewayDialer):
         return False
 
     def _is_ready(self) -> bool:
-        """Ready means that the gateway has reported the outcome of its own connect(), good or bad."""
+        """Return whether the gateway has reported the outcome of its own connect(), whether success or failure."""
         assert self._sock is not None
         if self._header_sent:
             with suppress(BlockingIOError):
@@ -99,9 +99,9 @@ class GatewayConnect(GatewayDialer):
     def _header(self) -> bytes:
         if not self._hosts.reaches(self.row):
             raise ConnectionError("this host has left the cluster")
-        who, end = self._connect.program.identity, self._connect.end
+        identity, end = self._connect.program.identity, self._connect.end
         return self._hosts.header(
-            self.row, end.local, end.peer, who.tags, self._worker.table.policy.access().party(who)
+            self.row, end.local, end.peer, identity.tags, self._worker.table.policy.access().party(identity)
         )
 
     def _read_reply(self, sock: _socket.socket) -> bool:
@@ -123,7 +123,9 @@ class GatewayConnect(GatewayDialer):
         self._record(self._flow.abandoned())
 
     def _check_policy(self) -> int:
-        """The policy may have changed meanwhile, and `--cut` cannot see a socket that the program does not have yet."""
+        """Check the policy again, and return an errno or 0. `--cut` cannot see a socket that the program lacks so
+        far.
+        """
         access, (destination, port) = self._worker.table.policy.access(), self._connect.end.peer
         verdict = access.verdict(access.party(self._connect.program.identity), outsider(destination), port, TCP)
         if not verdict.allowed:
@@ -131,11 +133,11 @@ class GatewayConnect(GatewayDialer):
         return 0 if verdict.allowed else errno.EACCES
 
     def _deny(self, rule: str) -> None:
-        who, to = self._connect.program.identity, self._connect.end.peer
-        self._worker.flows.denied(who, OUTSIDE, to, rule, self._flow, self._flow_began)
+        identity, to = self._connect.program.identity, self._connect.end.peer
+        self._worker.flows.denied(identity, OUTSIDE, to, rule, self._flow, self._flow_started_at)
 
     def _record(self, flow: Flow) -> None:
-        self._worker.flows.add(flow, self._flow_began)
+        self._worker.flows.add(flow, self._flow_started_at)
 
     def _detach(self) -> _socket.socket | None:
         sock, self._sock = self._sock, None

@@ -57,9 +57,9 @@ def join(attempt: Attempt, rows: Sequence[Service], note: Note) -> None:
         targets = dict.fromkeys(rows, server) | _fallback_targets(attempt)
         trial = _EndpointsConnect(worker, attempt.family, targets, client, party)
     trial.recorder = attempt.recorder("remote")
-    begun, attempt.begun = attempt.begun, None
+    begun, attempt.started_remote = attempt.started_remote, None
     with closing(begun[0] if begun else _socket.socket(trial.family, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)) as new:
-        nonblocking = attempt.dress(new)
+        nonblocking = attempt.copy_settings(new)
         options = attempt.options()
         if begun:
             trial.take_over(begun[1])
@@ -71,10 +71,10 @@ def join(attempt: Attempt, rows: Sequence[Service], note: Note) -> None:
             new.setsockopt(IPPROTO_TCP, _FASTOPEN_NO_COOKIE, 1)
             failed = trial.start(new) is State.FAILED
         if failed:
-            attempt.keep_options(options)
+            attempt.restore_options(options)
             raise Failure(trial.code)
         if trial.unsent:
-            attempt.keep_options(options)
+            attempt.restore_options(options)
             _BackgroundDial(BackgroundConnect.begin(attempt, note), trial, _copy(trial, new))
             return
         end = _give(attempt, trial, new, note, nonblocking)
@@ -187,7 +187,7 @@ def _track(worker: Worker, handshake: Handshake) -> RemoteConnect:
 def _give(attempt: Attempt, trial: RemoteConnect, new: _socket.socket, note: Note, nonblocking: bool) -> End:
     """Put the socket into the caller; from now on the program may send."""
     # Known before the program has it: should this worker die in between, the call is made again and finds it.
-    end = attempt.remember(cookie_of(new), REMOTE, note._replace(kind=REMOTE), {}, in_progress=False)
+    end = attempt.register_end(cookie_of(new), REMOTE, note._replace(kind=REMOTE), {}, in_progress=False)
     if trial.set_nonblocking and not nonblocking:
         fcntl.fcntl(new.fileno(), fcntl.F_SETFL, 0)
     try:
@@ -359,7 +359,7 @@ def answer_error(
 def _move_to_background(worker: Worker, program: TrappedProgram, call: Call, cookie: int, trial: RemoteConnect) -> None:
     """The program is about to use its socket, and would see the errors of further failovers on it."""
     with Attempt(worker, program, call, program.borrow(call, call.a0)) as attempt:
-        if attempt.examine() and attempt.cookie == cookie and (end := attempt.used) is not None:
+        if attempt.examine() and attempt.cookie == cookie and (end := attempt.previous_end) is not None:
             connect = BackgroundConnect.install(attempt, Note(REMOTE, *end.local, *end.peer))
             connect.promised = True
             worker.remote_connects.forget(cookie)

@@ -19,7 +19,7 @@ from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import loopback_pair
 from appswitch.table.ends import REMOTE, TCP
 from appswitch.trap.program import Borrowed, Failure, cookie_of
-from appswitch.trap.transports.attempt import Attempt, inside
+from appswitch.trap.transports.attempt import Attempt, loopback_address
 
 _LOOPBACK_MS = 50
 #: With these the client may hold back the last step of the handshake for 200 ms (tcp(7)).
@@ -33,7 +33,9 @@ def acceptor_for(family: int, v4: bool, dual: bool) -> tuple[tuple[int, bool], b
     `v4`: the destination is of IPv4. `dual`: the server listens on IPv6, and is to get a socket of that family.
     """
     to_v6 = v4 and dual
-    return (int(AF_INET6 if to_v6 or not v4 else AF_INET), v4), inside(family, ACCEPTOR_PORT, v4=v4, to_v6=to_v6)
+    return (int(AF_INET6 if to_v6 or not v4 else AF_INET), v4), loopback_address(
+        family, ACCEPTOR_PORT, v4=v4, to_v6=to_v6
+    )
 
 
 def join(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) -> None:
@@ -54,7 +56,7 @@ def join(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) -> 
     if theirs is None:
         raise Failure(errno.ECONNREFUSED)
     with theirs:
-        end = attempt.remember(attempt.cookie, TCP, note, {}, in_progress=False)
+        end = attempt.register_end(attempt.cookie, TCP, note, {}, in_progress=False)
         deliver(theirs.fileno(), note._replace(kind=TCP))
     attempt.worker.counters.add("tcp")
     attempt.record_connected("tcp")
@@ -69,9 +71,9 @@ def join_by_pair(attempt: Attempt, deliver: Callable[[int, Note], None], note: N
     ours, theirs = loopback_pair()
     with ours, theirs:
         ours.setblocking(True)
-        attempt.dress(ours)
+        attempt.copy_settings(ours)
         note = note._replace(kind=REMOTE)
-        attempt.remember(cookie_of(ours), REMOTE, note, {}, in_progress=False)
+        attempt.register_end(cookie_of(ours), REMOTE, note, {}, in_progress=False)
         attempt.exchange(ours)
         deliver(theirs.fileno(), note)
     attempt.record_connected("tcp")

@@ -50,7 +50,7 @@ def fits(attempt: Attempt, asked_by_service: str) -> bool:
         return False
     if not TCP_ONLY.isdisjoint(program.touched.get(attempt.cookie, ())):
         return False
-    if _RESET_AT_CLOSE in attempt.carried():
+    if _RESET_AT_CLOSE in attempt.options_to_copy():
         return False
     return not program.epolls.any or attempt.find_registrations()
 
@@ -66,7 +66,7 @@ def join(attempt: Attempt, deliver: Deliver, note: Note, *, queued: bool = False
     try:
         worker.buffers.apply(theirs)
         to_server = handoff.reset_unless_accepted(ours, note) if queued else note
-        nonblocking = attempt.dress(ours)
+        nonblocking = attempt.copy_settings(ours)
         # As connected only once the server has the other end: should this worker die in between, the call is made
         # again, and the next one begins anew.
         end = _put_in(attempt, ours, note)
@@ -96,7 +96,7 @@ def _put_in(attempt: Attempt, ours: _socket.socket, note: Note) -> End | None:
     worker.buffers.apply(ours)
     remembered = carry(attempt.options(), ours)
     # known before the program has it
-    end = attempt.remember(cookie_of(ours), UNIX, note, remembered, in_progress=True, connected=False)
+    end = attempt.register_end(cookie_of(ours), UNIX, note, remembered, in_progress=True, connected=False)
     swapped = False
     try:
         swapped = attempt.swap(ours)
