@@ -19,6 +19,7 @@ class Watcher:
     """`fd` is readable after a change. Call `clear`, then read the records. `directory`: the table's."""
 
     def __init__(self, directory: str, kind: str) -> None:
+        _write_to_all(directory, kind, b"")  # or the FIFOs of restarted processes would pile up until the next change
         name = f"{_prefix(kind)}{os.urandom(8).hex()}"
         unopened, self._path = f"{directory}/new.{name}", f"{directory}/{name}"
         os.mkfifo(unopened, 0o600)
@@ -37,10 +38,15 @@ class Watcher:
 
 def wake(directory: str, kind: str) -> None:
     """Never blocks."""
+    _write_to_all(directory, kind, b"\0")
+
+
+def _write_to_all(directory: str, kind: str, data: bytes) -> None:
+    """Write to the FIFO of each watcher, and remove those of dead processes."""
     for path in _fifos(directory, kind):
         try:
             with open(os.open(path, os.O_WRONLY | os.O_NONBLOCK), "wb", buffering=0) as fifo:
-                fifo.write(b"\0")
+                fifo.write(data)
         except OSError as error:
             if error.errno == errno.ENXIO:  # its process has died
                 with suppress(FileNotFoundError):

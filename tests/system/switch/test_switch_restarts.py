@@ -80,15 +80,17 @@ def footprint(pid: int) -> tuple[int, int]:
 def test_memory_stays_flat_over_restarts(switch: Switch, python: str, pytestconfig: pytest.Config) -> None:
     serve(switch, python)
     count = pytestconfig.getoption("--restarts")
-    keeper, supervisor = [], []
+    keeper, supervisor, files = [], [], []
     for _ in range(count // 2):
         restart(switch, "keeper", "supervisor")
         keeper.append(footprint(roles(switch)["keeper"]))
         supervisor.append(footprint(roles(switch)["supervisor"]))
+        files.append(len(list(switch.run_dir.rglob("*"))))
     for role, samples in (("keeper", keeper), ("supervisor", supervisor)):
         print(f"{role} (KiB, descriptors): first {samples[0]}, last {samples[-1]}, peak {max(samples)}")
         assert samples[-1][0] - samples[0][0] < 256, samples  # forking instead adds about 65 KiB in each round
         assert samples[-1][1] - samples[0][1] < 8, samples  # a few belong to queries in progress
+    assert files[-1] - files[0] < 12, files  # a worker that is still starting has not made all of its own yet
     assert (status(switch)["restarts"], status(switch)["problems"]) == (count, [])
     assert_served(switch)
 
