@@ -12,7 +12,7 @@ from appswitch.model.policy.document.reader import read
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.rule_index import RuleIndex
 from appswitch.model.policy.verdict import Access, Policy
-from appswitch.switch.policy.cut_verdict import Peer, outcomes
+from appswitch.switch.policy.cut_verdict import PeerCandidate, outcomes
 from appswitch.table import changes
 from support.policies import DENIED, apply, rule
 from support.ports import quiet_ports
@@ -190,7 +190,7 @@ def test_the_servers_host_cuts_what_a_client_on_the_last_release_keeps(hosts, ac
 def test_a_doubt_matters_only_if_a_rule_depends_on_it(text, possible):
     document = read(text)
     access = Access(Policy("p", RuleIndex(document.compiled), document.default))
-    assert outcomes(access, Party("web"), Peer(Party("db"), "no tags"), 80, serving=False) == possible
+    assert outcomes(access, Party("web"), PeerCandidate(Party("db"), "no tags"), 80, serving=False) == possible
 
 
 def test_a_relay_that_does_not_react_is_noticed(tmp_path):

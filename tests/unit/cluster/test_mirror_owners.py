@@ -124,7 +124,7 @@ def test_a_failed_member_is_judged_by_what_was_last_heard(hosts, announced, is_o
     a.table.records.put(USERS, CAPABILITIES, announced)
     b.hear(a.mirror.compare())
     b.table.set_members({"a": {"own": False, "state": "alive"}})
-    assert owners.too_old(b.table) == ["a"] * is_old
+    assert owners.outdated_members(b.table) == ["a"] * is_old
     b.mirror.gone("a")
     b.write()
     for state, counts in (("failed", True), ("left", False)):
@@ -132,4 +132,4 @@ def test_a_failed_member_is_judged_by_what_was_last_heard(hosts, announced, is_o
             name: {"own": False, "state": state} | b.mirror.last_seen(name)._asdict() for name in ("a", "unknown")
         }
         b.table.set_members(members)
-        assert owners.too_old(b.table) == ["a"] * (is_old and counts)
+        assert owners.outdated_members(b.table) == ["a"] * (is_old and counts)

@@ -14,7 +14,7 @@ from appswitch.model.policy.verdict import Access, caller, decide
 from appswitch.model.routing.egress import virtual_spans
 from appswitch.model.service import TCP
 from appswitch.model.virtual_ip import DEFAULT_RANGE, derived_vip
-from appswitch.switch.policy.cut_verdict import Peer, outcomes
+from appswitch.switch.policy.cut_verdict import PeerCandidate, outcomes
 from support.policies import owner, rule
 
 TEXT = (
@@ -183,7 +183,7 @@ def test_the_kernel_denies_the_outside_to_a_program_without_its_claim():
 def test_a_cut_judges_a_peer_that_is_known_in_part():
     def possible(own, other):
         access = Access(read("default = 'allow'\n" + owner("name = ['db1', 'mail']", "user = 70")).policy("p"))
-        return outcomes(access, own, Peer(other, "its host does not answer"), 80, serving=True)
+        return outcomes(access, own, PeerCandidate(other, "its host does not answer"), 80, serving=True)
 
     assert possible(ROOT, POSTGRES) == {True}
     assert possible(ROOT._replace(name="db1"), POSTGRES) == possible(ROOT, POSTGRES._replace(uid=0)) == {False}

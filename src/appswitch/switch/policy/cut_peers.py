@@ -1,7 +1,9 @@
-"""Who is at the other end of a connection, with the tags that it has now.
+"""Identifies the program at the other end of an open connection, with its current tags, for `policy apply --cut`.
 
-The table does not tell: it has no row for a client, or for a server that has closed its listener. So the peer's host is
-asked for its programs and, if several of them could be meant, for their connections.
+The service table is not enough: it has no row for a client, or for a server that has closed its listener. The peer's
+host is therefore asked for its programs and, if several of them match, for their connections. An `End` is one side of a
+connection as its program sees it, with virtual addresses. `real_peer` is the address that its socket really has as
+peer.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ from appswitch.model.service import TCP, Service
 from appswitch.switch import member_list, other_hosts
 from appswitch.switch.policy import inventory
 from appswitch.switch.policy.cut_sockets import Address
-from appswitch.switch.policy.cut_verdict import Peer
+from appswitch.switch.policy.cut_verdict import PeerCandidate
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Entry
 from appswitch.table import gateways
@@ -30,16 +32,19 @@ from appswitch.table.ends import EGRESS, INGRESS, OF_HOST, REMOTE, End
 from appswitch.table.store import Table
 from appswitch.trap.options import GATEWAY
 
-#: A `Peer.doubt`.
+#: A value of `PeerCandidate.unknown_reason`.
 EXITED = "the other program has exited"
 _THIS_HOST = ""
 
-Key = tuple[bytes, Address, Address]
-"""The same for both ends of a connection: the server's virtual IP, the client's address, the server's."""
+ConnectionKey = tuple[bytes, Address, Address]
+"""Identifies a connection from either end: the server's virtual IP, the client's address and the server's address."""
 
 
-class Peers:
-    """`entries`: this host's programs; call `refresh` after a change. `existing`: of `cut_sockets.existing`."""
+class PeerResolver:
+    """Finds the possible peers of this host's connections, and caches the replies of other hosts.
+
+    `entries` maps numbers to local programs; call `refresh` after changing it. `existing` is from `open_cookies`.
+    """
 
     def __init__(
         self, view: View, table: Table, entries: Mapping[int, Entry], existing: Mapping[int, Address | None]
@@ -51,93 +56,104 @@ class Peers:
         self._members = table.members()
         for name, member in self._members.items():
             if member_list.is_switch(member) and (member["state"] != "left" or member.get("standby")):
-                self._hosts_at[_packed(member["address"])].append(_THIS_HOST if member["own"] else name)
-        places = [one.connections.address for one in gateways.gateways(table.records, "") if one.connections]
-        self._egress_gateways = {(_packed(address), port) for address, port in places}
-        #: By host and number; None for a host that does not tell.
+                self._hosts_at[_pack_address(member["address"])].append(_THIS_HOST if member["own"] else name)
+        endpoints = [
+            gateway.connections.address for gateway in gateways.gateways(table.records, "") if gateway.connections
+        ]
+        self._egress_gateways = {(_pack_address(address), port) for address, port in endpoints}
+        #: Programs by host and number. The value is None for a host that has not replied.
         self._programs: dict[str, dict[int, Party] | None] = {}
-        self._local_ends: dict[tuple[Key, bool], dict[int, int]] = defaultdict(dict)
+        self._local_ends: dict[tuple[ConnectionKey, bool], dict[int, int]] = defaultdict(dict)
         self._remote_ends: dict[str, dict[tuple[str, str, bool], set[int]]] = {}
 
     def refresh(self) -> None:
-        """Forget what hosts have answered. Silent ones are not asked again."""
+        """Drop the cached replies and reload the local programs. Hosts that did not reply are not asked again."""
         self._programs = {host: None for host, programs in self._programs.items() if programs is None}
-        self._programs[_THIS_HOST] = {number: self._access.party(one.identity) for number, one in self._entries.items()}
+        self._programs[_THIS_HOST] = {
+            number: self._access.party(entry.identity) for number, entry in self._entries.items()
+        }
         self._remote_ends.clear()
 
     def add(self, ends: Iterable[End]) -> None:
-        """Learn of ends on this host."""
+        """Register ends on this host, so that each can be found from the opposite end."""
         for end in ends:
             self._local_ends[self.key(end), end.server][end.cookie] = end.program
 
-    def ask_hosts_of(self, ends: Iterable[End]) -> None:
-        """Ask the hosts that these lead to all at once, so that their timeouts do not add up."""
-        reals = filter(None, (self._existing.get(end.cookie) for end in ends if end.kind == REMOTE))
-        self._load_programs({host for real in reals for host in self._hosts_at.get(real[0], ())})
+    def prefetch_programs(self, ends: Iterable[End]) -> None:
+        """Query the remote hosts of these ends in parallel, so that their timeouts do not add up."""
+        real_peers = filter(None, (self._existing.get(end.cookie) for end in ends if end.kind == REMOTE))
+        self._load_programs({host for real_peer in real_peers for host in self._hosts_at.get(real_peer[0], ())})
 
-    def key(self, end: End) -> Key:
+    def key(self, end: End) -> ConnectionKey:
         client, server = (end.peer, end.local) if end.server else (end.local, end.peer)
         return where(self._entries[end.program].identity, server[0])[0], client, server
 
-    def of(self, end: End, real: Address | None, *, exact: bool) -> list[Peer]:
-        """Everybody it may be; at least one. `real`: the socket's peer. `exact`: spend a request to narrow it down."""
+    def candidates(self, end: End, real_peer: Address | None, *, exact: bool) -> list[PeerCandidate]:
+        """Return every possible peer of `end`, at least one. With `exact`, extra requests narrow the list down."""
         sandboxes = self._table.sandboxes
-        own = sandboxes.get((self._table.program(end.program) or {}).get("sandbox", 0))
+        own_sandbox = sandboxes.get((self._table.program(end.program) or {}).get("sandbox", 0))
         is_virtual = self._table.names_of(end.peer[0]) is not None
-        by_host = own is None and end.kind in (INGRESS, EGRESS)
-        if not (is_virtual or by_host) and (known := sandboxes.at(end.peer[0], own)) is not None:
-            owners = () if end.kind in OF_HOST else self._local_owners(end, known.vip)
+        is_external = own_sandbox is None and end.kind in (INGRESS, EGRESS)
+        if not (is_virtual or is_external) and (peer_sandbox := sandboxes.at(end.peer[0], own_sandbox)) is not None:
+            owners = () if end.kind in OF_HOST else self._local_owners(end, peer_sandbox.vip)
             parties = [self._access.party(self._entries[number].identity) for number in owners]
-            return [Peer(party, routed=True) for party in parties or [known.party(self._access)]]
-        routed = own is not None and end.server and own.attachment(end.local[0]) is not None
-        return [peer._replace(routed=routed) for peer in self._by_virtual_ip(end, real, exact)]
+            return [PeerCandidate(party, routed=True) for party in parties or [peer_sandbox.party(self._access)]]
+        routed = own_sandbox is not None and end.server and own_sandbox.attachment(end.local[0]) is not None
+        return [peer._replace(routed=routed) for peer in self._by_virtual_ip(end, real_peer, exact)]
 
-    def _by_virtual_ip(self, end: End, real: Address | None, exact: bool) -> list[Peer]:
-        outside, entry = Peer(outsider(end.peer[0])), self._entries[end.program]
-        if end.kind in (INGRESS, EGRESS) or (end.kind == REMOTE and not end.server and real in self._egress_gateways):
+    def _by_virtual_ip(self, end: End, real_peer: Address | None, exact: bool) -> list[PeerCandidate]:
+        """Return the possible peers of a connection that does not use a container engine's address."""
+        outside, entry = PeerCandidate(outsider(end.peer[0])), self._entries[end.program]
+        if end.kind in (INGRESS, EGRESS) or (
+            end.kind == REMOTE and not end.server and real_peer in self._egress_gateways
+        ):
             return [outside]
         vip, hosts = where(entry.identity, end.peer[0])[0], [_THIS_HOST]
         if end.kind == REMOTE:
             # A host with several addresses may connect from any of them.
             hosts = (
-                self._hosts_at.get(real[0] if real else b"")
+                self._hosts_at.get(real_peer[0] if real_peer else b"")
                 or sorted({claim.host for claim in self._table.claims(vip)})
                 or [_THIS_HOST, *other_hosts.names(self._table)]
             )
             self._load_programs(hosts)
-        if exact and len(hosts) > 1:  # a socket of the kernel generator does not show its real peer
+        if exact and len(hosts) > 1:  # a socket of the kernel generator does not reveal its real peer
             hosts = [host for host in hosts if self._has_other_end(host, end, vip)] or hosts
-        found = [peer for host in hosts for peer in self._on_host(host, end, vip, real, exact)]
-        found = found or [Peer(Party(address=_certain(vip)), EXITED)]
-        may_leave = end.kind == REMOTE and not end.server and entry.options.egress == GATEWAY
-        if may_leave and not self._table.claims(vip) and ip_address(unpack(vip)) not in self._view.network:
-            if real is not None and is_loopback(real[0]):  # a placeholder (linux/placeholder.py)
+        peers = [peer for host in hosts for peer in self._on_host(host, end, vip, real_peer, exact)]
+        peers = peers or [PeerCandidate(Party(address=_unambiguous(vip)), EXITED)]
+        may_use_gateway = end.kind == REMOTE and not end.server and entry.options.egress == GATEWAY
+        if may_use_gateway and not self._table.claims(vip) and ip_address(unpack(vip)) not in self._view.network:
+            if real_peer is not None and is_loopback(
+                real_peer[0]
+            ):  # connected through a placeholder (linux/placeholder.py)
                 return [outside]
-            found.append(outside)  # by a gateway that has moved or failed since
-        return found
+            peers.append(outside)  # it may have used an egress gateway that has since moved or failed
+        return peers
 
     def _has_other_end(self, host: str, end: End, vip: bytes) -> bool:
         if host == _THIS_HOST:
             return bool(self._local_owners(end, vip))
         return self._programs[host] is not None and bool(self._remote_owners(host, end))
 
-    def _on_host(self, host: str, end: End, vip: bytes, real: Address | None, exact: bool) -> list[Peer]:
+    def _on_host(self, host: str, end: End, vip: bytes, real_peer: Address | None, exact: bool) -> list[PeerCandidate]:
+        """Return the programs on `host` that may be the peer at the virtual IP `vip`."""
         programs = self._programs[host]
         if programs is None:
-            return self._from_table(host, end, vip, real)
+            return self._from_table(host, end, vip, real_peer)
         if host == _THIS_HOST and (owners := self._local_owners(end, vip)):
-            return [Peer(programs[number]) for number in owners]
+            return [PeerCandidate(programs[number]) for number in owners]
         numbers = {
             number
             for number, party in programs.items()
             if party.address == vip or (party.address and is_link_local(vip) and link_local(party.address) == vip)
         }
         if exact and len(numbers) > 1:
-            listening = {row.program for row in self._listeners(host, end, vip, real)}
+            listening = {row.program for row in self._listeners(host, end, vip, real_peer)}
             numbers = numbers & self._remote_owners(host, end) or numbers & listening or numbers
-        return [Peer(programs[number]) for number in numbers]
+        return [PeerCandidate(programs[number]) for number in numbers]
 
     def _local_owners(self, end: End, vip: bytes) -> set[int]:
+        """Return the numbers of the local programs that hold the opposite end."""
         if owners := self._local_ends.get((self.key(end), not end.server)):
             # Ports are reused: a closed socket counts only if there is no open one.
             return {owners[cookie] for cookie in owners if cookie in self._existing} or {owners[max(owners)]}
@@ -145,6 +161,7 @@ class Peers:
         return {end.program} if is_health_check else set()
 
     def _remote_owners(self, host: str, end: End) -> set[int]:
+        """Return the numbers of the programs on `host` that hold the opposite end. The host is asked only once."""
         if host not in self._remote_ends:
             owners = self._remote_ends[host] = defaultdict(set)
             for row in self._ask([host], ListPrograms(connections=True)).get(host, ()):
@@ -153,53 +170,68 @@ class Peers:
                         owners[local, peer, side == "server"].add(number)
         return self._remote_ends[host][show(*end.peer), show(*end.local), not end.server]
 
-    def _listeners(self, host: str, end: End, vip: bytes, real: Address | None) -> list[Service]:
-        """The rows that a client's end may have connected to."""
+    def _listeners(self, host: str, end: End, vip: bytes, real_peer: Address | None) -> list[Service]:
+        """Return the services on `host` that a client's end may have connected to."""
         return [
             row
             for row in ([] if end.server else self._table.under(vip))
             if (row.host, row.port, row.proto) == (host, end.peer[1], TCP)
-            and (end.kind != REMOTE or real is None or row.real[1] == real[1])
+            and (end.kind != REMOTE or real_peer is None or row.real[1] == real_peer[1])
         ]
 
-    def _from_table(self, host: str, end: End, vip: bytes, real: Address | None) -> list[Peer]:
-        """For a host that is too old to be asked, or does not answer."""
-        if rows := self._listeners(host, end, vip, real):
-            return [Peer(self._access.party(row)) for row in rows]
-        # A failed host's records are gone, so that it looks like an old one.
-        old = self._access.groups_only(host) and self._members.get(host, {}).get("state") == "alive"
-        doubt = f"host {host} {'is too old to tell' if old else 'does not tell'} the other program's tags"
-        if old and end.server:
+    def _from_table(self, host: str, end: End, vip: bytes, real_peer: Address | None) -> list[PeerCandidate]:
+        """Infer the peers from the service table, for a host that is too old to be asked or does not reply."""
+        if rows := self._listeners(host, end, vip, real_peer):
+            return [PeerCandidate(self._access.party(row)) for row in rows]
+        # A failed host's records are deleted, which would make it look like an old version.
+        is_old_version = self._access.groups_only(host) and self._members.get(host, {}).get("state") == "alive"
+        unknown_reason = (
+            f"host {host} {'is too old to tell' if is_old_version else 'does not tell'} the other program's tags"
+        )
+        if is_old_version and end.server:
             client = caller(None, end.peer[0], (), self._entries[end.program].identity.vip)
             tags = {row.tags for row in self._table.under(vip) if row.host == host}
-            return [Peer(client._replace(tags=each)) for each in tags] or [Peer(client, doubt)]
+            return [PeerCandidate(client._replace(tags=tag_set)) for tag_set in tags] or [
+                PeerCandidate(client, unknown_reason)
+            ]
         return [
-            Peer(
-                Party(claim.name or "", vip, (), claim.uid, self._access.user_name(host, claim.uid), host, False, old),
-                doubt,
+            PeerCandidate(
+                Party(
+                    claim.name or "",
+                    vip,
+                    (),
+                    claim.uid,
+                    self._access.user_name(host, claim.uid),
+                    host,
+                    False,
+                    is_old_version,
+                ),
+                unknown_reason,
             )
             for claim in self._table.claims(vip)
             if claim.host == host
-        ] or [Peer(Party(address=_certain(vip), host=host), doubt)]
+        ] or [PeerCandidate(Party(address=_unambiguous(vip), host=host), unknown_reason)]
 
     def _load_programs(self, hosts: Iterable[str]) -> None:
-        new = [host for host in hosts if host not in self._programs]
-        self._programs.update(dict.fromkeys(new))
-        for host, rows in self._ask(new, ListPrograms()).items():
+        unasked = [host for host in hosts if host not in self._programs]
+        self._programs.update(dict.fromkeys(unasked))
+        for host, rows in self._ask(unasked, ListPrograms()).items():
             self._programs[host] = {
                 row["id"]: party for row in rows for party in inventory.parties(self._access, host, [row])
             }
 
     def _ask(self, hosts: list[str], request: ListPrograms) -> dict[str, list[Any]]:
+        """Send `request` to these hosts, and return the rows of those that reply."""
         requests = {host: request.message() for host in hosts if host != _THIS_HOST}
         answers = other_hosts.ask(self._view.run_dir, os.geteuid(), requests)["answers"]
         return {host: rows for host, rows in answers.items() if isinstance(rows, list)}
 
 
-def _packed(address: str) -> bytes:
+def _pack_address(address: str) -> bytes:
+    """Pack an IP address, without its IPv6 zone."""
     return pack(address.partition("%")[0])
 
 
-def _certain(vip: bytes) -> bytes | None:
-    """A link-local address may stand for any virtual IP of IPv6."""
+def _unambiguous(vip: bytes) -> bytes | None:
+    """Return `vip`, or None if it is link-local, because such an address may stand for any IPv6 virtual IP."""
     return None if is_link_local(vip) else vip

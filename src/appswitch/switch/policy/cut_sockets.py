@@ -1,4 +1,7 @@
-"""Finding the sockets of this host's programs, and ending their connections."""
+"""Finds the sockets that this host's programs have open, and aborts their connections from outside the process.
+
+`cut` and `disconnect` use it. It works on duplicates of the programs' descriptors, obtained with pidfd_getfd(2).
+"""
 
 from __future__ import annotations
 
@@ -16,21 +19,21 @@ from appswitch.switch.queries.view import View, ask_programs
 
 Address = tuple[bytes, int]
 
-_UNSPEC = bytes(16)
+_AF_UNSPEC_ADDRESS = bytes(16)
 _SO_PEERNAME = 28
 
 
-def of_programs(view: View, *, everywhere: bool = False) -> Iterator[socket.socket]:
-    """Copies of the sockets that the programs' processes have open, each valid until the next.
+def program_sockets(view: View, *, everywhere: bool = False) -> Iterator[socket.socket]:
+    """Yield a duplicate of each socket that the programs have open. Each is closed when the next is requested.
 
-    `everywhere`: of all processes outside the switch's network namespace.
+    With `everywhere`, search all processes outside the switch's network namespace.
     """
-    places = set()
+    namespaces = set()
     for entry in view.entries:
         with suppress(OSError):
-            places.add(namespace.of_socket(entry.diags.queries))
+            namespaces.add(namespace.of_socket(entry.diags.queries))
     processes = program_processes.scan()
-    for process in processes if everywhere else program_processes.select(processes, places):
+    for process in processes if everywhere else program_processes.select(processes, namespaces):
         for number in _descriptors(process.thread):
             if (fd := pidfd.copy_of(process.thread, number)) < 0:
                 continue
@@ -44,7 +47,7 @@ def of_programs(view: View, *, everywhere: bool = False) -> Iterator[socket.sock
 
 
 def _descriptors(tid: int) -> Iterable[int]:
-    """The numbers that may be sockets."""
+    """Return the descriptor numbers of a thread that may be sockets."""
     try:
         return procfs.sockets(tid)
     except OSError:
@@ -52,17 +55,17 @@ def _descriptors(tid: int) -> Iterable[int]:
         return range(sum(program_processes.status_numbers(tid, b"FDSize:")))
 
 
-def existing(view: View) -> dict[int, Address | None]:
-    """The cookies of the sockets that anybody has open; for the host's TCP sockets, with the peer's real address."""
+def open_cookies(view: View) -> dict[int, Address | None]:
+    """Map the cookie of every open socket to its real peer address if it is a TCP socket of the host, else to None."""
     with sock_diag.open_socket() as netlink:
-        found: dict[int, Address | None] = dict.fromkeys(sock_diag.unix_cookies(netlink))
-        found.update(sock_diag.tcp_peers(netlink))
-    ask_programs(view, view.entries, lambda netlink: found.update(dict.fromkeys(sock_diag.tcp_cookies(netlink))))
-    return found
+        cookies: dict[int, Address | None] = dict.fromkeys(sock_diag.unix_cookies(netlink))
+        cookies.update(sock_diag.tcp_peers(netlink))
+    ask_programs(view, view.entries, lambda netlink: cookies.update(dict.fromkeys(sock_diag.tcp_cookies(netlink))))
+    return cookies
 
 
 def real_peer(sock: socket.socket) -> Address | None:
-    """Unlike getpeername(2), this also answers while the socket is connecting."""
+    """Return the peer address of an IP socket. Unlike getpeername(2), this also works while it is connecting."""
     if sock.family != socket.AF_UNIX:
         with suppress(OSError):
             size = 16 if sock.family == socket.AF_INET else 28
@@ -71,31 +74,31 @@ def real_peer(sock: socket.socket) -> Address | None:
 
 
 def is_open(sock: socket.socket) -> bool:
-    """Whether it is connecting, or can carry data in at least one direction."""
-    return not (_reports(sock, select.POLLHUP) if sock.family == socket.AF_UNIX else has_failed(sock))
+    """Return whether the socket is connecting, or can carry data in at least one direction."""
+    return not (_has_poll_event(sock, select.POLLHUP) if sock.family == socket.AF_UNIX else has_failed(sock))
 
 
 def peer_has_finished(sock: socket.socket) -> bool:
-    return _reports(sock, select.POLLRDHUP)
+    return _has_poll_event(sock, select.POLLRDHUP)
 
 
 def has_unread_data(sock: socket.socket) -> bool:
     return any(fcntl.ioctl(sock, termios.FIONREAD, bytes(4)))
 
 
-def _reports(sock: socket.socket, event: int) -> bool:
+def _has_poll_event(sock: socket.socket, event: int) -> bool:
     poll = select.poll()
     poll.register(sock, event)
     return any(events & event for _, events in poll.poll(0))
 
 
-def end(sock: socket.socket, *, discard: bool) -> None:
-    """By a reset where there is one: what was cut short must not look complete. Raises OSError.
+def abort(sock: socket.socket, *, discard: bool) -> None:
+    """Abort the connection, with a reset if possible, so that truncated data does not look complete.
 
-    `discard`: drop unread data from a Unix socket too.
+    With `discard`, also drop the unread data of a Unix socket. Raises OSError on failure.
     """
     try:
-        libc.call("connect", sock.fileno(), _UNSPEC, len(_UNSPEC))
+        libc.call("connect", sock.fileno(), _AF_UNSPEC_ADDRESS, len(_AF_UNSPEC_ADDRESS))
     except OSError:
         sock.shutdown(socket.SHUT_RDWR)
         with suppress(OSError):

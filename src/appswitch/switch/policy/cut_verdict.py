@@ -1,4 +1,4 @@
-"""Whether a policy allows an open connection whose other side may be known only in part. Pure."""
+"""Decides whether the policy allows an open connection whose peer may be only partly known. Pure; used by `cut`."""
 
 from __future__ import annotations
 
@@ -11,41 +11,45 @@ from appswitch.model.policy.verdict import Access, Policy
 from appswitch.model.service import TCP
 
 
-class Peer(NamedTuple):
-    """Who may be at the other end. With a `doubt`, which says why, its tags and missing attributes could be any.
+class PeerCandidate(NamedTuple):
+    """A program that may be at the other end of a connection.
 
-    `routed`: the connection goes to an address that an engine gave out.
+    If `unknown_reason` is set, the program's tags and missing attributes could have any value. `routed` means that the
+    connection goes to an address that a container engine assigned.
     """
 
     party: Party
-    doubt: str = ""
+    unknown_reason: str = ""
     routed: bool = False
 
 
-def outcomes(access: Access, own: Party, peer: Peer, port: int, *, serving: bool) -> set[bool]:
-    """The possible answers to "is it allowed?". `serving`: `own` is the server."""
-    if peer.doubt:
-        return _possible(access.policy, own, peer.party, port, serving)
+def outcomes(access: Access, own: Party, peer: PeerCandidate, port: int, *, serving: bool) -> set[bool]:
+    """Return the possible verdicts, where True means allowed. `serving` means that `own` is the server."""
+    if peer.unknown_reason:
+        return _possible_verdicts(access.policy, own, peer.party, port, serving)
     client, server = (peer.party, own) if serving else (own, peer.party)
     return {access.verdict(client, server, port, TCP, routed=peer.routed).allowed}
 
 
-def _possible(policy: Policy | None, own: Party, other: Party, port: int, serving: bool) -> set[bool]:
-    # A host that knows only groups checked them when it connected, and cannot change tags.
+def _possible_verdicts(policy: Policy | None, own: Party, other: Party, port: int, serving: bool) -> set[bool]:
+    """Return every verdict that the rules could give for some tags and attributes of `other`."""
+    # A host too old for policies (`groups_only`) checked groups when it connected, and cannot change tags.
     by_groups = {True} if other.groups_only else {True, False}
     if policy is None:
         return by_groups
     if policy.owners.refusal(own) or (other.uid is not None and policy.owners.refusal(other)):
         return {False}
     may_lack_claim = policy.owners.refusal(other) or any(entry.tags for entry in policy.owners.entries)
-    found = {False} if may_lack_claim else set()
+    verdicts = {False} if may_lack_claim else set()
     for rule in policy.rules:
-        theirs = rule.client if serving else rule.server
-        ours = rule._replace(client=EVERYBODY) if serving else rule._replace(server=EVERYBODY)
-        # Such a host never tells names or users, so what they match is defined, as for a new connection.
-        may, must = (rule.action == DENY,) * 2 if other.groups_only else (True, False)
-        if ours.matches(own, own, port, TCP) and theirs._replace(tags=()).matches(other, unknown=may):
-            found.add(rule.action != DENY)
-            if not theirs.tags and theirs.matches(other, unknown=must):
-                return found
-    return found | (by_groups if policy.default == GROUP else {policy.default == ALLOW})
+        peer_selector = rule.client if serving else rule.server
+        own_side_rule = rule._replace(client=EVERYBODY) if serving else rule._replace(server=EVERYBODY)
+        # Such a host never reports names or users. As for a new connection, they match deny rules only.
+        may_match, must_match = (rule.action == DENY,) * 2 if other.groups_only else (True, False)
+        if own_side_rule.matches(own, own, port, TCP) and peer_selector._replace(tags=()).matches(
+            other, unknown=may_match
+        ):
+            verdicts.add(rule.action != DENY)
+            if not peer_selector.tags and peer_selector.matches(other, unknown=must_match):
+                return verdicts
+    return verdicts | (by_groups if policy.default == GROUP else {policy.default == ALLOW})

@@ -1,4 +1,8 @@
-"""Ends the TCP connections of a sandbox that its engine has taken off a network. Under runc they would lead nowhere."""
+"""Closes a container's TCP connections when its engine disconnects it from a network, as by `network disconnect`.
+
+Under plain runc these connections would stop working. Ours bypass the engine's network, so they are closed explicitly.
+A *sandbox* is the network namespace that the engine made for the container. An *end* is one side of a connection.
+"""
 
 from __future__ import annotations
 
@@ -20,30 +24,34 @@ log = logging.getLogger("appswitch.supervisor")
 
 
 def cut(view: View, removed: Collection[bytes]) -> None:
-    """`view.entries`: the sandbox's programs, with their new tags. `removed`: the addresses that it has lost."""
+    """Close the connections that a sandbox has lost along with the addresses in `removed`.
+
+    `view.entries` must hold only the sandbox's programs, with their new tags.
+    """
     programs = {entry.number: entry.identity for entry in view.entries}
     paths = glob.glob(f"{glob.escape(view.run_dir.state)}/ends-*")
     ends = [end for path in paths for end in read_ends(path) if end.program in programs]
     with closing(Table(view.run_dir.table, readonly=True)) as table:
         lost = {end.cookie for end in ends if _is_lost(table, programs[end.program], end, removed)}
     count = 0
-    for sock in cut_sockets.of_programs(view) if lost else ():
+    for sock in cut_sockets.program_sockets(view) if lost else ():
         if (cookie := cookie_of(sock)) in lost and cut_sockets.is_open(sock):
             lost.remove(cookie)
-            with suppress(OSError):  # it has ended meanwhile
-                cut_sockets.end(sock, discard=False)
+            with suppress(OSError):  # the connection has closed in the meantime
+                cut_sockets.abort(sock, discard=False)
                 count += 1
     if count:
         log.info("%s has left a network: %d connections were closed", view.entries[0].identity.label, count)
 
 
 def _is_lost(table: Table, own: Identity, end: End, removed: Collection[bytes]) -> bool:
+    """Return whether the connection used a removed address, or its two sides no longer share a network."""
     if end.kind in (EGRESS, INGRESS) or is_loopback(end.peer[0]) or end.peer[0] == end.local[0]:
-        return False  # the engine's own business, or the sandbox's
+        return False  # the engine's network carries it, or it stays inside the sandbox
     if end.local[0] in removed:
         return True
-    others = [each.tags for each in table.sandboxes.under(behind(end.peer[0]))]
-    if not others and table.names_of(behind(end.peer[0])) is None:
-        return False  # an address on a network that it still has
-    pairs = [(tags, own.tags) if end.server else (own.tags, tags) for tags in others or [()]]
+    peer_tags = [sandbox.tags for sandbox in table.sandboxes.under(behind(end.peer[0]))]
+    if not peer_tags and table.names_of(behind(end.peer[0])) is None:
+        return False  # an address on a network that the sandbox is still attached to
+    pairs = [(tags, own.tags) if end.server else (own.tags, tags) for tags in peer_tags or [()]]
     return all(separation(*pair) is not None for pair in pairs)

@@ -1,8 +1,11 @@
-"""How hosts tell each other of their policies, by records. What another host says is checked here.
+"""Replicates policy versions between hosts, and validates what other hosts announce.
 
+Each host publishes these *records*, small values in the service table that gossip copies to all hosts:
+
+kind, key               value
 policy, ""              a `Head` as a map; 0.2.0 has only "cluster", "has" and "offers"
 policy-syncing, ""      True while the host carries no cluster traffic (`router.policy_gate`)
-policy-piece, "ID/N"    bytes: piece N of a version that it offers
+policy-piece, "ID/N"    bytes: piece N of a version that the host offers
 """
 
 from __future__ import annotations
@@ -20,40 +23,42 @@ HEAD, PIECE, SYNCING = "policy", "policy-piece", "policy-syncing"
 #: Limits of a `CutReport`, which must fit into a record.
 _MAX_LINES, _MAX_LINE_LENGTH = 40, 300
 _PIECE_SIZE = 60_000
-_STARTS = range(0, PACKED_MOST, _PIECE_SIZE)
+_PIECE_OFFSETS = range(0, PACKED_MOST, _PIECE_SIZE)
 
 
-class Failure(NamedTuple):
-    """Why a host cannot read or save a version. `text` continues "this host"."""
+class PolicyFailure(NamedTuple):
+    """The reason why a host cannot read or save version `id`. `text` completes a sentence that starts "this host"."""
 
     id: str
     text: str
 
 
 class CutReport(NamedTuple):
-    """What `--cut` of a version did on a host."""
+    """The result of `--cut` for version `id` on one host: connections closed, and warnings about those left open."""
 
     id: str
     ended: int
     unjudged: list[str]
 
-    def shortened(self) -> CutReport:
-        lines, more = self.unjudged[:_MAX_LINES], len(self.unjudged) - _MAX_LINES
-        rest = [f"{more} more connections: see `appswitch logs` on that host"] if more > 0 else []
+    def truncated(self) -> CutReport:
+        """Return a copy that is small enough for a record."""
+        lines, omitted = self.unjudged[:_MAX_LINES], len(self.unjudged) - _MAX_LINES
+        rest = [f"{omitted} more connections: see `appswitch logs` on that host"] if omitted > 0 else []
         return self._replace(unjudged=[line[:_MAX_LINE_LENGTH] for line in lines] + rest)
 
 
 class Head(NamedTuple):
-    """A host's policy state. The last version that it `has` is in force, and on its disk unless `failure` names it.
+    """A host's announced policy state. The field names are the keys of the record.
 
-    `proofs`: in a secure cluster, of that version and of those that it offers.
+    `has` lists its versions. The last one is in force, and is on its disk unless `failure` names it. `offers` lists
+    those whose content it publishes. In a secure cluster, `proofs` has the signatures of the current and offered ones.
     """
 
     cluster: str
     has: list[str]
     offers: list[str]
     overruled: Sequence[str] = ()
-    failure: Failure | None = None
+    failure: PolicyFailure | None = None
     cut: CutReport | None = None
     proofs: Mapping[str, bytes] | None = None
 
@@ -63,22 +68,26 @@ class Head(NamedTuple):
 
 
 def head_of(table: Table, host: str = "") -> Head:
-    return _head(table.records.get(HEAD, "", host))
+    """Return the policy state of `host`, by default this host."""
+    return _parse_head(table.records.get(HEAD, "", host))
 
 
 def heads(table: Table) -> dict[str, Head]:
-    """Of all other hosts."""
-    return {host: _head(value) for host, key, value in table.records.of_kind(HEAD) if host and not key}
+    """Return the policy state of every other host, by name."""
+    return {host: _parse_head(value) for host, key, value in table.records.of_kind(HEAD) if host and not key}
 
 
-def others(table: Table, cluster: str) -> dict[str, Head]:
-    """Of the hosts whose histories belong to this cluster. In a secure one, only the versions with a proof count."""
-    found = {host: head for host, head in heads(table).items() if cluster and head.cluster == cluster}
+def cluster_heads(table: Table, cluster: str) -> dict[str, Head]:
+    """Return the states of the other hosts whose history belongs to `cluster`.
+
+    In a secure cluster, versions without a valid proof are left out.
+    """
+    matching = {host: head for host, head in heads(table).items() if cluster and head.cluster == cluster}
     if (authority := table.trust.authority()) is None:
-        return found
+        return matching
     proofs = {
         id_: proof
-        for head in (head_of(table), *found.values())
+        for head in (head_of(table), *matching.values())
         for id_, proof in (head.proofs or {}).items()
         if signatures.is_valid(authority, id_, proof)
     }
@@ -88,28 +97,29 @@ def others(table: Table, cluster: str) -> dict[str, Head]:
 
     return {
         host: head._replace(has=proven(head.has), offers=proven(head.offers), proofs=proofs)
-        for host, head in found.items()
+        for host, head in matching.items()
     }
 
 
-def _head(record: object) -> Head:
+def _parse_head(record: object) -> Head:
+    """Parse a record that may come from another host. Malformed parts are ignored."""
     match record:
         case {"cluster": str(cluster), "has": list(has), "offers": list(offers), **rest}:
-            head = Head(cluster, _ids(has), _ids(offers), _ids(rest.get("overruled")))
+            head = Head(cluster, _parse_ids(has), _parse_ids(offers), _parse_ids(rest.get("overruled")))
         case _:
             return Head("", [], [])
     if isinstance(proofs := rest.get("proofs"), dict):
         head = head._replace(proofs={id_: proofs[id_] for id_ in head.has if isinstance(proofs.get(id_), bytes)})
     match rest.get("failure"):
         case [str(id_), str(text), *_]:
-            head = head._replace(failure=Failure(id_, text))
+            head = head._replace(failure=PolicyFailure(id_, text))
     match rest.get("cut"):
         case [str(id_), int(ended), list(unjudged), *_]:
             head = head._replace(cut=CutReport(id_, ended, list(map(str, unjudged))))
     return head
 
 
-def _ids(value: object) -> list[str]:
+def _parse_ids(value: object) -> list[str]:
     return newest(filter(is_id, value), KEPT + MAX_OVERRULED) if isinstance(value, list) else []
 
 
@@ -122,33 +132,34 @@ def set_syncing(table: Table, syncing: bool) -> None:
 
 
 def fetch(table: Table, heads: dict[str, Head], history: History) -> dict[str, bytes]:
-    """The versions that are missing in the history, as far as all their pieces have come."""
+    """Return the offered versions that `history` lacks, by id. Incomplete or unverified ones are left out."""
     wanted = history.retained(id_ for head in heads.values() for id_ in head.offers) - history.packed.keys()
-    found: dict[str, bytes] = {}
+    fetched: dict[str, bytes] = {}
     for host, head in heads.items():
-        for id_ in wanted.intersection(head.offers) - found.keys():
-            pieces = (table.records.get(PIECE, f"{id_}/{number}", host) for number in range(len(_STARTS)))
+        for id_ in wanted.intersection(head.offers) - fetched.keys():
+            pieces = (table.records.get(PIECE, f"{id_}/{number}", host) for number in range(len(_PIECE_OFFSETS)))
             packed = b"".join(piece for piece in pieces if isinstance(piece, bytes))
             with suppress(ValueError):
                 is_proven = table.trust.authority() is None or signatures.covers((head.proofs or {}).get(id_), packed)
                 if is_proven and len(packed) <= PACKED_MOST and id_of(packed) == id_:
-                    found[id_] = packed
-    return found
+                    fetched[id_] = packed
+    return fetched
 
 
 def publish(
     table: Table,
     history: History,
     heads: dict[str, Head],
-    failure: Failure | None,
+    failure: PolicyFailure | None,
     cut: CutReport | None,
     is_admin: bool = False,
 ) -> None:
-    """Tell what this host has, and offer what falls to it. OSError without room.
+    """Announce this host's versions, and offer the content of those that it is responsible for.
 
-    An admin offers everything, so that no member can hold a version back by claiming to offer it.
+    An admin host offers all of them, so that no member can block a version by falsely claiming to offer it. Raises
+    OSError if the table is full.
     """
-    before, own = head_of(table), table.policy.access().host
+    previous, own_host = head_of(table), table.policy.access().host
     offers = [
         id_
         for id_ in history.packed
@@ -156,18 +167,18 @@ def publish(
         and (
             is_admin
             or is_to_offer(
-                own,
-                offering=id_ in before.offers,
+                own_host,
+                offering=id_ in previous.offers,
                 holders=[host for host, head in heads.items() if id_ in head.has],
                 offerers=[host for host, head in heads.items() if id_ in head.offers],
             )
         )
     ]
-    for id_ in set(offers) ^ set(before.offers):
+    for id_ in set(offers) ^ set(previous.offers):
         packed = history.packed[id_] if id_ in offers else b""
-        for number, start in enumerate(_STARTS):
+        for number, start in enumerate(_PIECE_OFFSETS):
             table.records.put(PIECE, f"{id_}/{number}", packed[start : start + _PIECE_SIZE] or None)
-    cut = cut.shortened() if cut else before.cut
+    cut = cut.truncated() if cut else previous.cut
     proofs = {id_: proof for id_, proof in history.proofs.items() if id_ in (*offers, history.current)}
     put_head(
         table, Head(history.cluster, list(history.packed), offers, history.conflicts(), failure, cut, proofs or None)
@@ -178,13 +189,13 @@ def put_head(table: Table, head: Head) -> None:
     table.records.put(HEAD, "", head._asdict())
 
 
-def of_member(table: Table, host: str) -> dict[str, object]:
-    """For `appswitch members`. `host` "": this one."""
-    is_heard = table.relay(host) is not None  # of one that is away, or no switch, nothing is known
+def member_fields(table: Table, host: str) -> dict[str, object]:
+    """Return the policy fields of a row of `appswitch members`. An empty `host` means this host."""
+    is_known = table.relay(host) is not None  # nothing is known of a host that is down or runs no switch
     head = head_of(table, host)
     return {
         "policy": head.current,
         "policy_error": head.failure and head.failure._asdict(),
         "policy_cut": head.cut._asdict() if head.cut and head.cut.id == head.current else None,
-        "groups_only": is_heard and table.policy.access().groups_only(host),
+        "groups_only": is_known and table.policy.access().groups_only(host),
     }

@@ -1,4 +1,4 @@
-"""What `status`, `doctor` and the metrics report about the policy."""
+"""Summarizes the state of the access policy and describes its problems, for `status`, `doctor` and the metrics."""
 
 from __future__ import annotations
 
@@ -8,25 +8,25 @@ from typing import Any
 from appswitch.switch.policy import exchange, owners
 from appswitch.table.store import Table
 
-_MAX_HOSTS = 3
+_MAX_HOSTS_LISTED = 3
 
 
 def summary(table: Table) -> dict[str, Any]:
-    """The `policy` key of `status`."""
-    own, in_force = exchange.head_of(table), table.policy.owners()
+    """Return the value of the `policy` key of `status`."""
+    own, active_owners = exchange.head_of(table), table.policy.owners()
     return {
         "id": own.current,
         "synced": not (table.own_name() and exchange.is_syncing(table)),
         "overruled": list(own.overruled),
         "error": own.failure and own.failure.text,
         "member_errors": {host: head.failure.text for host, head in exchange.heads(table).items() if head.failure},
-        "without_owners": owners.too_old(table) if in_force else [],
-        "gateway_refusal": in_force.gateway_refusal(table.policy.host()),
+        "without_owners": owners.outdated_members(table) if active_owners else [],
+        "gateway_refusal": active_owners.gateway_refusal(table.policy.host()),
     }
 
 
 def problems(policy: Mapping[str, Any], *, is_gateway: bool = False) -> Iterator[str]:
-    """One sentence for each problem in a `summary`. The remedy follows the last colon."""
+    """Yield a message for each problem in `policy`, a result of `summary`. The remedy follows the last colon."""
     if not policy["synced"]:
         yield (
             "this host has not synced the policy with another member since it started, and carries no cluster traffic "
@@ -34,13 +34,13 @@ def problems(policy: Mapping[str, Any], *, is_gateway: bool = False) -> Iterator
         )
     if policy["error"]:
         yield f"this host {policy['error']}"
-    for host, error in sorted(policy["member_errors"].items())[:_MAX_HOSTS]:
+    for host, error in sorted(policy["member_errors"].items())[:_MAX_HOSTS_LISTED]:
         yield f"host {host} {error}"
     for id_ in policy["overruled"]:
         yield conflict(id_, policy["id"])
     if hosts := policy.get("without_owners"):
         yield (
-            f"these members are too old to enforce the policy's owners ({owners.listed(hosts)}): "
+            f"these members are too old to enforce the policy's owners ({owners.format_hosts(hosts)}): "
             "run `appswitch up --upgrade` there"
         )
     if is_gateway and (refusal := policy.get("gateway_refusal")):
@@ -48,6 +48,7 @@ def problems(policy: Mapping[str, Any], *, is_gateway: bool = False) -> Iterator
 
 
 def refused_gateway(refusal: str) -> str:
+    """Return the message for a gateway that the policy's owners do not permit."""
     return (
         f"this gateway is not used, because {refusal}: add the host to an [[owner]] with gateway = true, or start "
         "its switch without the gateway options"
@@ -55,6 +56,7 @@ def refused_gateway(refusal: str) -> str:
 
 
 def conflict(loser: str, winner: str) -> str:
+    """Return the message for a version that lost against one applied concurrently on another host."""
     return (
         f"policy conflict, {loser} was overruled by {winner}, which was applied on a host that had not received it: "
         f"review `appswitch policy show {loser}`, then apply the policy that you want"

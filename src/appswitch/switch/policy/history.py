@@ -1,4 +1,8 @@
-"""The file that keeps a policy's versions over the end of the switch and of the host."""
+"""The history of policy versions, and the JSON file that preserves it across restarts and reboots.
+
+The newest version is the current one. A version is *overruled* if the current one was applied on a host that had not
+received it, for example during a partition.
+"""
 
 from __future__ import annotations
 
@@ -18,9 +22,10 @@ _FORMAT = 1
 
 
 class History(NamedTuple):
-    """`cluster`: the label of the one that it belongs to, or "". `packed`: the versions by id, the oldest first.
+    """The policy versions that a host retains.
 
-    `proofs`: by id, in a secure cluster (`signatures`).
+    `cluster` is the label of the cluster that they belong to, or "". `packed` maps ids to serialized versions, oldest
+    first. In a secure cluster, `proofs` maps ids to signatures (see `signatures`).
     """
 
     cluster: str
@@ -34,15 +39,16 @@ class History(NamedTuple):
     def version(self, id_: str) -> Version:
         return Version.unpack(self.packed[id_])
 
-    def merged(self, more: dict[str, bytes]) -> History:
-        both = self.packed | more
-        ordered = History(self.cluster, {id_: both[id_] for id_ in newest(both, len(both))})
+    def merged(self, added: dict[str, bytes]) -> History:
+        """Return a history with these versions added, and without those that need not be retained."""
+        combined = self.packed | added
+        ordered = History(self.cluster, {id_: combined[id_] for id_ in newest(combined, len(combined))})
         retained = ordered.retained()
-        kept = {id_: packed for id_, packed in ordered.packed.items() if id_ in retained}
-        return History(self.cluster, kept, {id_: proof for id_, proof in self.proofs.items() if id_ in kept})
+        versions = {id_: packed for id_, packed in ordered.packed.items() if id_ in retained}
+        return History(self.cluster, versions, {id_: proof for id_, proof in self.proofs.items() if id_ in versions})
 
     def retained(self, others: Iterable[str] = ()) -> set[str]:
-        """Which of its own versions and these others it should hold: the newest, and the overruled."""
+        """Return the ids to retain among its own versions and `others`: the newest ones and the overruled ones."""
         ids = [*self.packed, *others]
         return {*newest(ids), *self.overruled(ids)}
 
@@ -50,34 +56,35 @@ class History(NamedTuple):
         return overruled(ids, self.current, self.version(self.current).ancestors) if self.current else []
 
     def conflicts(self) -> list[str]:
+        """Return the ids of the overruled versions that must be reported to the user."""
         losers = {id_: self.version(id_) for id_ in self.overruled(self.packed)}
         return conflicts(losers, self.version(self.current)) if losers and self.current else []
 
     def lineage(self) -> list[str]:
-        """The ancestors of the next version."""
+        """Return the ids to record as the ancestors of the next version."""
         earlier = [ancestor for id_ in self.packed for ancestor in self.version(id_).ancestors or ()]
         return newest([*self.packed, *earlier], MAX_ANCESTORS)
 
 
-def path_beside(memory: str) -> str:
-    """`memory`: the file that keeps the cluster (`membership.memory_path`)."""
-    before, _, after = memory.rpartition("cluster")
+def path_beside(membership_path: str) -> str:
+    """Return the path of the history file, given that of the cluster's membership file (`membership.memory_path`)."""
+    before, _, after = membership_path.rpartition("cluster")
     return f"{before}policy{after}"
 
 
 def load(path: str) -> History:
-    """An empty one when there is no file. SwitchError."""
+    """Read the history, which is empty if the file does not exist. Raises SwitchError if the file is unusable."""
     remedy = "restore it from a backup or from another member, or remove it and apply the policy again"
     try:
         with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
             if os.fstat(file.fileno()).st_uid != os.geteuid():
                 raise SwitchError(f"{path}, which keeps the policy, belongs to another user: {remedy}")
-            kept = json.load(file)
-        if kept["format"] != _FORMAT:
+            document = json.load(file)
+        if document["format"] != _FORMAT:
             raise SwitchError(f"{path} keeps the policy of a later version of AppSwitch: use that version")
-        proofs = {id_: b64decode(proof) for id_, proof in dict(kept.get("proofs", {})).items()}
-        return History(str(kept["cluster"]), {}, proofs).merged(
-            {id_of(each): each for each in map(b64decode, kept["versions"])}
+        proofs = {id_: b64decode(proof) for id_, proof in dict(document.get("proofs", {})).items()}
+        return History(str(document["cluster"]), {}, proofs).merged(
+            {id_of(packed): packed for packed in map(b64decode, document["versions"])}
         )
     except OSError as error:
         if not os.path.lexists(path):
@@ -88,7 +95,7 @@ def load(path: str) -> History:
 
 
 def save(path: str, history: History) -> None:
-    """It is on the disk, whole, when this returns. OSError."""
+    """Write the history atomically and durably. Raises OSError on failure."""
     versions = [b64encode(packed).decode() for packed in history.packed.values()]
     document: dict[str, object] = {"format": _FORMAT, "cluster": history.cluster, "versions": versions}
     if history.proofs:
@@ -97,7 +104,7 @@ def save(path: str, history: History) -> None:
 
 
 def ensure_saved(path: str, history: History) -> None:
-    """Save it unless the file has it already. Raises OSError."""
+    """Save the history unless the file already contains it. Raises OSError on failure."""
     with suppress(SwitchError):
         if load(path) == history:
             return

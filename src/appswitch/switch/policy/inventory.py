@@ -1,4 +1,8 @@
-"""The programs and services that are there now. The table knows other hosts' servers only, so those hosts are asked."""
+"""Lists the programs and services of the whole cluster, so that `appswitch policy` can check a policy against them.
+
+The service table has only the servers of other hosts, so those hosts are asked for their programs. Each program is
+described as a `Party`: the attributes that policy rules match.
+"""
 
 from __future__ import annotations
 
@@ -20,57 +24,61 @@ from appswitch.table.store import Table
 
 
 def inventory(view: View, table: Table, uid: int) -> dict[str, Any]:
-    """`uid`: who asks."""
+    """Return the inventory as a JSON document. Other hosts are queried on behalf of the user `uid`."""
     users.look_up(table, {entry.identity.uid for entry in view.entries})
     access = table.policy.access()
     hosts = other_hosts.names(table)
     requests = {host: ListPrograms().message() for host in hosts if not access.groups_only(host)}
     answers = other_hosts.ask(view.run_dir, uid, requests)["answers"]
-    here = {entry.number: access.party(entry.identity) for entry in view.entries}
+    local = {entry.number: access.party(entry.identity) for entry in view.entries}
     services = {(access.party(row), row.port, row.proto, row.own_only): None for row in table.all_services()}
-    programs = [*here.values(), *(party for party, *_ in services)]
+    programs = [*local.values(), *(party for party, *_ in services)]
     programs += [party for host, rows in answers.items() for party in parties(access, host, rows)]
     return {
-        "programs": [party.document() for party in {_likeness(party): party for party in programs}.values()],
-        "numbers": {number: party.document() for number, party in here.items()},
+        "programs": [party.document() for party in {_deduplication_key(party): party for party in programs}.values()],
+        "numbers": {number: party.document() for number, party in local.items()},
         "services": [[party.document(), *rest] for party, *rest in services],
         "unanswered": sorted(set(hosts) - answers.keys()),
         "hosts": [access.host, *hosts],
         "range": str(view.network),
         "claims": [party.document() for party in _claims(table, access)],
         "aliases": [party.document() for party in _aliases(table, access)],
-        "gateways": [each.host for each in gateways.gateways(table.records, access.host)],
+        "gateways": [gateway.host for gateway in gateways.gateways(table.records, access.host)],
     }
 
 
 def _claims(table: Table, access: Access) -> Iterator[Party]:
-    """Each name and hostname that holds now; those of one address earliest first."""
+    """Yield a party for each name and hostname that is claimed now. The claims of one address come oldest first."""
     for claim in (claim for vip in table.address_generations() for claim in table.claims(vip)):
         user = access.user_name(claim.host, claim.uid)
         yield Party(claim.name or "", claim.vip, (), claim.uid, user, claim.host or access.host)
 
 
 def _aliases(table: Table, access: Access) -> Iterator[Party]:
-    """Containers under their short names, and at their addresses that other hosts use."""
+    """Yield each container under its aliases, and under the addresses at which other hosts reach it."""
     for record in table.records.of_kind(sandboxes.KIND):
-        if (found := Sandbox.of(record.host, record.value)) is not None:
-            party = found.party(access)
-            yield from (party._replace(name=alias) for alias in found.aliases)
-            yield from (party._replace(address=pack(each.address)) for each in found.attachments if each.routed)
+        if (sandbox := Sandbox.of(record.host, record.value)) is not None:
+            party = sandbox.party(access)
+            yield from (party._replace(name=alias) for alias in sandbox.aliases)
+            yield from (
+                party._replace(address=pack(attachment.address))
+                for attachment in sandbox.attachments
+                if attachment.routed
+            )
 
 
 def parties(access: Access, host: str, rows: object) -> list[Party]:
-    """Of another host's answer to `ps`, which may be of any form."""
-    found = []
+    """Parse another host's reply to `ps`, skipping malformed rows."""
+    parsed = []
     for row in rows if isinstance(rows, list) else ():
         match row:
             case {"id": int(), "name": str() | None as name, "vip": str(vip), "tags": list(tags), "uid": int(uid)}:
                 with suppress(ValueError, TypeError, Refusal):
                     pairs = check_tags([*tags, *row.get("engine_tags", ())])
-                    found.append(Party(name or "", pack(vip), pairs, uid, access.user_name(host, uid), host))
-    return found
+                    parsed.append(Party(name or "", pack(vip), pairs, uid, access.user_name(host, uid), host))
+    return parsed
 
 
-def _likeness(party: Party) -> Party:
-    """Programs that differ in nothing but their link-local addresses count as one."""
+def _deduplication_key(party: Party) -> Party:
+    """Return a key under which programs that differ only in their link-local addresses are equal."""
     return party._replace(address=None) if party.address and is_link_local(party.address) else party

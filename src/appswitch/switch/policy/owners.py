@@ -1,4 +1,8 @@
-"""What the policy's owners mean for this host's programs, and which members cannot enforce them."""
+"""Enforces the policy's `[[owner]]` entries on this host's programs, and finds members too old to enforce them.
+
+These entries reserve names, addresses and tags for certain users and hosts. A program *claims* those that it uses.
+model/policy/owners.py makes the decisions; this module applies them to `run` and `tag`.
+"""
 
 from __future__ import annotations
 
@@ -16,71 +20,83 @@ from appswitch.switch.program_request import Request
 from appswitch.switch.registry import Entry
 from appswitch.table.store import Table
 
-_MAX_HOSTS = 10
+_MAX_HOSTS_LISTED = 10
 
 
 def refusal(table: Table, entry: Entry) -> Verdict | None:
-    """The first claim of the program that its user may not make on this host."""
+    """Return the denial of the first claim that the program's user may not make on this host, or None."""
     names, routed = [entry.hostname or ""], []
     if entry.container is not None:
         names.append(entry.container.alias)
-        routed = [pack(each.address) for each in entry.container.attachments if each.routed]
+        routed = [pack(attachment.address) for attachment in entry.container.attachments if attachment.routed]
     return table.policy.owners().refusal(_party(table, entry.identity), names, routed)
 
 
 def denied_container(table: Table, container: Container | None, entries: Iterable[Entry]) -> Identity | None:
-    """For an exec in a container that has lost a claim, that container's identity. Its health checks must still run."""
+    """If `container` is an exec in a container that has lost a claim, return that container's identity.
+
+    The exec uses this identity instead of being refused, because the container's health checks must still run.
+    """
     if container is None or not container.is_exec or not table.policy.owners():
         return None
-    same = (entry for entry in entries if entry.container and entry.container.id == container.id)
-    return next((entry.identity for entry in same if refusal(table, entry)), None)
+    container_entries = (entry for entry in entries if entry.container and entry.container.id == container.id)
+    return next((entry.identity for entry in container_entries if refusal(table, entry)), None)
 
 
 def check_request(table: Table, request: Request, uid: int) -> None:
-    """What a new program asks for. Raises Refusal, or OSError if the table is full."""
+    """Check the claims of a new program's request. Raises Refusal if one is denied, or OSError if the table is full."""
     if not (owners := table.policy.owners()):
         return
-    users.enter(table, [uid])
+    users.publish_local(table, [uid])
     party = table.policy.claimant("", uid)._replace(name=request.name, address=request.ip, tags=request.tags)
-    _refuse(owners.refusal(party, [request.hostname or ""]))
+    _raise_if_denied(owners.refusal(party, [request.hostname or ""]))
     if request.ip is not None and table.names_of(request.ip) is None:
-        _refuse(owners.vacant_address_refusal(party))
+        _raise_if_denied(owners.vacant_address_refusal(party))
 
 
 def check_program(table: Table, entry: Entry) -> None:
-    """What it has got besides: its address, and its engine's names and tags. Raises Refusal."""
+    """Check what the program was assigned too: its address, and its engine's names and tags. Raises Refusal if
+    denied.
+    """
     if table.policy.owners():
-        _refuse(refusal(table, entry))
+        _raise_if_denied(refusal(table, entry))
 
 
 def check_tags(table: Table, before: Identity, after: Identity) -> None:
-    """Raises Refusal. Only what is new counts, so that a program can always give up a tag."""
+    """Raise Refusal if a newly added tag or name is denied. Old ones are not checked, so a tag can always be
+    removed.
+    """
     owners, old, new = table.policy.owners(), _party(table, before), _party(table, after)
-    _refuse(owners.tag_refusal(new, [pair for pair in new.tags if pair not in old.tags]))
-    _refuse(owners.name_refusal(new, [name for name in new.names if name not in old.names]))
+    _raise_if_denied(owners.tag_refusal(new, [pair for pair in new.tags if pair not in old.tags]))
+    _raise_if_denied(owners.name_refusal(new, [name for name in new.names if name not in old.names]))
 
 
-def too_old(table: Table) -> list[str]:
-    """The members that are not known to enforce owners. A failed one counts by what was last heard of it."""
-    found = []
+def outdated_members(table: Table) -> list[str]:
+    """Return the members too old to enforce owners. A failed member is judged by its last known capabilities."""
+    outdated = []
     for name, member in sorted(table.members().items()):
         if member["own"] or member["state"] == "left" or not member_list.is_switch(member):
             continue
-        known = member.get("capabilities") if member["state"] == "failed" else table.policy.capabilities(name)
-        if known is not None and capabilities.OWNERS not in known:
-            found.append(name)
-    return found
+        supported = member.get("capabilities") if member["state"] == "failed" else table.policy.capabilities(name)
+        if supported is not None and capabilities.OWNERS not in supported:
+            outdated.append(name)
+    return outdated
 
 
-def listed(hosts: Iterable[str]) -> str:
+def format_hosts(hosts: Iterable[str]) -> str:
+    """Join host names for a message, abbreviating a long list."""
     names = list(hosts)
-    return ", ".join(names[:_MAX_HOSTS]) + f" and {len(names) - _MAX_HOSTS} more" * (len(names) > _MAX_HOSTS)
+    return ", ".join(names[:_MAX_HOSTS_LISTED]) + f" and {len(names) - _MAX_HOSTS_LISTED} more" * (
+        len(names) > _MAX_HOSTS_LISTED
+    )
 
 
-def _party(table: Table, who: Identity) -> Party:
-    return table.policy.claimant("", who.uid)._replace(name=who.name, address=who.vip, tags=who.tags)
+def _party(table: Table, identity: Identity) -> Party:
+    return table.policy.claimant("", identity.uid)._replace(
+        name=identity.name, address=identity.vip, tags=identity.tags
+    )
 
 
-def _refuse(denial: Verdict | None) -> None:
+def _raise_if_denied(denial: Verdict | None) -> None:
     if denial is not None:
         raise Refusal(f"{denial.rule}: choose another, or ask for a change of the policy (`appswitch policy show`)")

@@ -1,4 +1,4 @@
-"""Answers to `appswitch policy`, each in a process of its own."""
+"""Handles the control requests of `appswitch policy`. The supervisor runs each in a separate process."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from appswitch.switch.policy.history import History
 from appswitch.switch.policy.store import Store
 
 Row = dict[str, Any]
-_NOTE_MOST = 200
+_MAX_NOTE_LENGTH = 200
 
 
 def answer(store: Store, uid: int, request: ManagePolicy) -> Any:
-    """Return the result for the user `uid`. Raises SwitchError."""
+    """Perform the request for the user `uid`, and return its JSON result. Raises SwitchError on failure."""
     match request.action:
         case "history":
-            kept = store.versions()
-            return [_listed(kept, id_) for id_ in kept.packed]
+            versions = store.versions()
+            return [_history_row(versions, id_) for id_ in versions.packed]
         case "show":
-            return _shown(store.versions(), request.version)
+            return _show(store.versions(), request.version)
         case "inventory":
             return inventory.inventory(store.view, store.table, uid)
         case "apply":
@@ -32,35 +32,38 @@ def answer(store: Store, uid: int, request: ManagePolicy) -> Any:
 
 
 def _apply(store: Store, uid: int, request: ManagePolicy) -> Row:
+    """Apply a new policy version. Return its number and id, and the result of `--cut` on this host."""
     if uid not in (0, os.geteuid()):
         raise SwitchError(f"only root and the switch's user ({os.geteuid()}) may change the policy")
     try:
         text = str(decompress(b64decode(request.text)))
     except ValueError:
         raise SwitchError("the request has no policy: use `appswitch` of the same version") from None
-    user, note, lenient = users.name_of(uid) or str(uid), request.note[:_NOTE_MOST], request.allow_unknown_keys
+    user, note, lenient = users.name_of(uid) or str(uid), request.note[:_MAX_NOTE_LENGTH], request.allow_unknown_keys
     try:
-        done = store.apply(
+        report = store.apply(
             text, after=request.after, cutting=request.cut, user=user, note=note, allow_unknown_keys=lenient
         )
     except OSError as error:
-        where = f"{store.path} and {store.view.run_dir}"
-        raise SwitchError(f"cannot save the policy ({error.strerror}): check that {where} can be written") from None
-    unjudged = [{"host": store.table.policy.access().host, "text": line} for line in done.unjudged]
-    return {"version": number_of(done.id), "id": done.id, "cut": done.ended, "unjudged": unjudged}
+        paths = f"{store.path} and {store.view.run_dir}"
+        raise SwitchError(f"cannot save the policy ({error.strerror}): check that {paths} can be written") from None
+    unjudged = [{"host": store.table.policy.access().host, "text": line} for line in report.unjudged]
+    return {"version": number_of(report.id), "id": report.id, "cut": report.ended, "unjudged": unjudged}
 
 
-def _listed(kept: History, id_: str) -> Row:
-    fields = kept.version(id_)._asdict()
+def _history_row(versions: History, id_: str) -> Row:
+    """Return the row of one version for `policy history`, without its text."""
+    fields = versions.version(id_)._asdict()
     del fields["text"], fields["ancestors"]
-    fields["overruled"] = id_ in kept.overruled(kept.packed)
-    return {"version": fields.pop("number"), "id": id_, "current": id_ == kept.current} | fields
+    fields["overruled"] = id_ in versions.overruled(versions.packed)
+    return {"version": fields.pop("number"), "id": id_, "current": id_ == versions.current} | fields
 
 
-def _shown(kept: History, wanted: str | None) -> Row | None:
-    """By number or id; None when the current one is wanted, and there is none."""
-    found = [id_ for id_ in kept.packed if wanted in (None, id_, str(number_of(id_)))]
-    found.sort(key=kept.overruled(kept.packed).__contains__, reverse=True)  # a number means the winning side's
-    if not found and wanted is not None:
+def _show(versions: History, wanted: str | None) -> Row | None:
+    """Return the version with the number or id `wanted`, with its text. The default is the current version, if any."""
+    matching = [id_ for id_ in versions.packed if wanted in (None, id_, str(number_of(id_)))]
+    # If versions share a number after a conflict, the winner sorts last and is chosen.
+    matching.sort(key=versions.overruled(versions.packed).__contains__, reverse=True)
+    if not matching and wanted is not None:
         raise SwitchError(f"there is no version {wanted[:80]!r}: `appswitch policy history` shows those that are kept")
-    return _listed(kept, found[-1]) | {"text": kept.version(found[-1]).text} if found else None
+    return _history_row(versions, matching[-1]) | {"text": versions.version(matching[-1]).text} if matching else None

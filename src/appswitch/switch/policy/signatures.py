@@ -1,4 +1,8 @@
-"""In a secure cluster, a version of the policy counts only with a proof: its SHA-256, and the authority's signature."""
+"""Signs and verifies policy versions in a secure cluster, where a version is accepted only with a *proof*.
+
+A proof is the version's SHA-256 digest, followed by the cluster authority's signature of that digest and the version's
+id. Only admin hosts have the authority's secret key.
+"""
 
 from __future__ import annotations
 
@@ -10,14 +14,18 @@ from appswitch.switch import trust_file
 _DIGEST_SIZE = 32
 
 
-def admin_secret(memory: str) -> bytes:
-    """Empty unless this host is an admin, and still a member. Raises SwitchError."""
-    stored = trust_file.load(memory)
+def admin_secret(membership_path: str) -> bytes:
+    """Return the authority's secret key, or b"" unless this host is an admin and still a member.
+
+    Raises SwitchError if the trust file cannot be read.
+    """
+    stored = trust_file.load(membership_path)
     return stored.authority_secret if stored and not stored.is_removed else b""
 
 
 def prove(secret: bytes, id_: str, packed: bytes) -> bytes:
-    from appswitch.trust import signing  # here, because few clusters need it
+    """Return the proof of the serialized version `packed`."""
+    from appswitch.trust import signing  # imported lazily, because few clusters need it
 
     digest = hashlib.sha256(packed).digest()
     return digest + signing.Signer(secret).sign(signing.POLICY, digest + id_.encode())
@@ -25,10 +33,12 @@ def prove(secret: bytes, id_: str, packed: bytes) -> bytes:
 
 @lru_cache(maxsize=256)
 def is_valid(authority: bytes, id_: str, proof: bytes) -> bool:
+    """Return whether `proof` was signed for this version id by the authority with this public key."""
     from appswitch.trust import signing
 
     return signing.is_signed(authority, signing.POLICY, proof[:_DIGEST_SIZE] + id_.encode(), proof[_DIGEST_SIZE:])
 
 
 def covers(proof: bytes | None, packed: bytes) -> bool:
+    """Return whether the digest in `proof` matches `packed`. This does not check the signature."""
     return proof is not None and proof[:_DIGEST_SIZE] == hashlib.sha256(packed).digest()

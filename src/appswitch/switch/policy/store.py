@@ -1,4 +1,7 @@
-"""Changes to this host's policy. One process at a time makes them, and announces them to other hosts last."""
+"""Makes all changes to this host's policy: applies new versions, and adopts those that other hosts offer.
+
+A file lock admits one process at a time. A version is announced to other hosts last, after it is in force here.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ from appswitch.model.policy.document.review import failed_tests
 from appswitch.model.policy.owners import Owners
 from appswitch.model.policy.versions import PACKED_MOST, Version, id_of, is_behind, number_of
 from appswitch.switch.policy import cut, exchange, health, history, owners, signatures, users
-from appswitch.switch.policy.exchange import CutReport, Failure, Head
+from appswitch.switch.policy.exchange import CutReport, Head, PolicyFailure
 from appswitch.switch.policy.history import History
 from appswitch.switch.queries.view import View
 from appswitch.table import changes, compiled, events
@@ -25,15 +28,16 @@ from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.policy")
 
-#: Seconds that supervisor and router get to withdraw the claims that new owners refuse.
+#: Seconds to wait for the supervisor and the router to withdraw the claims that new `[[owner]]` entries deny.
 _WITHDRAWAL_TIMEOUT = 2.0
 
 
 @dataclass(frozen=True, slots=True)
 class Store:
-    """`path`: of the history. `cluster`: the label of this host's, or "". `founder`: this host has begun it.
+    """This host's policy versions, on disk and in the service table.
 
-    `memory`: the file that keeps the cluster.
+    `path` is the history file. `cluster` is the label of this host's cluster, or "", and `founder` means that this host
+    created it. `membership_path` is the file that records the cluster.
     """
 
     view: View
@@ -41,83 +45,89 @@ class Store:
     path: str
     cluster: str = ""
     founder: bool = False
-    memory: str = ""
+    membership_path: str = ""
 
     @property
-    def _copy(self) -> str:
-        """What the running switch goes by: the file at `path` may be removed, or on a full disk."""
+    def _runtime_path(self) -> str:
+        """The copy of the history that the running switch uses, because `path` may be deleted or on a full disk."""
         return f"{self.view.run_dir.state}/policy.json"
 
     def _admin_secret(self) -> bytes:
-        """Empty unless this host is an admin of a secure cluster. Raises SwitchError."""
-        return signatures.admin_secret(self.memory) if self.table.trust.authority() else b""
+        """Return the signing key, or b"" unless this host is an admin of a secure cluster. May raise SwitchError."""
+        return signatures.admin_secret(self.membership_path) if self.table.trust.authority() else b""
 
-    def _signed(self, kept: History) -> History:
-        """An admin vouches for its history, which has only what was applied there or had a proof."""
-        if kept.cluster != self.cluster or not (secret := self._admin_secret()):
-            return kept
-        return kept._replace(proofs={id_: signatures.prove(secret, id_, packed) for id_, packed in kept.packed.items()})
+    def _signed(self, stored: History) -> History:
+        """Sign all versions if this host is an admin. That is safe because each was applied here or had a proof."""
+        if stored.cluster != self.cluster or not (secret := self._admin_secret()):
+            return stored
+        return stored._replace(
+            proofs={id_: signatures.prove(secret, id_, packed) for id_, packed in stored.packed.items()}
+        )
 
     def versions(self) -> History:
-        """SwitchError."""
-        return history.load(self._copy if os.path.exists(self._copy) else self.path)
+        """Load the history. Raises SwitchError if it cannot be read."""
+        return history.load(self._runtime_path if os.path.exists(self._runtime_path) else self.path)
 
     def restore(self) -> None:
-        """Put the file's policy in force, in a new table. SwitchError."""
-        kept = history.load(self.path)
-        if kept.current is not None:
-            history.save(self._copy, kept)
-            self._enforce(kept.version(kept.current), _document(kept, kept.current))
-            self._publish(kept, {})
+        """Enforce the saved policy in a newly created table. Raises SwitchError if it cannot be read."""
+        stored = history.load(self.path)
+        if stored.current is not None:
+            history.save(self._runtime_path, stored)
+            self._enforce(stored.version(stored.current), _parse_version(stored, stored.current))
+            self._publish(stored, {})
 
     def catch_up(self, *, adopted: bool = False) -> bool:
-        """Take what other hosts have, and offer what they may lack. Returns whether the result is on disk.
+        """Adopt other hosts' versions, and offer those that they may lack. Return whether the result is on disk.
 
-        `adopted`: programs were adopted, which the last `--cut` has not seen.
-        Raises SwitchError if the newest version cannot be read, and OSError if the run directory is full.
+        `adopted` means that the switch has taken over running programs, which the last `--cut` has not checked. Raises
+        SwitchError if the newest version cannot be read, and OSError if the run directory is full.
         """
         with self._locked():
-            kept = self._catch_up()
-            if adopted and kept.current and (exchange.head_of(self.table).cut or kept.version(kept.current).cut):
-                report = self._cut(kept.current).shortened()
+            stored = self._catch_up()
+            if adopted and stored.current and (exchange.head_of(self.table).cut or stored.version(stored.current).cut):
+                report = self._cut(stored.current).truncated()
                 exchange.put_head(self.table, exchange.head_of(self.table)._replace(cut=report))
             return exchange.head_of(self.table).failure is None
 
     def apply(
         self, text: str, *, after: str | None, cutting: bool, user: str, note: str, allow_unknown_keys: bool = False
     ) -> CutReport:
-        """Put a new version in force. `after` is the version that the user has seen. Raises SwitchError or OSError."""
+        """Enforce and announce a new version. Raises SwitchError if it is refused, or OSError if it cannot be saved.
+
+        `after` is the id of the version that the user last saw, which must still be the current one.
+        """
         if self.table.trust.authority() and not self._admin_secret():
             raise SwitchError(
                 "only an admin host may change the policy of a secure cluster: `appswitch trust` shows which they are"
             )
-        document = self._checked(text, allow_unknown_keys)
+        document = self._validate(text, allow_unknown_keys)
         with self._locked():
-            kept = self._catch_up()
-            if kept.current != after:
+            stored = self._catch_up()
+            if stored.current != after:
                 raise SwitchError("another policy was applied meanwhile: see `appswitch policy history`, and try again")
-            heads = exchange.others(self.table, self.cluster)
-            known = [*kept.packed, *(id_ for head in heads.values() for id_ in head.has)]
-            number = 1 + max(map(number_of, known), default=0)
+            heads = exchange.cluster_heads(self.table, self.cluster)
+            known_ids = [*stored.packed, *(id_ for head in heads.values() for id_ in head.has)]
+            number = 1 + max(map(number_of, known_ids), default=0)
             now = datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds")
-            version = Version(number, text, cutting, now, user, self.table.policy.access().host, note, kept.lineage())
+            version = Version(number, text, cutting, now, user, self.table.policy.access().host, note, stored.lineage())
             packed = version.pack()
             if len(packed) > PACKED_MOST:
                 raise SwitchError(f"the policy takes more than {PACKED_MOST >> 10} KiB when compressed: shorten it")
             id_ = id_of(packed)
-            new = self._signed(History(self.cluster, kept.packed).merged({id_: packed}))
-            changes.wake(self.table.directory, exchange.HEAD)  # if this process dies halfway, a catch-up repairs it
-            history.save(self.path, new)
+            updated = self._signed(History(self.cluster, stored.packed).merged({id_: packed}))
+            # If this process dies halfway, `catch_up` repairs the state.
+            changes.wake(self.table.directory, exchange.HEAD)
+            history.save(self.path, updated)
             try:
-                history.save(self._copy, new)
+                history.save(self._runtime_path, updated)
                 self._enforce(version, document)
             except OSError:
-                for path in (self.path, self._copy):
-                    history.save(path, kept)
+                for path in (self.path, self._runtime_path):
+                    history.save(path, stored)
                 raise
             report = self._cut(id_) if cutting else None
             try:
-                self._publish(new, heads, cut=report)
+                self._publish(updated, heads, cut=report)
             except OSError as error:
                 raise SwitchError(
                     f"{version.title} is in force on this host only, because {self.view.run_dir} cannot be written "
@@ -125,87 +135,107 @@ class Store:
                 ) from None
             return report or CutReport(id_, 0, [])
 
-    def _checked(self, text: str, allow_unknown_keys: bool) -> Document:
-        kept = self.versions()
-        is_rollback = any(kept.version(id_).text == text for id_ in kept.packed)
+    def _validate(self, text: str, allow_unknown_keys: bool) -> Document:
+        """Parse the policy and run its tests. Raises SwitchError if it is invalid or a member cannot enforce it."""
+        stored = self.versions()
+        is_rollback = any(stored.version(id_).text == text for id_ in stored.packed)
         try:
             document = read_stored(text) if is_rollback else read(text, allow_unknown_keys=allow_unknown_keys)
             if failed := next(failed_tests(document), None):
                 raise Invalid(*failed)
         except Invalid as invalid:
             raise SwitchError(f"the policy is refused: {invalid}") from None
-        if document.owners and (hosts := owners.too_old(self.table)):
+        if document.owners and (hosts := owners.outdated_members(self.table)):
             raise SwitchError(
                 f"the policy has owners, which these members are too old to enforce, or have not yet said that they "
-                f"can: {owners.listed(hosts)}. Run `appswitch up --upgrade` or `appswitch leave` there, then try again"
+                f"can: {owners.format_hosts(hosts)}. Run `appswitch up --upgrade` or `appswitch leave` there, then try again"
             )
         return document
 
     def _catch_up(self) -> History:
-        heads = exchange.others(self.table, self.cluster)
-        new = self._merged(heads)
-        if new.current is None:
-            return new
+        """Do the work of `catch_up` with the lock held. A failure is announced to other hosts before it is raised."""
+        heads = exchange.cluster_heads(self.table, self.cluster)
+        updated = self._merged(heads)
+        if updated.current is None:
+            return updated
         try:
-            self._adopt(new, new.current, heads)
+            self._adopt(updated, updated.current, heads)
         except (SwitchError, OSError) as error:
-            text = _cannot_save(new.current, self.view.run_dir.path, error) if isinstance(error, OSError) else None
-            failure = Failure(new.current, text or f"cannot read policy {new.current}: upgrade AppSwitch on it")
+            text = (
+                _save_error_message(updated.current, self.view.run_dir.path, error)
+                if isinstance(error, OSError)
+                else None
+            )
+            failure = PolicyFailure(
+                updated.current, text or f"cannot read policy {updated.current}: upgrade AppSwitch on it"
+            )
             with suppress(OSError):
                 exchange.put_head(self.table, exchange.head_of(self.table)._replace(failure=failure))
             raise
-        return new
+        return updated
 
     def _merged(self, heads: dict[str, Head]) -> History:
-        """This host's history with the versions that the others offer."""
-        new = self.versions()
+        """Return this host's history merged with the versions that other hosts offer."""
+        updated = self.versions()
         if self.founder:
-            new = new._replace(cluster=self.cluster)
-        # What a host brings from elsewhere holds for itself, and only until its cluster has a policy.
-        ours = new if new.cluster == self.cluster else History(self.cluster, {})
+            updated = updated._replace(cluster=self.cluster)
+        # A history from outside this cluster applies only to this host, and only until the cluster has a policy.
+        cluster_history = updated if updated.cluster == self.cluster else History(self.cluster, {})
         if self.table.trust.authority() is None:
-            return ours.merged(fetched) if (fetched := exchange.fetch(self.table, heads, ours)) else new
-        # So does what it has from before the cluster was secure, unless an admin has it too.
-        proofs = {**(next(iter(heads.values())).proofs or {} if heads else {}), **self._signed(ours).proofs}
-        proven = {id_: packed for id_, packed in ours.packed.items() if signatures.covers(proofs.get(id_), packed)}
-        ours = History(self.cluster, proven, proofs)
-        ours = ours.merged(exchange.fetch(self.table, heads, ours))
-        return ours if ours.packed else new
+            return (
+                cluster_history.merged(fetched)
+                if (fetched := exchange.fetch(self.table, heads, cluster_history))
+                else updated
+            )
+        # The same goes for versions from before the cluster was secure, unless an admin has them too.
+        proofs = {**(next(iter(heads.values())).proofs or {} if heads else {}), **self._signed(cluster_history).proofs}
+        proven = {
+            id_: packed for id_, packed in cluster_history.packed.items() if signatures.covers(proofs.get(id_), packed)
+        }
+        cluster_history = History(self.cluster, proven, proofs)
+        cluster_history = cluster_history.merged(exchange.fetch(self.table, heads, cluster_history))
+        return cluster_history if cluster_history.packed else updated
 
-    def _adopt(self, new: History, current: str, heads: dict[str, Head]) -> None:
-        """Enforce, save, then acknowledge: a full disk must not keep the previous version in force."""
-        before, report, failure = exchange.head_of(self.table), None, None
-        if current != before.current:
-            version = new.version(current)
-            self._enforce(version, _document(new, current))
-            missed = (new.version(id_) for id_ in new.packed if is_behind(before.current, id_))
-            report = self._cut(current) if version.cut or any(each.cut for each in missed) else None
+    def _adopt(self, updated: History, current: str, heads: dict[str, Head]) -> None:
+        """Enforce, save, then announce. In this order, a full disk cannot keep the previous version in force."""
+        previous, report, failure = exchange.head_of(self.table), None, None
+        if current != previous.current:
+            version = updated.version(current)
+            self._enforce(version, _parse_version(updated, current))
+            missed = (updated.version(id_) for id_ in updated.packed if is_behind(previous.current, id_))
+            report = self._cut(current) if version.cut or any(skipped.cut for skipped in missed) else None
         elif self.table.policy.lacks_owners():
-            self._enforce(new.version(current), _document(new, current))
+            self._enforce(updated.version(current), _parse_version(updated, current))
         try:
             # After a failed fsync the file may look right without being on disk.
-            (history.save if before.failure else history.ensure_saved)(self.path, new)
+            (history.save if previous.failure else history.ensure_saved)(self.path, updated)
         except OSError as error:
-            failure = Failure(current, _cannot_save(current, self.path, error))
-            if failure != before.failure:
+            failure = PolicyFailure(current, _save_error_message(current, self.path, error))
+            if failure != previous.failure:
                 log.error("this host %s", failure.text)
-        history.ensure_saved(self._copy, new)
-        self._publish(new, heads, failure, report)
+        history.ensure_saved(self._runtime_path, updated)
+        self._publish(updated, heads, failure, report)
 
     def _publish(
-        self, new: History, heads: dict[str, Head], failure: Failure | None = None, cut: CutReport | None = None
+        self,
+        updated: History,
+        heads: dict[str, Head],
+        failure: PolicyFailure | None = None,
+        cut: CutReport | None = None,
     ) -> None:
+        """Log any new conflicts, and announce the history to other hosts."""
         reported = exchange.head_of(self.table).overruled
-        for id_ in new.conflicts():
-            if id_ not in reported and new.current:
-                text = health.conflict(id_, new.current)
+        for id_ in updated.conflicts():
+            if id_ not in reported and updated.current:
+                text = health.conflict(id_, updated.current)
                 log.warning("%s", text)
                 events.add(
-                    self.table.directory, [event.Event(event.POLICY, event.CHANGED, new.version(id_).title, text)]
+                    self.table.directory, [event.Event(event.POLICY, event.CHANGED, updated.version(id_).title, text)]
                 )
-        exchange.publish(self.table, new, heads, failure, cut, bool(self._admin_secret()))
+        exchange.publish(self.table, updated, heads, failure, cut, bool(self._admin_secret()))
 
     def _enforce(self, version: Version, document: Document) -> None:
+        """Write the policy into the table. If it has changed, wait until the other processes have applied it."""
         policy, had_owners = self.table.policy, bool(self.table.policy.owners())
         new_owners = Owners(document.owners, version.title, self.view.network)
         if not policy.put(version.title, document.compiled, document.default, document.default_line, new_owners):
@@ -226,6 +256,7 @@ class Store:
 
     @contextmanager
     def _locked(self) -> Iterator[None]:
+        """Hold the policy lock. User names are looked up outside it, because that may be slow."""
         users.look_up(self.table, {entry.identity.uid for entry in self.view.entries})
         with open(f"{self.view.run_dir.state}/policy.lock", "wb") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
@@ -234,15 +265,15 @@ class Store:
             users.look_up_names(self.table, set(self.table.policy.owners().user_names()))
 
 
-def _cannot_save(id_: str, path: str, error: OSError) -> str:
+def _save_error_message(id_: str, path: str, error: OSError) -> str:
     return (
         f"cannot save policy {id_} in {path} ({error.strerror}), and may lose it in a restart: "
         "free space or fix the permissions there; the switch keeps retrying"
     )
 
 
-def _document(kept: History, id_: str) -> Document:
+def _parse_version(stored: History, id_: str) -> Document:
     try:
-        return read_stored(kept.version(id_).text)
+        return read_stored(stored.version(id_).text)
     except Invalid as invalid:
         raise SwitchError(f"this version of AppSwitch cannot read policy {id_} ({invalid}): upgrade it") from None

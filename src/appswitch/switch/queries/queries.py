@@ -184,7 +184,7 @@ def members(view: View, table: Table) -> list[Row]:
             "drained": ("" if record["own"] else name) in drained,
             "standby": record.get("standby", False),
             "version": record["version"],
-            **exchange.of_member(table, "" if record["own"] else name),
+            **exchange.member_fields(table, "" if record["own"] else name),
             "kind": record.get("kind", member_list.SWITCH),
             "tags": record.get("tags", {}),
             "gateway": gateways.roles(name),

@@ -103,7 +103,7 @@ class PolicyGate:
         self._contacted.set()
         if not self._mirror.is_written:
             return False
-        heads = exchange.others(self._table, self._cluster)
+        heads = exchange.cluster_heads(self._table, self._cluster)
         peers = [
             Peer(heads[host].current if host in heads else None, exchange.is_syncing(self._table, host))
             for host in self._replication.known_hosts()

@@ -52,7 +52,7 @@ class PolicyUpdates:
             self._loop.watch(watcher.fd, select.EPOLLIN, partial(self._on_change, watcher))
         with closing(Table(self._run_dir.table)) as table:
             with suppress(OSError):  # a full disk must not keep a supervisor from taking over
-                users.enter(table, ())
+                users.publish_local(table, ())
             if table.records.of_kind(exchange.HEAD) or os.path.lexists(self._path):
                 self._request()
 

@@ -94,7 +94,7 @@ class Programs:
         entries = self._registry.entries
         table = Table(self._run_dir.table)
         try:
-            users.enter(table, {entry.identity.uid for entry in entries.values()})
+            users.publish_local(table, {entry.identity.uid for entry in entries.values()})
             self.ownership.refresh(table)
             for number in table.programs().keys() - entries.keys():
                 table.delete_program(number)
@@ -221,7 +221,7 @@ class Programs:
         try:
             table = Table(self._run_dir.table)
             try:
-                if not users.enter(table, [entry.identity.uid]) and exchange.head_of(table).current:
+                if not users.publish_local(table, [entry.identity.uid]) and exchange.head_of(table).current:
                     changes.wake(self._run_dir.table, exchange.HEAD)  # another process looks the name up
                 table.put_program(entry.number, entry.record())
                 table.set_claims(entry.identity.vip, self._registry.claims(entry.identity.vip))
