@@ -50,7 +50,8 @@ void accept_arrival(Object arrivals, Object listener)
     if (waiter) {
         give_to_waiter(listener, waiter, sock, &note);
     } else if ((carrier = carrier_open(row)) < 0 || !carrier_send(carrier, sock, &note)) {
-        METHOD(arrivals, bring, core.worker, listener, PYTHON(wrap_socket, integer(disown(sock))), note_object(&note));
+        METHOD(arrivals, deliver, core.worker, listener, PYTHON(wrap_socket, integer(disown(sock))),
+               note_object(&note));
         return;
     }
     count(ARRIVED);

@@ -58,7 +58,7 @@
     CLASS(Key) X(inner) X(outer) \
     CLASS(HASH) X(copy) X(digest) X(update) \
     CLASS(Windows) X(add) \
-    CLASS(Arrivals) X(admit) X(bring) X(take) \
+    CLASS(Arrivals) X(admit) X(deliver) X(take) \
     CLASS(Admitted) X(header) X(row) AT(Admitted, version, 2) AT(Admitted, source, 3) \
     CLASS(Header) X(client) X(sender) X(server) X(server_port) AT(Header, party, 9) \
     CLASS(Party) AT(Party, outside, 6) \

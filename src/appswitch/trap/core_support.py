@@ -119,7 +119,7 @@ def real_address(family: int, real: tuple[str, int]) -> bytes:
 
 def unix_options(program: TrappedProgram, cookie: int, old: int, new: int) -> Options:
     """Copy a program's options from its TCP socket to a Unix socket, and return those that must be emulated."""
-    return unix.carry(program.touched_options(cookie, view(old)), view(new))
+    return unix.copy_options(program.touched_options(cookie, view(old)), view(new))
 
 
 def remote_options(touched: Iterable[tuple[int, int]], old: int, new: int) -> None:

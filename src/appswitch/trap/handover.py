@@ -96,7 +96,7 @@ def resume(worker: Worker, arrivals: Arrivals, opened: OpenedPorts, fd: int, dat
         accept.await_late_note(worker, fd)
     elif details[0] == _QUEUE_SPACE:
         note = Note._make(bytes.fromhex(value) if isinstance(value, str) else value for value in details[1:])
-        arrivals.bring(worker, listener, socket_of(fd), note)
+        arrivals.deliver(worker, listener, socket_of(fd), note)
     else:
         try:
             address = view(fd).getpeername()[:2]

@@ -225,7 +225,7 @@ class Listeners:
                 self.drop(listener)
             else:
                 listener_options.recover(listener)
-                self.real_ports.go_on(listener)
+                self.real_ports.resume(listener)
         # The rest belongs to an unanswered listen(), which will be repeated, or to a closed listener.
         for key, (first, *rest) in stored.items():
             with socket.socket(fileno=first) as native:

@@ -36,11 +36,11 @@ from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.generators.base import Generator
 from appswitch.trap.generators.ptrace import PtraceGenerator
 from appswitch.trap.generators.seccomp import SeccompGenerator
-from appswitch.trap.health.monitor import Monitor
+from appswitch.trap.health.monitor import HealthMonitor
 from appswitch.trap.idle import IdleReport
 from appswitch.trap.inbound.opened_ports import OpenedPorts
 from appswitch.trap.kernel import inbound
-from appswitch.trap.kernel.programs import KernelGenerator, KernelPrograms
+from appswitch.trap.kernel.programs import KernelCalls, KernelGenerator
 from appswitch.trap.options import KERNEL, PTRACE, ProgramOptions, WorkerSettings
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.queue_export import QueueExport
@@ -79,8 +79,8 @@ class WorkerLoop:
         self._worker = Worker(self._supervisor, settings, reactions)
         self._events = self._worker.events
         self._opened = OpenedPorts(self._worker)
-        self._monitor = Monitor(self._worker)
-        self._kernel = KernelPrograms(self._worker, supervisor)
+        self._monitor = HealthMonitor(self._worker)
+        self._kernel = KernelCalls(self._worker, supervisor)
         self._queue_export = QueueExport(self._worker)
         self._idle = IdleReport(self._worker, supervisor)
         self._by_fd: dict[int, TrappedProgram] = {}
@@ -237,7 +237,7 @@ class WorkerLoop:
         stored = self._stored.pop(program.number, {})
         self._recover_ends(program, stored)
         undelivered = handover.take(self._supervisor, stored)
-        stand_ins = inbound.take_kept(stored)
+        stand_ins = inbound.take_stored(stored)
         self._worker.listeners.recover(program, stored)
         if program.options.generator == KERNEL:
             self._kernel.recover(program, stand_ins)

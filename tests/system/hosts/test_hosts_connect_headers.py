@@ -217,7 +217,7 @@ def test_a_stalled_header_is_closed_after_a_while(giving: Giving) -> None:
 
 def test_stalled_headers_delay_nobody_and_of_too_many_the_oldest_is_closed(giving: Giving) -> None:
     here, caller, row = giving(3600)
-    headers = [caller.header(row) for _ in range(arrivals.WAITING + 1)]
+    headers = [caller.header(row) for _ in range(arrivals.MAX_HEADERLESS + 1)]
     with contextlib.ExitStack() as stack:
         stalled = [stack.enter_context(caller.send(row, header[:20])) for header in headers[:4]]
         assert fate(stack.enter_context(caller.send(row, caller.header(row)))) == b"served"

@@ -391,7 +391,7 @@ def _select_instance(attempt: Attempt, row: Service) -> Listener | None:
 def _try_remote(attempt: Attempt, rows: Sequence[Service], note: Note) -> int:
     """Try these instances at their real ports, including any on this host. Returns 0, or the last one's errno."""
     try:
-        remote.join(attempt, rows, note)
+        remote.connect_remote(attempt, rows, note)
     except Failure as failure:
         return failure.errno
     return 0
@@ -402,11 +402,11 @@ def _connect_locally(
 ) -> None:
     """Connect the caller with the best local transport, and pass the server's socket to `deliver`."""
     if service_transport == KERNEL_LISTENER and not attempt.is_native:
-        tcp.join_by_pair(attempt, deliver, note)
-    elif unix.fits(attempt, service_transport):
-        unix.join(attempt, deliver, note, queued=queued)
+        tcp.connect_by_pair(attempt, deliver, note)
+    elif unix.is_possible(attempt, service_transport):
+        unix.connect(attempt, deliver, note, queued=queued)
     else:
-        tcp.join(attempt, deliver, note)
+        tcp.connect(attempt, deliver, note)
 
 
 def _by_carrier(carrier: _socket.socket, end: int, note: Note) -> None:

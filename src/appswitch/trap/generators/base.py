@@ -8,23 +8,23 @@ from appswitch.linux.seccomp import Call
 
 
 class Generator(Protocol):
-    """Delivers one program's calls and their answers. No method may block the worker for long.
+    """Delivers one program's calls, and their answers. No method may block the worker for long.
 
-    A call is gone once its thread is interrupted or ends, which can happen at any moment.
+    A call is *gone* once its thread is interrupted or exits, which can happen at any moment.
     """
 
     @property
     def fd(self) -> int:
-        """Readable while there is a call to receive; hangs up when the program's last process has ended."""
+        """A descriptor that is readable while a call can be received, and hangs up when the program has exited."""
 
     def receive(self) -> Call | None:
         """Return the next call, or None if it is already gone. Raises OSError."""
 
     def has_unanswered(self) -> bool:
-        """Whether any worker, including a dead one, has received a call and not answered it."""
+        """Return whether any worker, including a dead one, has received a call and not answered it."""
 
     def valid(self, call: Call) -> bool:
-        """Whether the thread still waits for the answer."""
+        """Return whether the thread still waits for the answer."""
 
     def write(self, call: Call, address: int, data: bytes, address2: int = 0, data2: bytes = b"") -> None:
         """Write to one or two places in the caller's memory. Raises OSError: EFAULT, or ENOENT if the call is gone."""
@@ -39,11 +39,11 @@ class Generator(Protocol):
         """Put a copy of our descriptor at the caller's `number`, without answering. Raises OSError."""
 
     def hand_over(self, call: Call, ours: int, cloexec: bool) -> int:
-        """Atomically give the caller a copy of our descriptor and answer with its number, which is returned.
+        """Atomically give the caller a copy of our descriptor, and answer with its number.
 
-        That is -1 if it is not known yet.
-        Raises OSError if nothing was given: EMFILE, or ENOENT or ESRCH if the call is gone.
+        Returns that number, or -1 if it is not known yet. Raises OSError if nothing was installed: EMFILE, or ENOENT or
+        ESRCH if the call is gone.
         """
 
     def close(self) -> None:
-        """Afterwards every call counts as gone."""
+        """Release the generator's resources. Afterwards every call counts as gone."""

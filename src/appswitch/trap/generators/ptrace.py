@@ -1,7 +1,7 @@
-"""Traps by ptrace: a worker's side of the link to a program's tracer (trap/tracer/).
+"""The ptrace generator: a worker's side of the socket that links it to a program's tracer process (trap/tracer/).
 
-Only a descriptor's installation is waited for, within the user's `WaitBudget`. After a timeout it counts as done: the
-tracer still carries it out before the call's answer, and fails the call if it cannot.
+The worker waits only for the installation of a descriptor, within the user's `WaitBudget`. After a timeout the
+installation counts as done: the tracer still performs it before it answers the call, and fails the call if it cannot.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from appswitch.linux.seccomp import Call
 from appswitch.linux.timers import Timer, Timers
 from appswitch.model.wait_budget import WaitBudget
 
-#: What `hand_over` returns after a timeout.
+#: The result of `hand_over` after a timeout.
 UNKNOWN_NUMBER = -1
 #: Seconds between attempts to send to a tracer whose queue is full.
 _RETRY_INTERVAL = 0.02
 
 
 class PtraceGenerator:
-    """A `Generator` that owns a link. It trusts its thread ids, because only the supervisor makes links."""
+    """A `Generator` that owns a link. It trusts the link's thread ids, because only the supervisor creates links."""
 
     def __init__(self, link: int, timers: Timers, budget: WaitBudget) -> None:
         self.fd, self._budget = link, budget
@@ -43,7 +43,7 @@ class PtraceGenerator:
         #: Requests that did not fit into the link, with duplicates of their descriptors.
         self._backlog: deque[tuple[bytes, list[int]]] = deque()
         self._retry = Timer(timers, self._flush)
-        #: Calls that were answered, and that the tracer may not have taken out of their slots yet; by slot.
+        #: By slot, the answered calls that the tracer may not have removed from shared memory yet.
         self._answered: dict[int, int] = {}
         self._results, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._result_ready = select.poll()
@@ -123,16 +123,16 @@ class PtraceGenerator:
             self._unawaited = serial
             self._request(protocol.UNAWAITED, call.id, serial)
             return UNKNOWN_NUMBER
-        if result == -errno.EMFILE and kind == protocol.REPLACE:  # the worker would take EMFILE for its own
+        if result == -errno.EMFILE and kind == protocol.REPLACE:  # EMFILE would be taken for the worker's own shortage
             raise OSError(errno.ENOBUFS, "the program has reached its hard limit of open files")
         if result < 0:
             raise OSError(-result, os.strerror(-result))
         return result
 
     def _await_result(self, serial: int) -> int | None:
-        """Returns None after a timeout."""
-        began = now = time.monotonic()
-        deadline = began + self._budget.timeout(began)
+        """Wait for the result of an installation. Returns None after a timeout."""
+        started_at = now = time.monotonic()
+        deadline = started_at + self._budget.timeout(started_at)
         try:
             while now < deadline and self._result_ready.poll(1000 * (deadline - now)):
                 data = self._results.recv(protocol.RESULT.size)
@@ -142,7 +142,7 @@ class PtraceGenerator:
                 now = time.monotonic()
             return None
         finally:
-            self._budget.charge(time.monotonic() - began)
+            self._budget.charge(time.monotonic() - started_at)
 
     def _request(
         self, kind: int, call_id: int, serial: int = 0, value: int = 0, cloexec: bool = False, fds: Sequence[int] = ()
@@ -154,11 +154,11 @@ class PtraceGenerator:
                 self._retry.start(_RETRY_INTERVAL)
 
     def _send(self, data: bytes, fds: Sequence[int]) -> bool:
-        """Returns False if it has to be retried."""
+        """Try to send a request. Returns False if it has to be retried."""
         try:
             send_with_fds(self._link, data, fds, socket.MSG_DONTWAIT)
         except ConnectionError:
-            pass  # the program has ended
+            pass  # the program has exited
         except OSError:
             return False
         return True

@@ -1,4 +1,4 @@
-"""Traps by seccomp user notification. native/notify.c does the same for the compiled core."""
+"""The default generator, which traps calls by seccomp user notification. native/notify.c is its compiled version."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""How a worker finds out the states of its programs' instances (docs/health.md).
+"""Determines the health of a worker's programs and listeners, and writes it to the service table (docs/health.md).
 
-`checks` runs `--health`, by `probes`; `queues` notices listeners that do not accept; `monitor` joins them.
+`checks` schedules the active checks of `--health`, and `probes` performs them. `queues` passively detects listeners
+that have stopped accepting. `monitor` attaches both to programs, and applies drains.
 """

@@ -1,6 +1,6 @@
-"""Samples the queues of a worker's listeners, and marks those that are slow or stalled (model.accept_queue).
+"""Samples the accept queues of a worker's listeners, and marks those that are slow or stalled (model.accept_queue).
 
-The first sample comes with the sweep that follows a trap. More follow only while time alone can change a state.
+The first sample is taken in the sweep after a trapped call. More follow only while time alone can change a state.
 """
 
 from __future__ import annotations
@@ -20,40 +20,40 @@ from appswitch.trap.worker import Worker
 log = logging.getLogger("appswitch.worker")
 
 _KIND = "queues"
-#: So many states are written for one sample; the others with the next.
-_AT_ONCE = 32
+#: The maximum number of state changes written for one sample. The rest follow with the next.
+_MAX_WRITES = 32
 
 
-class Queues:
-    """Those of one worker."""
+class QueueSampler:
+    """The queue sampler of one worker."""
 
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
-        self._known: dict[int, tuple[Service, AcceptQueue]] = {}
+        self._tracked: dict[int, tuple[Service, AcceptQueue]] = {}
         self._sampling = False
         self._wake_ups = changes.Watcher(worker.settings.table, _KIND)
         worker.events.watch(self._wake_ups.fd, self._on_wake_up)
         worker.listeners.on_sweep = self._on_sweep
 
     def recover(self, program: TrappedProgram) -> None:
-        """Go on with what a worker before this one has marked."""
+        """Load the states that the previous worker marked for a program."""
         table = self._worker.table
         if marks := table.marks.of(program.number):
             for row in table.services(program.number, TCP):
                 if (mark := marks.get(queue_of(row.instance))) is not None:
-                    self._known[row.cookie] = row, AcceptQueue(mark.state, int(mark.state == STALLED))
+                    self._tracked[row.cookie] = row, AcceptQueue(mark.state, int(mark.state == STALLED))
 
     def _on_sweep(self) -> None:
         if self._worker.alone:
-            self._begin()
-        elif self._known or self._lengths():  # our clients may wait for a listener whose worker sleeps
+            self._start_sampling()
+        elif self._tracked or self._lengths():  # our clients may be waiting for a listener whose worker is idle
             changes.wake(self._worker.settings.table, _KIND)
 
     def _on_wake_up(self, _: int) -> None:
         self._wake_ups.clear()
-        self._begin()
+        self._start_sampling()
 
-    def _begin(self) -> None:
+    def _start_sampling(self) -> None:
         if not self._sampling:
             self._sample()
 
@@ -65,27 +65,27 @@ class Queues:
 
     def _sample(self) -> None:
         self._sampling = False
-        lengths, now, room = self._lengths(), time.monotonic(), _AT_ONCE
+        lengths, now, writes_left = self._lengths(), time.monotonic(), _MAX_WRITES
         if lengths is None:
-            return  # at the next sweep
-        for cookie in lengths.keys() | self._known.keys():
+            return  # the next sweep retries
+        for cookie in lengths.keys() | self._tracked.keys():
             if (listener := self._worker.listeners.get(cookie)) is not None:
-                self._known.setdefault(cookie, (listener.row, AcceptQueue()))
-            elif cookie not in self._known:
+                self._tracked.setdefault(cookie, (listener.row, AcceptQueue()))
+            elif cookie not in self._tracked:
                 continue
-            row, before = self._known[cookie]
-            queue = before.after(lengths.get(cookie, 0), listener.accepts, now) if listener else AcceptQueue()
-            if queue.state != before.state:
-                room -= 1
-                if room < 0 or not self._mark(row, queue.state):
+            row, previous = self._tracked[cookie]
+            queue = previous.after(lengths.get(cookie, 0), listener.accepts, now) if listener else AcceptQueue()
+            if queue.state != previous.state:
+                writes_left -= 1
+                if writes_left < 0 or not self._mark(row, queue.state):
                     continue
                 if listener is not None:
-                    _tell(row, queue.state)
+                    _log_state(row, queue.state)
             if queue.state == UP and queue.settled:
-                del self._known[cookie]
+                del self._tracked[cookie]
             else:
-                self._known[cookie] = row, queue
-        if room < 0 or not all(queue.settled for _, queue in self._known.values()):
+                self._tracked[cookie] = row, queue
+        if writes_left < 0 or not all(queue.settled for _, queue in self._tracked.values()):
             self._sampling = True
             self._worker.events.call_at(now + SAMPLE_EVERY, self._sample)
 
@@ -99,9 +99,9 @@ class Queues:
         return True
 
 
-def _tell(row: Service, state: str) -> None:
-    who = f"{row.label or unpack(row.vip)}:{row.port} of program {row.program}"
+def _log_state(row: Service, state: str) -> None:
+    label = f"{row.label or unpack(row.vip)}:{row.port} of program {row.program}"
     if state == UP:
-        log.info("%s is accepting connections promptly again", who)
+        log.info("%s is accepting connections promptly again", label)
     else:
-        log.warning("%s is %s: %s", who, state, REASONS[state])
+        log.warning("%s is %s: %s", label, state, REASONS[state])

@@ -1,6 +1,6 @@
-"""Connections of other hosts, from a service's real port to its program: read their header, check it, bring them in.
+"""Admits connections from other hosts at a service's real port: reads the header, verifies it, and applies policy.
 
-A connection is the program's only when its header is known to be good, so nobody without an identity wakes a program.
+A program sees a connection only after its header is verified, so a client without an identity never wakes it.
 """
 
 from __future__ import annotations
@@ -36,21 +36,23 @@ from appswitch.trap.worker import Worker
 
 log = logging.getLogger("appswitch.worker")
 
-#: Seconds that a connection waits for room in the server's queue.
-ROOM_TIME = 5.0
-#: Connections without a header that one listener lets wait.
-WAITING = 128
-#: Connections that wait for room in one listener's queue; the next is reset.
-QUEUED = 128
+#: Seconds for which a connection waits for space in the server's queue.
+QUEUE_TIMEOUT = 5.0
+#: The maximum number of connections at one listener that have not sent their header.
+MAX_HEADERLESS = 128
+#: The maximum number of connections that wait for space in one listener's queue. Further ones are reset.
+MAX_QUEUED = 128
 
-_ADMITTED_KEPT = 1024
+_MAX_ADMITTED = 1024
 
 
 class Arrivals:
-    """Those of one worker. `admit` takes a connection from a listener's real port, with its other end's address."""
+    """The connections from other hosts that one worker has accepted, but not yet delivered."""
 
     def __init__(self) -> None:
-        self.headers = HeaderReader(min(MAX_WAITING, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 8), WAITING)
+        self.headers = HeaderReader(
+            min(MAX_WAITING, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 8), MAX_HEADERLESS
+        )
         self._queued: dict[int, int] = {}
         #: Handles a readable real port. The compiled core replaces it, and calls `take` for what it declines.
         self.on_ready: Callable[[Worker, Listener], None] = self.take
@@ -73,9 +75,9 @@ class Arrivals:
     def admit(
         self, worker: Worker, listener: Listener, sock: _socket.socket, address: tuple[str, int], received: bytes = b""
     ) -> None:
-        """Begin with a connection; it is ours from now on. `received`: what a previous worker read of its header."""
+        """Take ownership of a connection, and read its header. `received` is what a previous worker has read of it."""
         if worker.hosts.ring is None:
-            real_port.turn_away(worker.counters, listener, sock, address)
+            real_port.reject_unidentified(worker.counters, listener, sock, address)
             return
         if memory.monitor.is_low():
             reset(sock)
@@ -87,9 +89,10 @@ class Arrivals:
     def _authorize(
         self, worker: Worker, listener: Listener, sock: _socket.socket, address: tuple[str, int], header: Header | None
     ) -> None:
+        """Apply policy to a verified header, and deliver the connection if it is allowed."""
         ring = worker.hosts.ring
         if header is None or ring is None:
-            real_port.turn_away(worker.counters, listener, sock, address)
+            real_port.reject_unidentified(worker.counters, listener, sock, address)
             return
         if listener.windows.full:
             worker.listeners.real_ports.renew_epoch(listener)
@@ -102,43 +105,45 @@ class Arrivals:
             return
         worker.flows.audit(verdict, client, 0, listener.row.label, (header.server, header.server_port))
         if core.unavailable_reason() is None and not verdict.audit:
-            _remember(listener, header, ring, version, address[0] if worker.table.trust.authority() else None)
+            _cache_admission(listener, header, ring, version, address[0] if worker.table.trust.authority() else None)
         if listener.row.uid != os.geteuid():
-            os.fchown(sock.fileno(), listener.row.uid, -1)  # for rules that go by a socket's user
+            os.fchown(sock.fileno(), listener.row.uid, -1)  # for firewall rules that match a socket's owner
         note = Note(
             INGRESS if client.outside else REMOTE, header.client, header.client_port, header.server, header.server_port
         )
-        self.bring(worker, listener, sock, note)
+        self.deliver(worker, listener, sock, note)
 
-    def bring(self, worker: Worker, listener: Listener, sock: _socket.socket, note: Note) -> None:
-        """A connection that is let in: to a call that waits or into the queue; a full one is given time."""
-        if not _bring(worker, listener, sock, note):
+    def deliver(self, worker: Worker, listener: Listener, sock: _socket.socket, note: Note) -> None:
+        """Deliver an admitted connection. If the listener's queue is full, wait for space for a limited time."""
+        if not _try_deliver(worker, listener, sock, note):
             self._queue(worker, listener, sock, note)
 
     def _queue(self, worker: Worker, listener: Listener, sock: _socket.socket, note: Note) -> None:
         cookie = listener.cookie
         queued = self._queued.get(cookie, 0)
-        if queued >= QUEUED:
-            _turn_off(worker, sock)
+        if queued >= MAX_QUEUED:
+            _reject_overflow(worker, sock)
             return
         self._queued[cookie] = queued + 1
-        deadline = time.monotonic() + ROOM_TIME
+        deadline = time.monotonic() + QUEUE_TIMEOUT
 
-        def again() -> None:
-            if not _bring(worker, listener, sock, note):
+        def retry() -> None:
+            if not _try_deliver(worker, listener, sock, note):
                 if time.monotonic() < deadline:
-                    worker.backlog_waiters.hold(listener.row, sock.fileno(), note, again)
+                    worker.backlog_waiters.hold(listener.row, sock.fileno(), note, retry)
                     return
-                _turn_off(worker, sock)
+                _reject_overflow(worker, sock)
             self._queued[cookie] -= 1
             if not self._queued[cookie]:
                 del self._queued[cookie]
 
-        worker.backlog_waiters.hold(listener.row, sock.fileno(), note, again)
+        worker.backlog_waiters.hold(listener.row, sock.fileno(), note, retry)
 
 
 def _verify(worker: Worker, listener: Listener, source: str, data: bytes) -> tuple[int, Header | None]:
-    """The header is None if the listener no longer takes connections from other hosts."""
+    """Return the header's size and the verified header, or None for it if the listener no longer takes remote
+    clients.
+    """
     size, ring = proxy2.size(data), worker.hosts.ring
     if len(data) < size:
         raise Truncated(size)
@@ -156,33 +161,33 @@ def _log_rejection(listener: Listener, address: tuple[str, int], refused: Refuse
     log.info("a connection from %s:%s to the real port of %s was closed: %s", *address, service, refused)
 
 
-def _remember(listener: Listener, header: Header, ring: KeyRing, version: int, source: str | None) -> None:
-    """Let the compiled core admit the next headers of this client, until the table is written again."""
+def _cache_admission(listener: Listener, header: Header, ring: KeyRing, version: int, source: str | None) -> None:
+    """Let the compiled core admit this client's next headers, until the table changes."""
     client, _, server, port, tags, instance, epoch, sender, _, party = header
     if epoch != listener.row.epoch:
-        return  # it was the last of its epoch
-    if len(listener.admitted) >= _ADMITTED_KEPT:
+        return  # the epoch has just been renewed
+    if len(listener.admitted) >= _MAX_ADMITTED:
         listener.admitted.clear()
     key = pattern(ring, client, server, port, tags, instance, epoch, sender, party)
     listener.admitted[key] = Admitted(header, listener.row, version, int.from_bytes(pack(source)[-4:]) if source else 0)
 
 
-def _bring(worker: Worker, listener: Listener, sock: _socket.socket, note: Note) -> bool:
-    """False when there is no room now; else the connection has been dealt with."""
+def _try_deliver(worker: Worker, listener: Listener, sock: _socket.socket, note: Note) -> bool:
+    """Deliver a connection, or reset it if the listener is closed. Returns False if the queue is full."""
     try:
         accept.deliver(worker, listener, sock.fileno(), note)
     except BlockingIOError:
         return False
     except OSError:
         worker.listeners.refused(listener.row)
-        reset(sock)  # closed meanwhile: as natively
+        reset(sock)  # the listener has closed meanwhile, and the kernel would reset it too
         return True
     worker.counters.add("arrived")
     sock.close()
     return True
 
 
-def _turn_off(worker: Worker, sock: _socket.socket) -> None:
+def _reject_overflow(worker: Worker, sock: _socket.socket) -> None:
     worker.counters.add("backlog_full")
     reset(sock)
 

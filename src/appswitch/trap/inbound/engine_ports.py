@@ -1,4 +1,7 @@
-"""Where a container's listener is open in its engine's namespace, and which clients get in there."""
+"""Decides where a container's listener is opened in its engine's network namespace, and which clients it admits there.
+
+A *sandbox* is that namespace, as the service table records it.
+"""
 
 from __future__ import annotations
 
@@ -19,9 +22,10 @@ _LOOPBACK = {ANY4: "127.0.0.1", ANY6: "::1"}
 
 
 def places(container: Container, row: Service) -> list[Place]:
-    """Loopback there belongs to the sandbox, too: `kubectl port-forward` and containers under runc use it.
+    """Return the addresses to bind in the engine's namespace for a listener.
 
-    A closed port of a pod is bound all the same, for the kubelet's probes.
+    Loopback there is included, because `kubectl port-forward` and containers under runc use it. A pod's port is bound
+    even if it is closed to clients, for the kubelet's probes.
     """
     if row.state == DOWN or row.bound == OWN_LINK:
         return []
@@ -40,12 +44,13 @@ def places(container: Container, row: Service) -> list[Place]:
 def admit(
     worker: Worker, container: Container, sock: _socket.socket, client: tuple[bytes, int], rows: list[Service]
 ) -> list[Service]:
-    """The instances that this client may reach. One at a sandbox's address is judged by that sandbox's identity."""
+    """Return the instances that this client may reach. A client at a sandbox's address has that sandbox's identity."""
     address, sandboxes = client[0], worker.table.sandboxes
-    known = None if is_loopback(address) else sandboxes.at(address, sandboxes.of(container))
-    party = outsider(address) if known is None else known.party(worker.table.policy.access())
-    if container.in_pod and known is None and _falls_to_deny(worker, party, rows[0]) and _is_nodes_root(sock, client):
-        party = outsider(LOOPBACK4)  # its own address is also that of forwarded clients, so no rule could single it out
+    sandbox = None if is_loopback(address) else sandboxes.at(address, sandboxes.of(container))
+    party = outsider(address) if sandbox is None else sandbox.party(worker.table.policy.access())
+    if container.in_pod and sandbox is None and _falls_to_deny(worker, party, rows[0]) and _is_nodes_root(sock, client):
+        # The kubelet shares its address with forwarded clients, so no rule could single it out.
+        party = outsider(LOOPBACK4)
     if container.opens(rows[0].port, "tcp", rows[0].tags) or is_loopback(address) or _is_nodes_root(sock, client):
         return worker.flows.admit(party, rows)
     worker.flows.deny_at(party, rows[0], f"port {rows[0].port} is not among its appswitch.ports")
@@ -53,7 +58,7 @@ def admit(
 
 
 def _falls_to_deny(worker: Worker, client: Party, row: Service) -> bool:
-    """Whether no rule matches, and the policy's default denies."""
+    """Return whether no rule matches, and the policy's default is to deny."""
     access = worker.table.policy.access()
     policy = access.policy
     return (
@@ -64,7 +69,9 @@ def _falls_to_deny(worker: Worker, client: Party, row: Service) -> bool:
 
 
 def _is_nodes_root(sock: _socket.socket, client: tuple[bytes, int]) -> bool:
-    """Whether root has made this very connection on this host, as the kubelet does. A forwarded one has no socket."""
+    """Return whether root made this connection on this host, as the kubelet does. A forwarded one has no local
+    socket.
+    """
     with suppress(OSError):
         address, port = sock.getsockname()[:2]
         return sock_diag.tcp_owner(client, (pack(address), port)) == 0
@@ -72,7 +79,7 @@ def _is_nodes_root(sock: _socket.socket, client: tuple[bytes, int]) -> bool:
 
 
 def local_address(container: Container, row: Service, sock: _socket.socket, client: bytes) -> bytes:
-    """What the server takes for its own address."""
+    """Return the address that the server sees as its own."""
     if (container.engine_first and row.bound != row.vip) or is_loopback(client):
         with suppress(OSError, ValueError):
             return pack(sock.getsockname()[0])

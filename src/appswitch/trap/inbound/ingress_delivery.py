@@ -19,11 +19,11 @@ from appswitch.trap.worker import Worker
 def deliver(
     worker: Worker, sock: _socket.socket, client: bytes, ordered: Sequence[Service], note_for: Callable[[Service], Note]
 ) -> list[Service] | None:
-    """Try the instances in order. None if one took the socket, which is then closed here.
+    """Offer the socket to the instances in order. If one takes it, close it here and return None.
 
-    Otherwise returns those whose queues are full; the others have closed their listeners.
+    Otherwise return the instances whose queues are full. The others have closed their listeners.
     """
-    taken, full, _ = offer(worker, ordered, lambda row: bring(worker, row, sock, note_for(row)))
+    taken, full, _ = offer(worker, ordered, lambda row: deliver_to(worker, row, sock, note_for(row)))
     if taken is None:
         return full
     worker.counters.add("exposed")
@@ -32,10 +32,10 @@ def deliver(
     return None
 
 
-def bring(worker: Worker, row: Service, sock: _socket.socket, note: Note) -> None:
-    """To the program, or the queue of its listener. BlockingIOError: that is full. Another OSError: it is closed."""
+def deliver_to(worker: Worker, row: Service, sock: _socket.socket, note: Note) -> None:
+    """Deliver to one instance. Raises BlockingIOError if its queue is full, and another OSError if it is closed."""
     if row.uid != os.geteuid():
-        os.fchown(sock.fileno(), row.uid, -1)  # for rules that go by a socket's user
+        os.fchown(sock.fileno(), row.uid, -1)  # for firewall rules that match a socket's owner
     listener = worker.listeners.get(row.cookie)
     if listener is not None:
         accept.deliver(worker, listener, sock.fileno(), note)

@@ -1,6 +1,6 @@
-"""A client at a port of `--open`: peeks at its Host header, then hands the socket to a program of that name.
+"""Routes a client at a port of `--open`: peeks at its Host header, and hands the socket to a program of that name.
 
-Nothing is consumed, so the program reads the request from its first byte. A client that cannot be delivered gets an
+No data is consumed, so the program reads the request from its first byte. A client that cannot be delivered gets an
 HTTP error.
 """
 
@@ -28,9 +28,9 @@ from appswitch.table.ends import INGRESS
 from appswitch.trap.inbound.ingress_delivery import deliver
 from appswitch.trap.worker import Worker
 
-#: Seconds that a client may spend in each stage: sending its header, waiting for room, and reading an error.
+#: Seconds that a client may spend in each stage: sending its header, waiting for queue space, and reading an error.
 TIMEOUT = 10.0
-#: Clients in each stage, for each worker.
+#: The maximum number of clients in each stage, for each worker.
 MAX_WAITING = 256
 #: Edge-triggered, because bytes that were only peeked at keep a socket readable.
 _MORE_DATA = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET
@@ -60,23 +60,23 @@ _Stage = dict[_Client, None]
 
 
 class OpenedArrivals:
-    """Those of one worker."""
+    """The clients of `--open` ports that one worker has accepted, but not yet delivered."""
 
     def __init__(self, worker: Worker) -> None:
         self._worker, self._events = worker, worker.events
         self._reading: _Stage = {}
         self._queued: _Stage = {}
         self._refused: _Stage = {}
-        #: By host port and name, as of `_version` of the table.
+        #: The programs by host port and name, as of the table's `_version`.
         self._targets: dict[int, dict[str, list[_Target]]] = {}
         self._version = -1
 
     def admit(self, fd: int) -> None:
-        """Takes over a connection of which nothing has been read."""
+        """Take ownership of a connection from which nothing has been read."""
         sock = socket_of(fd)
         try:
             address, port = view(fd).getpeername()[:2]  # `sock` would truncate an IPv6 address
-        except OSError:  # reset meanwhile
+        except OSError:  # the client has reset it
             sock.close()
             return
         client = _Client(sock, pack(address), port, view(fd).getsockname()[1])
@@ -85,13 +85,15 @@ class OpenedArrivals:
             client.handle = self._events.watch(sock.fileno(), lambda events: self._peek(client, events), _MORE_DATA)
 
     def undelivered(self) -> list[tuple[int, int]]:
-        """The host port and the descriptor of each client that another worker could `admit`."""
+        """Return the host port and the descriptor of each client that another worker could `admit`."""
         return [(client.host_port, client.sock.fileno()) for client in (*self._queued, *self._reading)]
 
     # stages -----------------------------------------------------------------------------------------
 
     def _enter(self, stage: _Stage, client: _Client, on_timeout: Callable[[_Client], None]) -> None:
-        """If the stage is full, its oldest client times out early: idle ones must not keep new ones out."""
+        """Add a client to a stage. If that is full, the oldest client times out early, so idle ones block no new
+        ones.
+        """
         if len(stage) >= MAX_WAITING:
             on_timeout(next(iter(stage)))
         stage[client] = None
@@ -110,7 +112,7 @@ class OpenedArrivals:
     # the header -------------------------------------------------------------------------------------
 
     def _peek(self, client: _Client, events: int) -> bool:
-        """False if more bytes are needed."""
+        """Route or refuse a client by the data so far. Returns False if more is needed."""
         try:
             data = client.sock.recv(MAX_HEAD, MSG_PEEK | MSG_DONTWAIT)
         except BlockingIOError:
@@ -137,14 +139,14 @@ class OpenedArrivals:
     # delivery ---------------------------------------------------------------------------------------
 
     def _names_at(self, host_port: int) -> dict[str, list[_Target]]:
-        """The programs of all workers that have opened the port."""
+        """Return the programs of all workers that have opened this port, by name."""
         table = self._worker.table
         if (version := table.version()) != self._version:
             self._targets, self._version = {}, version
             for number, record in table.programs().items():
-                for each in map(Opening._make, record["options"].get("open", ())):
-                    targets = self._targets.setdefault(each.host_port, {}).setdefault(record["name"], [])
-                    targets.append(_Target(number, pack(record["vip"]), each))
+                for entry in map(Opening._make, record["options"].get("open", ())):
+                    targets = self._targets.setdefault(entry.host_port, {}).setdefault(record["name"], [])
+                    targets.append(_Target(number, pack(record["vip"]), entry))
         return self._targets.get(host_port, {})
 
     def _listeners(self, targets: list[_Target]) -> list[Service]:
@@ -173,11 +175,11 @@ class OpenedArrivals:
             self._refuse(client, http_errors.not_listening(name, (target.opening.port for target in names[name])))
         else:
             if client not in self._queued:
-                self._enter(self._queued, client, lambda late: self._refuse(late, self._overloaded(late)))
+                self._enter(self._queued, client, lambda expired: self._refuse(expired, self._overloaded(expired)))
             self._worker.backlog_waiters.wait(full[0].cookie, lambda: self._retry(client))
 
     def _deliver(self, client: _Client, rows: list[Service]) -> list[Service] | None:
-        """As `deliver`. If the nearest listeners turn out to be closed, it tries the others."""
+        """Like `deliver`, but try the other listeners if the most specific ones turn out to be closed."""
 
         def note_for(row: Service) -> Note:
             peer, own = opening.seen_by(row, client.address)
@@ -207,7 +209,7 @@ class OpenedArrivals:
         self._leave(client)
         self._worker.counters.add("exposed_refused")
         sock = client.sock
-        with suppress(OSError):  # it is gone, which `_discard` notices
+        with suppress(OSError):  # the client is gone, which `_discard` notices
             sock.setsockopt(SOL_SOCKET, SO_LINGER, END_AT_CLOSE)
             sock.send(error.encode(with_body=client.wants_body), MSG_DONTWAIT | MSG_NOSIGNAL)
             sock.shutdown(SHUT_WR)

@@ -16,7 +16,7 @@ from appswitch.trap.worker import Worker
 
 @dataclass(slots=True)
 class _Port:
-    place: Place
+    endpoint: Place
     acceptor: Acceptor
     programs: set[int]
 
@@ -29,30 +29,32 @@ class OpenedPorts:
         self._ports: dict[Place, _Port] = {}
         self.arrivals = OpenedArrivals(worker)
 
-    def add(self, number: int, place: Place, fd: int) -> None:
-        """Takes over `fd`. It replaces an earlier socket, which the supervisor may have shut down and bound anew."""
+    def add(self, number: int, endpoint: Place, fd: int) -> None:
+        """Take ownership of `fd`. It replaces an earlier socket, which the supervisor may have shut down and
+        rebound.
+        """
         acceptor = Acceptor(
             self._worker.events, fd, lambda new, _: self.arrivals.admit(new), self._worker.handle_fd_shortage
         )
-        port = _Port(place, acceptor, {number})
-        if (earlier := self._ports.get(place)) is not None:
+        port = _Port(endpoint, acceptor, {number})
+        if (earlier := self._ports.get(endpoint)) is not None:
             port.programs |= earlier.programs
             self._close(earlier)
-        self._ports[place] = port
+        self._ports[endpoint] = port
         acceptor.start()
 
     def forget(self, number: int) -> None:
-        """The program has ended. Clients that were accepted already may be another's, and stay."""
+        """Remove a program that has exited. Accepted clients stay, because they may be for another program."""
         for port in list(self._ports.values()):
             port.programs.discard(number)
             if not port.programs:
                 self._close(port)
 
     def program_at(self, host_port: int) -> int | None:
-        """Any program of this worker that has opened the port."""
-        return next((min(port.programs) for port in self._ports.values() if port.place.host_port == host_port), None)
+        """Return any program of this worker that has opened the port."""
+        return next((min(port.programs) for port in self._ports.values() if port.endpoint.host_port == host_port), None)
 
     def _close(self, port: _Port) -> None:
-        del self._ports[port.place]
+        del self._ports[port.endpoint]
         port.acceptor.stop()
         os.close(port.acceptor.fd)

@@ -1,13 +1,11 @@
-"""Published ports of this host: whoever connects to one comes to the service's program.
+"""Accepts outside clients at this host's published ports (`--expose`), and delivers them to the service's programs.
 
-The accepted socket itself is brought to the program's listener, as those of other hosts are: no proxy, and the client's
-address is seen. `--expose` is the permission, unless a policy forbids it: a client from outside has no tags.
+The program receives the accepted socket itself, so there is no proxy, and it sees the client's address. An outside
+client has no tags, so `--expose` is its permission unless a policy forbids it.
 
-A port is listened to while a listener of one of its programs takes connections, and shut down otherwise: it stays bound
-then (`switch.published_ports`). When all queues are full no more is taken from it, so that the kernel's own queue fills
-and clients see what they would see natively.
-
-A container's ports are published in its engine's namespace, too: each is bound there while the program listens.
+A port listens only while one of its programs has a listener that takes connections. Otherwise it is shut down, but
+stays bound (`switch.published_ports`). When all accept queues are full, the worker stops accepting, so the kernel's
+queue fills as it would natively. A container's ports are also bound in its engine's namespace while it listens.
 """
 
 from __future__ import annotations
@@ -42,28 +40,39 @@ log = logging.getLogger("appswitch.worker")
 
 _BACKLOG = 1024
 
-Taken = tuple[_socket.socket, str, int]
-"""A connection, and the address and port of its other end."""
+AcceptedClient = tuple[_socket.socket, str, int]
+"""An accepted socket, with the client's address and port."""
 
 
 class PublishedPort:
     """A published port, shared by this worker's programs that publish it.
 
-    `held`: a connection that was taken when every queue was full; `held_for`: an instance of this worker that may get
-    it. `only`: the program in whose engine's namespace the port is; 0 for one of the host's.
+    `held` is a connection that was accepted while every queue was full, and `held_for` an instance of this worker that
+    may get it. `engine_program` is the program in whose engine's namespace the port is, or 0 for a port of the host.
     """
 
-    __slots__ = ("acceptor", "held", "held_for", "only", "place", "programs", "seen", "sock", "takers", "vip")
+    __slots__ = (
+        "acceptor",
+        "backends",
+        "endpoint",
+        "engine_program",
+        "held",
+        "held_for",
+        "programs",
+        "sock",
+        "table_version",
+        "vip",
+    )
     acceptor: Acceptor
 
-    def __init__(self, place: Place, vip: bytes, fd: int, only: int = 0) -> None:
-        self.place, self.vip, self.only = place, vip, only
+    def __init__(self, endpoint: Place, vip: bytes, fd: int, engine_program: int = 0) -> None:
+        self.endpoint, self.vip, self.engine_program = endpoint, vip, engine_program
         self.sock: View = view(fd)
         self.programs: set[int] = set()
-        self.held: Taken | None = None
+        self.held: AcceptedClient | None = None
         self.held_for: tuple[Service, Note] | None = None
-        self.seen = -1
-        self.takers: list[Service] = []
+        self.table_version = -1
+        self.backends: list[Service] = []
 
     @property
     def listens(self) -> bool:
@@ -74,151 +83,158 @@ class PublishedPorts:
     """The published ports of one worker's programs."""
 
     def __init__(self) -> None:
-        self._gates: dict[tuple[bytes, Place, int], PublishedPort] = {}
+        self._ports: dict[tuple[bytes, Place, int], PublishedPort] = {}
 
     def publish(self, worker: Worker, program: TrappedProgram, ports: dict[Place, int]) -> None:
-        """A program's ports, as sockets that are bound and ours from now on; its listeners may be there already."""
-        for place, fd in ports.items():
-            key = program.identity.vip, place, 0
-            gate = self._gates.get(key)
-            if gate is None:
-                gate = self._add(worker, PublishedPort(place, program.identity.vip, fd))
+        """Take ownership of a program's bound ports. Its listeners may already exist."""
+        for endpoint, fd in ports.items():
+            key = program.identity.vip, endpoint, 0
+            published = self._ports.get(key)
+            if published is None:
+                published = self._add(worker, PublishedPort(endpoint, program.identity.vip, fd))
             else:
                 os.close(fd)
-            gate.programs.add(program.number)
-            gate.seen = -1
-            self._open_or_shut(worker, gate)
+            published.programs.add(program.number)
+            published.table_version = -1
+            self._update_listening(worker, published)
         if program.engine is not None:
             for row in worker.table.services(program.number, TCP):
                 self.changed(worker, row)
         if ports:
-            worker.events.call_later(PATIENCE, lambda: _tell_of_unanswered(worker, program))
+            worker.events.call_later(PATIENCE, lambda: _warn_if_unserved(worker, program))
 
     def forget(self, worker: Worker, program: TrappedProgram) -> None:
-        """It has ended, and its rows are gone."""
-        for gate in [gate for gate in self._gates.values() if program.number in gate.programs]:
-            gate.programs.discard(program.number)
-            if not gate.programs:
-                self._close(worker, gate)
+        """Release the ports of a program that has exited. Its rows are already gone."""
+        for published in [published for published in self._ports.values() if program.number in published.programs]:
+            published.programs.discard(program.number)
+            if not published.programs:
+                self._close(worker, published)
 
     def held(self) -> Iterator[tuple[int, Service, Note]]:
-        """The descriptors of the connections that wait for room."""
-        for gate in self._gates.values():
-            if gate.held and gate.held_for:
-                yield gate.held[0].fileno(), *gate.held_for
+        """Yield the connections that wait for queue space."""
+        for published in self._ports.values():
+            if published.held and published.held_for:
+                yield published.held[0].fileno(), *published.held_for
 
-    def _add(self, worker: Worker, gate: PublishedPort) -> PublishedPort:
-        on_accept, update = partial(self._on_accept, worker, gate), partial(self._open_or_shut, worker, gate)
-        gate.acceptor = Acceptor(
-            worker.events, gate.sock.fileno(), on_accept, worker.handle_fd_shortage, on_shutdown=update
+    def _add(self, worker: Worker, published: PublishedPort) -> PublishedPort:
+        on_accept, update = (
+            partial(self._on_accept, worker, published),
+            partial(self._update_listening, worker, published),
         )
-        self._gates[gate.vip, gate.place, gate.only] = gate
-        return gate
+        published.acceptor = Acceptor(
+            worker.events, published.sock.fileno(), on_accept, worker.handle_fd_shortage, on_shutdown=update
+        )
+        self._ports[published.vip, published.endpoint, published.engine_program] = published
+        return published
 
-    def _close(self, worker: Worker, gate: PublishedPort) -> None:
-        del self._gates[gate.vip, gate.place, gate.only]
-        gate.programs.clear()
-        self._unwatch(worker, gate)
-        if gate.held is not None:
-            gate.held[0].close()
-        release(gate.sock)
+    def _close(self, worker: Worker, published: PublishedPort) -> None:
+        del self._ports[published.vip, published.endpoint, published.engine_program]
+        published.programs.clear()
+        self._unwatch(worker, published)
+        if published.held is not None:
+            published.held[0].close()
+        release(published.sock)
 
     def changed(self, worker: Worker, row: Service) -> None:
-        """A listener has come or gone."""
+        """Update the ports of a listener that was added or removed."""
         self._bind_for_container(worker, row)
-        for gate in [gate for gate in self._gates.values() if gate.vip == row.vip and gate.place.port == row.port]:
-            self._open_or_shut(worker, gate)
+        for published in [
+            published
+            for published in self._ports.values()
+            if published.vip == row.vip and published.endpoint.port == row.port
+        ]:
+            self._update_listening(worker, published)
 
     def _bind_for_container(self, worker: Worker, row: Service) -> None:
         program = worker.programs.get(row.program)
         if program is None or program.engine is None:
             return
-        for place in engine_ports.places(program.engine.container, row):
-            key = row.vip, place, row.program
-            if key not in self._gates:
+        for endpoint in engine_ports.places(program.engine.container, row):
+            key = row.vip, endpoint, row.program
+            if key not in self._ports:
                 try:
-                    self._add(worker, PublishedPort(place, row.vip, program.engine.bind(place), row.program))
+                    self._add(worker, PublishedPort(endpoint, row.vip, program.engine.bind(endpoint), row.program))
                 except OSError as error:
-                    log.error("%s of %s is not open at its engine's address: %s", place, row.name, error.strerror)
+                    log.error("%s of %s is not open at its engine's address: %s", endpoint, row.name, error.strerror)
                 else:
-                    self._gates[key].programs.add(row.program)
+                    self._ports[key].programs.add(row.program)
 
-    # open or shut -----------------------------------------------------------------------------------
+    # listening --------------------------------------------------------------------------------------
 
-    def _open_or_shut(self, worker: Worker, gate: PublishedPort) -> None:
-        """Listen, and take what comes, while one of ours takes it; shut when nobody does, in other workers neither."""
-        if not gate.programs:
-            return  # closed meanwhile
-        takers = self._takers(worker, gate)
-        if any(worker.listeners.get(row.cookie) for row in takers):
-            if self._listen(gate) and gate.held is None:
-                gate.acceptor.start()
+    def _update_listening(self, worker: Worker, published: PublishedPort) -> None:
+        """Listen and accept while one of our listeners can take connections. Shut the port down if no worker's can."""
+        if not published.programs:
+            return  # it was closed meanwhile
+        backends = self._backends(worker, published)
+        if any(worker.listeners.get(row.cookie) for row in backends):
+            if self._listen(published) and published.held is None:
+                published.acceptor.start()
                 worker.listeners.sweep_continuously = True
             return
-        if gate.only:
-            self._close(worker, gate)
+        if published.engine_program:
+            self._close(worker, published)
             return
-        self._unwatch(worker, gate)
-        if takers or not gate.listens:
+        self._unwatch(worker, published)
+        if backends or not published.listens:
             return
         with contextlib.suppress(OSError):
-            gate.sock.shutdown(socket.SHUT_RDWR)
-        if _is_reserved(worker, gate):  # else whoever comes next may have it at once
-            gate.sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 0)
-        if self._takers(worker, gate):  # another worker's, which began to listen in this very moment
-            self._listen(gate)
+            published.sock.shutdown(socket.SHUT_RDWR)
+        if _is_reserved(worker, published):  # otherwise the next program may bind it immediately
+            published.sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 0)
+        if self._backends(worker, published):  # another worker's program has just started listening
+            self._listen(published)
 
-    def _takers(self, worker: Worker, gate: PublishedPort) -> list[Service]:
-        """The listeners that connections may go to."""
+    def _backends(self, worker: Worker, published: PublishedPort) -> list[Service]:
+        """Return the listeners that may get this port's connections."""
         version = worker.table.version()
-        if version != gate.seen:
-            rows, _ = worker.table.lookup(gate.vip, gate.place.port)
-            rows = [row for row in rows if not row.remote and _takes(worker, row, gate)]
-            gate.takers = rows if gate.only else gate.place.select(rows)
-            gate.seen = version
-        return gate.takers
+        if version != published.table_version:
+            rows, _ = worker.table.lookup(published.vip, published.endpoint.port)
+            rows = [row for row in rows if not row.remote and _is_backend(worker, row, published)]
+            published.backends = rows if published.engine_program else published.endpoint.select(rows)
+            published.table_version = version
+        return published.backends
 
-    def _listen(self, gate: PublishedPort) -> bool:
-        if gate.listens:
+    def _listen(self, published: PublishedPort) -> bool:
+        if published.listens:
             return True
         try:
-            # connections that it had before do not count; while it listens nobody else can bind it anyhow
-            gate.sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1)
-            gate.sock.listen(_BACKLOG)
+            # Ignore old connections. While the port listens, no other socket can bind it anyway.
+            published.sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1)
+            published.sock.listen(_BACKLOG)
         except OSError as error:
-            log.error("the published port %s cannot be opened: %s", gate.place, error.strerror)
+            log.error("the published port %s cannot be opened: %s", published.endpoint, error.strerror)
             return False
         return True
 
-    def _unwatch(self, worker: Worker, gate: PublishedPort) -> None:
-        gate.acceptor.stop()
-        worker.listeners.sweep_continuously = any(gate.acceptor.started for gate in self._gates.values())
+    def _unwatch(self, worker: Worker, published: PublishedPort) -> None:
+        published.acceptor.stop()
+        worker.listeners.sweep_continuously = any(published.acceptor.started for published in self._ports.values())
 
-    # they come --------------------------------------------------------------------------------------
+    # accepting --------------------------------------------------------------------------------------
 
-    def _on_accept(self, worker: Worker, gate: PublishedPort, fd: int, address: tuple[str, int]) -> None:
+    def _on_accept(self, worker: Worker, published: PublishedPort, fd: int, address: tuple[str, int]) -> None:
         sock = socket_of(fd)
         reset_when_lost(sock)
-        self._admit(worker, gate, (sock, address[0], address[1]))
+        self._admit(worker, published, (sock, address[0], address[1]))
 
-    def _admit(self, worker: Worker, gate: PublishedPort, taken: Taken) -> bool:
-        """Bring it to an instance. False when there is no room now: then it is held, and no other taken meanwhile."""
-        sock, host, port = taken
+    def _admit(self, worker: Worker, published: PublishedPort, accepted: AcceptedClient) -> bool:
+        """Deliver a connection. If all queues are full, hold it, stop accepting, and return False."""
+        sock, host, port = accepted
         client = pack(host)
-        gate.held_for = None
-        takers = self._takers(worker, gate)
-        container = _container(worker, gate)
-        if takers:
+        published.held_for = None
+        backends = self._backends(worker, published)
+        container = _container(worker, published)
+        if backends:
             if container is None:
-                takers = worker.flows.admit_outsider(client, takers)
+                backends = worker.flows.admit_outsider(client, backends)
             else:
-                takers = engine_ports.admit(worker, container, sock, (client, port), takers)
-            if not takers:
+                backends = engine_ports.admit(worker, container, sock, (client, port), backends)
+            if not backends:
                 reset(sock)
                 return True
-        ordered = worker.balancer.order_for(takers, client)
+        ordered = worker.balancer.order_for(backends, client)
         if container is not None and container.in_pod:
-            ordered = ordered or takers  # drained, but the kubelet would restart it if its probes failed
+            ordered = ordered or backends  # it is drained, but the kubelet would restart it if its probes failed
         worker.balancer.count(ordered)
 
         def note_for(row: Service) -> Note:
@@ -231,71 +247,75 @@ class PublishedPorts:
         if full is None:
             return True
         if full:
-            gate.held = taken
-            gate.held_for = next(((row, note_for(row)) for row in full[::-1] if worker.listeners.get(row.cookie)), None)
-            self._unwatch(worker, gate)
-            worker.backlog_waiters.wait(full[0].cookie, lambda: self._go_on(worker, gate))
+            published.held = accepted
+            published.held_for = next(
+                ((row, note_for(row)) for row in full[::-1] if worker.listeners.get(row.cookie)), None
+            )
+            self._unwatch(worker, published)
+            worker.backlog_waiters.wait(full[0].cookie, lambda: self._retry_held(worker, published))
             return False
         worker.counters.add("exposed_refused")
         reset(sock)
-        self._open_or_shut(worker, gate)
+        self._update_listening(worker, published)
         return True
 
-    def _go_on(self, worker: Worker, gate: PublishedPort) -> None:
-        if not gate.programs:
-            return  # forgotten meanwhile
-        if gate.held is not None:
-            held, gate.held = gate.held, None
-            if not self._admit(worker, gate, held):
+    def _retry_held(self, worker: Worker, published: PublishedPort) -> None:
+        """Retry the held connection, and resume accepting if it is delivered."""
+        if not published.programs:
+            return  # the port was released meanwhile
+        if published.held is not None:
+            held, published.held = published.held, None
+            if not self._admit(worker, published, held):
                 return
-        self._open_or_shut(worker, gate)
+        self._update_listening(worker, published)
 
 
-def _tell_of_unanswered(worker: Worker, program: TrappedProgram) -> None:
-    """A port that is published and not served is a mistake more often than not."""
+def _warn_if_unserved(worker: Worker, program: TrappedProgram) -> None:
+    """Log a warning if a published port still has no listener, which is usually a mistake."""
     if worker.programs.get(program.number) is program:
         problem = unanswered(program.options.expose, worker.table.services(program.number))
         if problem is not None:
             log.warning("%s (program %d): %s", program.identity.label, program.number, problem)
 
 
-def _is_reserved(worker: Worker, gate: PublishedPort) -> bool:
-    """Does a running program of any worker still publish the port?"""
-    if not gate.programs.isdisjoint(worker.programs):
+def _is_reserved(worker: Worker, published: PublishedPort) -> bool:
+    """Return whether a running program of any worker still publishes the port."""
+    if not published.programs.isdisjoint(worker.programs):
         return True
     return not worker.alone and any(
         record["worker"] != worker.settings.index
-        and pack(record["vip"]) == gate.vip
-        and _publishes(worker, number, gate)
+        and pack(record["vip"]) == published.vip
+        and _publishes(worker, number, published)
         for number, record in worker.table.programs().items()
     )
 
 
-def _container(worker: Worker, gate: PublishedPort) -> Container | None:
-    program = worker.programs.get(gate.only)
+def _container(worker: Worker, published: PublishedPort) -> Container | None:
+    program = worker.programs.get(published.engine_program)
     return None if program is None or program.engine is None else program.engine.container
 
 
-def _takes(worker: Worker, row: Service, gate: PublishedPort) -> bool:
-    if not gate.only:
-        return row.state in OPEN and gate.place.is_for(row) and _publishes(worker, row.program, gate)
-    container = _container(worker, gate)
+def _is_backend(worker: Worker, row: Service, published: PublishedPort) -> bool:
+    """Return whether this listener takes the port's connections."""
+    if not published.engine_program:
+        return row.state in OPEN and published.endpoint.is_for(row) and _publishes(worker, row.program, published)
+    container = _container(worker, published)
     return (
         container is not None
-        and row.program == gate.only
+        and row.program == published.engine_program
         and (row.state in OPEN or container.in_pod)  # Kubernetes decides when a pod gets connections
-        and gate.place in engine_ports.places(container, row)
+        and published.endpoint in engine_ports.places(container, row)
     )
 
 
-def _publishes(worker: Worker, number: int, gate: PublishedPort) -> bool:
-    """Has this program, of this worker or another, published its service here?"""
-    if gate.only:
-        return number == gate.only
+def _publishes(worker: Worker, number: int, published: PublishedPort) -> bool:
+    """Return whether a program, of any worker, has published its service at this port."""
+    if published.engine_program:
+        return number == published.engine_program
     program = worker.programs.get(number)
     if program is not None:
         exposures = program.options.expose
     else:
         record = worker.table.program(number)
         exposures = ProgramOptions.from_message(record["options"]).expose if record is not None else ()
-    return any(gate.place in exposure.places() for exposure in exposures)
+    return any(published.endpoint in exposure.places() for exposure in exposures)

@@ -1,7 +1,8 @@
-"""The host's own address and port for a service: what reaches it comes from outside the switch.
+"""Manages real ports: the TCP ports of this host at which other hosts reach a service's listener.
 
-In a cluster the supervisor has copies of the socket and of what is known of its headers. So connections wait in the
-kernel's queue when a worker ends, and the next one goes on with them. A new epoch would refuse headers on their way.
+In a cluster the supervisor holds copies of the socket and of its replay windows. So connections wait in the kernel's
+queue while a worker is replaced, and the successor keeps the *epoch*, the random value that each header must contain. A
+new epoch would reject the headers that are in flight.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ log = logging.getLogger("appswitch.worker")
 class RealPorts:
     """Opens, watches and closes the real ports of this worker's listeners.
 
-    `new_acceptor` returns an acceptor for a listener's real port. `keep` has the supervisor hold copies of a listener's
+    `new_acceptor` returns an acceptor for a listener's real port. `store` gives the supervisor copies of a listener's
     descriptors.
     """
 
@@ -45,18 +46,18 @@ class RealPorts:
         events: Events,
         hosts: Hosts,
         new_acceptor: Callable[[Listener], Acceptor],
-        keep: Callable[[Listener], None],
+        store: Callable[[Listener], None],
     ) -> None:
         self._table = table
         self._events = events
         self._hosts = hosts
         self._new_acceptor = new_acceptor
-        self._keep = keep
+        self._store = store
 
     def open(self, listener: Listener) -> None:
-        """Attend to a real port of the service from now on, if it is to have one; its copies are still to be kept."""
+        """Open and watch a real port if the service needs one. The caller must still store its copies."""
         row = listener.row
-        if not self._has_one(row):
+        if not self._needs_port(row):
             return
         opened = listen(self._hosts.node, listener.family)
         if opened is not None:
@@ -66,42 +67,44 @@ class RealPorts:
             self._watch(listener)
             self._begin_epoch(listener)
 
-    def _has_one(self, row: Service) -> bool:
-        """To others of its virtual IP on other hosts loopback is one address; elsewhere nobody comes to it."""
+    def _needs_port(self, row: Service) -> bool:
+        """Return whether a row needs a real port. In a cluster even a loopback listener does: its virtual IP may span
+        hosts.
+        """
         return not row.alone and bool(self._hosts.node.host or not row.own_only)
 
     def _begin_epoch(self, listener: Listener) -> None:
-        """Headers that were written for it until now are good no more."""
+        """Start a new epoch, which invalidates all earlier headers for this listener."""
         if self._hosts.node.host:
             epoch = os.urandom(EPOCH_SIZE)
             listener.row = replace(listener.row, epoch=epoch)
             _forget_windows(listener)
             listener.windows = LastingWindows.begin(epoch)
 
-    def inherit(self, listener: Listener, kept: list[int]) -> None:
-        """What a worker before this one had in a cluster: the socket, and the memory of its windows."""
-        if kept:
-            listener.real, memory = kept
+    def inherit(self, listener: Listener, stored: list[int]) -> None:
+        """Take over the socket and the replay windows that the previous worker had in a cluster."""
+        if stored:
+            listener.real, memory = stored
             listener.windows = LastingWindows(memory)
 
-    def go_on(self, listener: Listener) -> None:
-        """Attend to what was inherited; where others cannot reach it any more, as after `reopen`."""
+    def resume(self, listener: Listener) -> None:
+        """Watch an inherited port, or reopen it if other hosts can no longer reach it there."""
         windows = listener.windows
-        if isinstance(windows, LastingWindows) and windows.epoch == listener.row.epoch and self._stands(listener):
+        if isinstance(windows, LastingWindows) and windows.epoch == listener.row.epoch and self._is_current(listener):
             windows.let_go()
             self._watch(listener)
         else:
             self.reopen(listener)
 
-    def _stands(self, listener: Listener) -> bool:
-        """Is the real port where this host is now?"""
+    def _is_current(self, listener: Listener) -> bool:
+        """Return whether the real port matches this host's current address and port range."""
         node = self._hosts.node
         host, port = view(listener.real).getsockname()[:2]
         low, high = node.port_range or (port, port)
         return (
             bool(node.host)
             and listener.row.real == (node.address, port)
-            and _plain(host) == _plain(node.local)
+            and _without_scope(host) == _without_scope(node.local)
             and low <= port <= high
         )
 
@@ -110,16 +113,16 @@ class RealPorts:
         listener.acceptor.start()
 
     def set_refusing(self, listener: Listener, refusing: bool) -> None:
-        """Refuse new connections, so that their clients fail over, or take them again.
+        """Start or stop refusing new connections, which makes their clients fail over.
 
-        Closing the port would reset the connections in its queue and in their handshake. Bound to a device that does
-        not exist, it keeps those, while the kernel answers each new SYN with a reset.
+        Closing the port would reset the connections that are queued or in their handshake. Binding it to a device that
+        does not exist keeps those, while the kernel answers each new SYN with a reset.
         """
         if listener.real < 0:
             return
         sock = view(listener.real)
         device = sock.getsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX)
-        if refusing and not device:  # a link-local address needs the device that it has
+        if refusing and not device:  # a link-local address needs its current device
             sock.setsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX, NO_DEVICE)
         elif not refusing and device == NO_DEVICE:
             try:
@@ -134,7 +137,10 @@ class RealPorts:
             listener.former = None
 
     def _move_into_tunnel(self, listener: Listener) -> bool:
-        """Both ports take the same headers for a while, so that no connect fails. Returns whether that was possible."""
+        """Open a port inside the tunnel, and return whether that was possible.
+
+        Both ports accept the same headers for a while, so that no connect fails.
+        """
         node, row, windows = self._hosts.node, listener.row, listener.windows
         if not (isinstance(windows, LastingWindows) and listener.real >= 0 and enters_tunnel(node, row.real[0])):
             return False
@@ -143,7 +149,7 @@ class RealPorts:
         real, address = opened
         listener.windows = windows.copy()
         windows.let_go()
-        listener.former = listener.acceptor or self._new_acceptor(listener)  # an inherited port has none yet
+        listener.former = listener.acceptor or self._new_acceptor(listener)  # an inherited port has no acceptor yet
         listener.former.start()
         listener.row = replace(row, real=(address, real.getsockname()[1]), version=row.version + 1)
         listener.real = real.detach()
@@ -162,26 +168,26 @@ class RealPorts:
         _forget_windows(listener)
 
     def reopen(self, listener: Listener) -> None:
-        """Elsewhere, and told to all."""
-        if not self._has_one(listener.row) and not listener.row.real[0]:
+        """Move a listener to a new real port, and publish that in the table."""
+        if not self._needs_port(listener.row) and not listener.row.real[0]:
             return
         if not self._move_into_tunnel(listener):
             self.close(listener)
             listener.row = replace(listener.row, real=("", 0), epoch=b"", version=listener.row.version + 1)
             self.open(listener)
-        self._keep(listener)
+        self._store(listener)
         self._table.put_service(listener.row)
 
     def renew_epoch(self, listener: Listener) -> None:
-        """So many senders have called that no more can be remembered: begin anew."""
+        """Start a new epoch, because the replay windows cannot hold any more senders."""
         self._begin_epoch(listener)
-        self._keep(listener)
+        self._store(listener)
         listener.row = replace(listener.row, version=listener.row.version + 1)
         self._table.put_service(listener.row)
 
 
-def _plain(address: str) -> bytes:
-    """Without the interface that a link-local one may have with it."""
+def _without_scope(address: str) -> bytes:
+    """Return a packed address without the interface suffix of a link-local one."""
     return pack(address.partition("%")[0])
 
 
@@ -192,16 +198,18 @@ def _forget_windows(listener: Listener) -> None:
 
 
 def close(real: int) -> None:
-    """Close a real port, at once for all who have copies."""
+    """Close a real port, and shut it down for all processes that have copies."""
     try:
         view(real).shutdown(socket.SHUT_RDWR)
     except OSError:
-        pass  # it does not listen any more
+        pass  # it is no longer listening
     os.close(real)
 
 
-def turn_away(counters: Counters, listener: Listener, arrival: _socket.socket, address: tuple[str, int]) -> None:
-    """Close what carries no identity, and cannot have one, and count it."""
+def reject_unidentified(
+    counters: Counters, listener: Listener, arrival: _socket.socket, address: tuple[str, int]
+) -> None:
+    """Reset and count a connection that has no identity and cannot have one."""
     counters.add("strangers")
     reset(arrival)
     log.info(

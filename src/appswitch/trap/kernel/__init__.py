@@ -1,5 +1,6 @@
-"""The worker's part in the kernel generator: the few calls that are still trapped, and the fallback.
+"""The worker's part in the kernel generator, under which BPF hooks handle connect() without a trap.
 
-`programs` has the handlers. `outbound` carries on connects that the hooks cannot make, and `inbound` brings a listener
-the connections of clients without hooks.
+`programs` handles the few calls that are still trapped: socket(), bind() and listen(). The other two files are the
+*fallback*, in which the worker relays what the hooks cannot connect directly. `outbound` completes a hooked client's
+connect, and `inbound` brings clients without hooks to a hooked listener.
 """

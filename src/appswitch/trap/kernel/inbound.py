@@ -1,7 +1,7 @@
-"""The fallback to a kernel listener, for every client without hooks, and for published ports and health checks.
+"""The fallback to a listener of the kernel generator: for clients without hooks, published ports and health checks.
 
-They reach its Unix listener as they would any program's. The worker takes each connection from there, announces it to
-the gate, connects over loopback, and has the gateway process splice the two.
+They connect to its Unix listener, as for any other program. The worker accepts each connection there, registers it with
+the listener's BPF gate, connects over loopback, and has the gateway process splice the two sockets.
 """
 
 from __future__ import annotations
@@ -24,22 +24,22 @@ from appswitch.trap.sockets import Listener
 from appswitch.trap.worker import Worker
 
 _PREFIX = "stand-in-"
-#: While so many connections wait for room in the program's queue, further ones wait in the Unix listener's.
+#: While this many connections wait for space in the program's queue, further ones stay in the Unix listener's.
 _MAX_DIALING = 8
 
 
 def key_of(cookie: int) -> str:
-    """Under which the supervisor keeps a Unix listener."""
+    """Return the key under which the supervisor stores a Unix listener."""
     return f"{_PREFIX}{cookie}"
 
 
-def take_kept(kept: dict[str, list[int]]) -> dict[int, int]:
-    """Remove the Unix listeners from what was kept for a program, and return them by cookie."""
-    return {int(key.removeprefix(_PREFIX)): kept.pop(key)[0] for key in list(kept) if key.startswith(_PREFIX)}
+def take_stored(stored: dict[str, list[int]]) -> dict[int, int]:
+    """Remove the Unix listeners from a program's stored descriptors, and return them by cookie."""
+    return {int(key.removeprefix(_PREFIX)): stored.pop(key)[0] for key in list(stored) if key.startswith(_PREFIX)}
 
 
 def splice(worker: Worker, near: _socket.socket, far: _socket.socket) -> None:
-    """Pass both to the gateway process, and close them here. The standby process has no gateway, so it resets them."""
+    """Pass two sockets to the gateway process, and close them here. The standby has no gateway, so it resets them."""
     if worker.splices is None:
         tcp.reset_when_lost(near)
         tcp.reset_when_lost(far)
@@ -50,17 +50,17 @@ def splice(worker: Worker, near: _socket.socket, far: _socket.socket) -> None:
     far.close()
 
 
-class Server:
-    """A program's listener at a real `port`, and the Unix listener that stands in for it. Owns `stand_in`."""
+class KernelListener:
+    """A program's real listener at `port`, and the Unix listener that represents it. Owns `unix_listener`."""
 
     def __init__(
-        self, worker: Worker, hooks: Hooks, listener: Listener, stand_in: _socket.socket, port: int, gate: int
+        self, worker: Worker, hooks: Hooks, listener: Listener, unix_listener: _socket.socket, port: int, gate: int
     ) -> None:
-        self._worker, self._hooks, self._stand_in, self._gate = worker, hooks, stand_in, gate
+        self._worker, self._hooks, self._unix_listener, self._gate = worker, hooks, unix_listener, gate
         self.listener, self.port = listener, port
         self._dialing = 0
         self._closed = False
-        self._acceptor = Acceptor(worker.events, stand_in.fileno(), self._on_accept, worker.handle_fd_shortage)
+        self._acceptor = Acceptor(worker.events, unix_listener.fileno(), self._on_accept, worker.handle_fd_shortage)
         self._acceptor.start()
 
     def is_open(self) -> bool:
@@ -68,15 +68,15 @@ class Server:
         return gate is not None and gate.id == self._gate
 
     def _detached(self) -> bool:
-        """The program has exited, and the descriptors of its hooks are closed."""
+        """Return whether the program has exited, so that the descriptors of its hooks are closed."""
         return self.listener.program not in self._worker.programs
 
     def close(self) -> None:
         self._closed = True
         self._acceptor.stop()
         with suppress(OSError):
-            self._stand_in.shutdown(socket.SHUT_RDWR)  # the supervisor has a copy
-        self._stand_in.close()
+            self._unix_listener.shutdown(socket.SHUT_RDWR)  # the supervisor has a copy
+        self._unix_listener.close()
 
     def _on_accept(self, carrier: int, _address: object) -> None:
         if (taken := self._worker.receiver.receive(carrier)) is not None:
@@ -87,7 +87,7 @@ class Server:
             self._acceptor.stop()
 
     def _dial(self, near: _socket.socket, note: Note) -> None:
-        """The source address is random, so that ports in TIME_WAIT never run out."""
+        """Connect to the real listener from a random loopback address, so that TIME_WAIT never exhausts the ports."""
         worker, arrivals, source = self._worker, self._hooks.arrivals, b"\x7f" + os.urandom(2) + b"\2"
         tcp.reset_when_lost(near)
         far = _socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
@@ -98,7 +98,7 @@ class Server:
 
         def finish() -> None:
             connected = not (self._detached() or tcp.is_under_way(far) or tcp.has_failed(far))
-            # Had the listener been closed before, somebody else might have the port.
+            # If the listener was closed earlier, another process may own the port by now.
             if connected and layout.was_admitted(arrivals.get(caller)):
                 splice(worker, near, far)
                 return
@@ -107,7 +107,7 @@ class Server:
             near.close()
             tcp.reset(far)
 
-        def waited() -> None:
+        def on_done() -> None:
             stop()
             self._dialing -= 1
             finish()
@@ -117,6 +117,6 @@ class Server:
         far.connect_ex(("127.0.0.1", self.port))
         if tcp.is_under_way(far):
             self._dialing += 1
-            stop = worker.wait(far, select.EPOLLOUT, waited, LAST_TIMEOUT, waited)
+            stop = worker.wait(far, select.EPOLLOUT, on_done, LAST_TIMEOUT, on_done)
         else:
             finish()

@@ -1,7 +1,7 @@
-"""The fallback from a kernel client: the hooks have connected it to the worker, which decides and connects as usual.
+"""The fallback from a client of the kernel generator: its hooks have connected it to the worker, which routes it.
 
 A server on this host gets the accepted socket itself. Any other connection is spliced by the gateway process. The
-program's connect() has succeeded already, so a failure reaches it as a reset.
+program's connect() has already succeeded, so it sees a failure as a reset.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.transports.local_failover import offer
 from appswitch.trap.worker import Worker
 
-_DNS = 53
+_DNS_PORT = 53
 
 
 class FallbackPort:
-    """A program's gated listener on the host's loopback. Owns `fd`."""
+    """The gated listener on the host's loopback to which one program's fallback connects go. Owns `fd`."""
 
     def __init__(self, worker: Worker, program: TrappedProgram, hooks: Hooks, fd: int) -> None:
         self._worker, self._program, self._hooks = worker, program, hooks
@@ -59,15 +59,17 @@ class FallbackPort:
         state = self._hooks.state(near)
         if state.path == layout.FALLBACK:
             end = End(0, self._program.number, REMOTE, socket.AF_INET, False, state[2:4], state[:2])
-            _Connect(self._worker, self._program, end, near).start()
+            _FallbackConnect(self._worker, self._program, end, near).start()
         else:
             tcp.reset(near)
 
 
-class _Connect(DetachedConnect):
+class _FallbackConnect(DetachedConnect):
+    """One fallback connect. `near` is the worker's side of the program's connection."""
+
     def __init__(self, worker: Worker, program: TrappedProgram, end: End, near: _socket.socket) -> None:
         super().__init__(worker, program, end)
-        self._near, self._began = near, clock.now()
+        self._near, self._started_at = near, clock.now()
         self._note = Note(REMOTE, *end.local, *end.peer)
 
     def succeed(self, real: _socket.socket) -> None:
@@ -81,12 +83,14 @@ class _Connect(DetachedConnect):
         tcp.reset(self._near)
 
     def start(self) -> None:
-        if self.end.peer[1] == _DNS:
-            self._ask_relay()
+        if self.end.peer[1] == _DNS_PORT:
+            self._connect_to_resolver()
         else:
-            detached_route.execute(self, self._began, lambda reach, _port: self._reach(reach), self._dial_outside)
+            detached_route.execute(
+                self, self._started_at, lambda reach, _port: self._connect_to_service(reach), self._dial_outside
+            )
 
-    def _ask_relay(self) -> None:
+    def _connect_to_resolver(self) -> None:
         try:
             with dns_delivery(self.program, self.end.peer[0]) as deliver:
                 deliver(self._near.fileno(), self._note)
@@ -94,15 +98,17 @@ class _Connect(DetachedConnect):
             tcp.reset_when_lost(self._near)
         self._near.close()
 
-    def _reach(self, reach: Reach) -> None:
+    def _connect_to_service(self, reach: Reach) -> None:
         worker, port = self.worker, self.end.peer[1]
         rows = worker.balancer.order(reach, self.program)
         worker.balancer.count(rows)
-        taken, full, rest = offer(worker, rows, lambda row: ingress_delivery.bring(worker, row, self._near, self._note))
+        taken, full, remote_rows = offer(
+            worker, rows, lambda row: ingress_delivery.deliver_to(worker, row, self._near, self._note)
+        )
         if taken is not None:
             self._delivered(reach, taken[0])
-        elif rest:
-            remote.dial(self, reach, port, rest, self._began, FALLBACK)
+        elif remote_rows:
+            remote.dial(self, reach, port, remote_rows, self._started_at, FALLBACK)
         elif full:
             full_queue.put(worker, full[0], self._near.fileno(), self._note)
             self._delivered(reach, full[0])
@@ -111,21 +117,21 @@ class _Connect(DetachedConnect):
 
     def _delivered(self, reach: Reach, row: Service) -> None:
         self.worker.counters.add("fallback")
-        self.worker.flows.reached(self.program.number, reach, row, FALLBACK, self._began)
+        self.worker.flows.reached(self.program.number, reach, row, FALLBACK, self._started_at)
         self._near.close()
 
     def _dial_outside(self, flow: Flow) -> None:
         destination, port = self.end.peer
 
         def finish(code: int) -> None:
-            self.worker.flows.add(flow._replace(transport=FALLBACK).ended(code), self._began)
+            self.worker.flows.add(flow._replace(transport=FALLBACK).ended(code), self._started_at)
             if code:
                 sock.close()
                 self.fail(code)
             else:
                 self.succeed(sock)
 
-        def waited() -> None:
+        def on_done() -> None:
             stop()
             finish(errno.ETIMEDOUT if tcp.is_under_way(sock) else sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
 
@@ -135,11 +141,11 @@ class _Connect(DetachedConnect):
             self.fail(errno.ENOBUFS)
             return
         if (code := sock.connect_ex((unpack(destination), port))) == errno.EINPROGRESS:
-            stop = self.worker.wait(sock, select.EPOLLOUT, waited, DESTINATION_TIMEOUT, waited)
+            stop = self.worker.wait(sock, select.EPOLLOUT, on_done, DESTINATION_TIMEOUT, on_done)
         else:
             finish(code)
 
     def _refuse(self, flow: Flow) -> None:
         self.worker.counters.add("refused")
-        self.worker.flows.add(flow, self._began)
+        self.worker.flows.add(flow, self._started_at)
         self.fail(errno.ECONNREFUSED)

@@ -1,7 +1,8 @@
-"""A worker's programs that use the kernel generator, and their calls: socket(), bind() and listen().
+"""Handles socket(), bind() and listen() for the programs that use the kernel generator.
 
-Their TCP sockets are the host's, and a bind() only gives one a virtual address. A twin of the socket in the program's
-private namespace finds the errors that the kernel would, and a listener's twin keeps its port taken there.
+Their TCP sockets belong to the host's namespace, and bind() only assigns a virtual address. A *twin* of the socket in
+the program's private namespace produces the errors that the kernel would, and a listener's twin reserves its port
+there.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from appswitch.trap.calls.bind import bind_ephemeral, raw_bind
 from appswitch.trap.calls.nested import read_address
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.kernel import inbound
-from appswitch.trap.kernel.inbound import Server
+from appswitch.trap.kernel.inbound import KernelListener
 from appswitch.trap.kernel.outbound import FallbackPort
 from appswitch.trap.namespaces import is_in_switch_namespace
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
@@ -43,21 +44,21 @@ _OnHost = Callable[[TrappedProgram, Call, Borrowed, Hooks], None]
 
 
 class KernelGenerator(SeccompGenerator):
-    """The calls that remain come by seccomp. The compiled core does not serve this type."""
+    """Delivers the remaining trapped calls by seccomp. The compiled core does not serve this type."""
 
     __slots__ = ()
 
 
-class KernelPrograms:
-    """`handlers`: by the number of the call."""
+class KernelCalls:
+    """A worker's programs that use the kernel generator. `handlers` maps system call numbers to their handlers."""
 
     def __init__(self, worker: Worker, supervisor: SupervisorLink) -> None:
         self._worker, self._supervisor = worker, supervisor
         self._host = procfs.network_namespace(os.getpid())
         self._hooks: dict[int, Hooks] = {}
         self._ports: dict[int, FallbackPort] = {}
-        #: By real port.
-        self._servers: dict[int, Server] = {}
+        #: The listeners by real port.
+        self._servers: dict[int, KernelListener] = {}
         self.handlers: dict[int, Handler] = {
             NUMBERS["socket"]: self._make_socket,
             NUMBERS["bind"]: partial(self._dispatch, self._bind, HANDLERS["bind"]),
@@ -67,30 +68,32 @@ class KernelPrograms:
         worker.compiled_maps.updated = self._sweep
 
     def attach(self, program: TrappedProgram, fds: Sequence[int], fallback: int) -> None:
-        """Takes ownership of the descriptors."""
+        """Start serving a program. Takes ownership of the descriptors."""
         hooks = self._hooks[program.number] = Hooks(fds)
         self._ports[program.number] = FallbackPort(self._worker, program, hooks, fallback)
         self._worker.compiled_maps.watch()
 
-    def recover(self, program: TrappedProgram, stand_ins: dict[int, int]) -> None:
-        """Serve a predecessor's listeners. `stand_ins`: from `inbound.take_kept`."""
+    def recover(self, program: TrappedProgram, unix_listeners: dict[int, int]) -> None:
+        """Serve the previous worker's listeners. `unix_listeners` is the result of `inbound.take_stored`."""
         worker, hooks = self._worker, self._hooks[program.number]
         gates = {gate.instance: (port, gate.id) for port, gate in hooks.gates().items()}
         for row in worker.table.services(program.number, TCP):
             if (listener := worker.listeners.get(row.cookie)) is None:
                 continue
-            if row.instance in gates and row.cookie in stand_ins:
-                stand_in = _socket.socket(fileno=stand_ins.pop(row.cookie))
-                self._serve(Server(worker, hooks, listener, stand_in, *gates[row.instance]))
+            if row.instance in gates and row.cookie in unix_listeners:
+                unix_listener = _socket.socket(fileno=unix_listeners.pop(row.cookie))
+                self._serve(KernelListener(worker, hooks, listener, unix_listener, *gates[row.instance]))
             else:
                 worker.listeners.drop(listener)
-        for cookie, fd in stand_ins.items():
+        for cookie, fd in unix_listeners.items():
             os.close(fd)
             self._supervisor.forget(inbound.key_of(cookie))
 
     def detach(self, program: TrappedProgram) -> None:
         if (hooks := self._hooks.pop(program.number, None)) is not None:
-            for server in [each for each in self._servers.values() if each.listener.program == program.number]:
+            for server in [
+                candidate for candidate in self._servers.values() if candidate.listener.program == program.number
+            ]:
                 self._remove(server)
             self._ports.pop(program.number).close()
             for fd in hooks.fds:
@@ -100,12 +103,12 @@ class KernelPrograms:
         for server in [server for server in self._servers.values() if not server.is_open()]:
             self._remove(server)
 
-    def _serve(self, server: Server) -> None:
-        if (before := self._servers.get(server.port)) is not None:
-            self._remove(before)
+    def _serve(self, server: KernelListener) -> None:
+        if (previous := self._servers.get(server.port)) is not None:
+            self._remove(previous)
         self._servers[server.port] = server
 
-    def _remove(self, server: Server) -> None:
+    def _remove(self, server: KernelListener) -> None:
         del self._servers[server.port]
         server.close()
         self._worker.listeners.drop(server.listener)
@@ -114,8 +117,9 @@ class KernelPrograms:
     # The calls
 
     def _make_socket(self, _: Worker, program: TrappedProgram, call: Call) -> None:
+        """Create a socket other than TCP in the program's private namespace."""
         if procfs.network_namespace(call.tid) not in (0, self._host):
-            program.proceed(call)  # a namespace that the program has made, and cannot leave
+            program.proceed(call)  # the program has created this namespace, and cannot leave it
             return
         kind = as_int(call.a1)
         with other_namespace.of_socket(program.diag.fileno()):
@@ -134,6 +138,7 @@ class KernelPrograms:
     def _dispatch(
         self, on_host: _OnHost, otherwise: Handler, worker: Worker, program: TrappedProgram, call: Call
     ) -> None:
+        """Run `on_host` for a TCP socket of the host's namespace, and `otherwise` for any other."""
         sock = program.borrow(call, call.a0)
         try:
             if _is_tcp(sock) and is_in_switch_namespace(sock):
@@ -154,7 +159,7 @@ class KernelPrograms:
             raise Failure(errno.EINVAL)
         hooks.set_state(sock, state._replace(local=address, local_port=port, bound=True))
         if not program.reply(call):
-            hooks.set_state(sock, state)  # it was interrupted, and will be made again
+            hooks.set_state(sock, state)  # the call was interrupted, and will be restarted
 
     def _bind_twin(self, program: TrappedProgram, twin: _socket.socket, raw: bytes) -> None:
         if len(raw) >= sockaddr.IN_SIZE and not any(raw[2:4]):
@@ -163,12 +168,12 @@ class KernelPrograms:
             raise Failure(code)
 
     def _waits_for_port(self, program: TrappedProgram, call: Call, port: int) -> bool:
-        """A closed listener's twin holds the port until the supervisor has closed its copies."""
+        """Park the call, and return True, while the supervisor's copy of a closed listener's twin holds the port."""
         self._sweep()
         worker = self._worker
         if held := worker.listeners.reserved_ports.is_held(program, port):
-            again = partial(worker.handle, self.handlers[call.nr], program, call)
-            worker.listeners.reserved_ports.when_free(program, port, call, again)
+            retry = partial(worker.handle, self.handlers[call.nr], program, call)
+            worker.listeners.reserved_ports.when_free(program, port, call, retry)
         return held
 
     def _listen(self, program: TrappedProgram, call: Call, sock: Borrowed, hooks: Hooks) -> None:
@@ -190,30 +195,34 @@ class KernelPrograms:
         worker.compiled_maps.reply_when_current(program, call)
 
     def _open(self, program: TrappedProgram, sock: Borrowed, hooks: Hooks, twin: _socket.socket, backlog: int) -> None:
-        """The row is that of a Unix listener, as for any program, but the worker accepts there."""
-        worker, who, instance = self._worker, program.identity, self._worker.listeners.new_instance(program)
+        """Open the real listener. Its row describes a Unix listener, as for any program, but the worker accepts
+        there.
+        """
+        worker, identity, instance = self._worker, program.identity, self._worker.listeners.new_instance(program)
         address, port = listen.name_of(twin)
         state = hooks.state(sock)._replace(local=address, local_port=port, bound=True, program=program.number)
-        gate = Gate(new_id(), instance, layout.SERVICE_GATE, program.number, who.source4, who.source6)
-        everywhere = "0.0.0.0" if twin.family == AF_INET else "::"
-        ports = worker.hosts.node.port_range if who.named else None  # other hosts never call an unnamed program
+        gate = Gate(new_id(), instance, layout.SERVICE_GATE, program.number, identity.source4, identity.source6)
+        wildcard = "0.0.0.0" if twin.family == AF_INET else "::"
+        ports = (
+            worker.hosts.node.port_range if identity.named else None
+        )  # other hosts never connect to an unnamed program
         try:
-            real_port = hooks.listen(sock, state, gate, backlog, everywhere, ports)
+            real_port = hooks.listen(sock, state, gate, backlog, wildcard, ports)
         except OSError as error:
             raise Failure(errno.EADDRINUSE) if error.errno == errno.EADDRINUSE else error from None
         with ExitStack() as on_failure:
             on_failure.callback(sock.shutdown, socket.SHUT_RDWR)
-            stand_in = _socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-            on_failure.callback(stand_in.close)
-            row = listen.new_row(program, instance, twin, stand_in, KERNEL_LISTENER)
-            stand_in.bind(row.listener)
-            stand_in.listen(backlog)
+            unix_listener = _socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+            on_failure.callback(unix_listener.close)
+            row = listen.new_row(program, instance, twin, unix_listener, KERNEL_LISTENER)
+            unix_listener.bind(row.listener)
+            unix_listener.listen(backlog)
             native = os.dup(twin.fileno())
             listener = Listener(row.cookie, cookie_of(twin), row.program, twin.family, (address, port), row, native, -1)
-            server = Server(worker, hooks, listener, stand_in, real_port, gate.id)
+            server = KernelListener(worker, hooks, listener, unix_listener, real_port, gate.id)
             self._serve(server)
             on_failure.callback(self._remove, server)
-            self._supervisor.store(inbound.key_of(row.cookie), program.number, [stand_in.fileno()])
+            self._supervisor.store(inbound.key_of(row.cookie), program.number, [unix_listener.fileno()])
             listen.publish(worker, program, listener)
             worker.listeners.changed(listener.row)
             on_failure.pop_all()
@@ -225,6 +234,7 @@ def _is_tcp(sock: Borrowed) -> bool:
 
 
 def _twin(program: TrappedProgram, sock: Borrowed, state: SocketState) -> _socket.socket:
+    """Return a new socket in the program's private namespace, with the options that affect bind()."""
     with other_namespace.of_socket(program.diag.fileno()):
         twin = _socket.socket(sock.getsockopt(SOL_SOCKET, SO_DOMAIN), socket.SOCK_STREAM)
     twin.setsockopt(SOL_SOCKET, SO_REUSEADDR, sock.getsockopt(SOL_SOCKET, SO_REUSEADDR))

@@ -1,4 +1,6 @@
-"""A thread that is held in a trapped call, and the ways to let it go on."""
+"""Controls a thread that ptrace has stopped in a trapped call: answers it, continues it, or makes it run other
+calls.
+"""
 
 from __future__ import annotations
 
@@ -16,12 +18,12 @@ from appswitch.trap.tracer.stops import Stops
 
 _ERESTARTSYS = 512
 _ALL_SIGNALS = (1 << 64) - 1
-#: With this count of descriptors, ppoll(2) fails at once.
+#: With this number of descriptors, ppoll(2) fails immediately.
 _TOO_MANY = -1
 
 
 class HeldCall:
-    """`entering`: the thread has stopped on its way into the kernel (TRACE), not on its way out (TRAP).
+    """A stopped thread's call. `entering` means that it stopped before the call (TRACE), rather than after it (TRAP).
 
     Every method raises ProcessLookupError if the thread is killed.
     """
@@ -29,14 +31,14 @@ class HeldCall:
     def __init__(self, tid: int, stops: Stops, *, entering: bool) -> None:
         self.tid, self._stops, self._entering = tid, stops, entering
         self.registers = Registers(tid)
-        #: By which a worker knows it.
+        #: The id by which a worker refers to the call.
         self.id = 0
         self.parked = False
-        #: The thread has ended or executed another program. Its id may be another process's by now.
+        #: Whether the thread has exited or executed another program. Its id may belong to another process by now.
         self.gone = False
         #: The serial number and the result of the last request that has failed.
         self.failure: tuple[int, int] | None = None
-        #: The thread's own signal mask, while ours is in its place.
+        #: The thread's own signal mask, while ours replaces it.
         self._mask: int | None = None
         self._missed_stop = False
 
@@ -55,37 +57,37 @@ class HeldCall:
         return True
 
     def park(self) -> None:
-        """Let the thread sleep in the kernel, because a stopped one receives no signals. A signal stops it again."""
-        # No descriptors and no timeout. The first argument stays, because aarch64 restarts a call with that of ours.
+        """Make the thread sleep in ppoll(), because a stopped thread receives no signals. A signal stops it again."""
+        # No descriptors and no timeout. The first argument stays, because aarch64 would restart the call with ours.
         self._enter(NR.ppoll, (self.registers.arguments[0], 0, 0, 0, 0))
         self._entering, self.parked = False, True
         self._resume(ptrace.SYSCALL)
 
     def interrupt(self) -> None:
-        """A signal has ended `park`. The kernel chooses between EINTR and a restart, as it does natively."""
+        """End a parked call after a signal. The kernel chooses between EINTR and a restart, as it does natively."""
         if self._mask is not None:  # other calls were executed since, so the first argument must be set again
             with suppress(OSError):
                 self.execute(NR.ppoll, self.registers.arguments[0], _TOO_MANY, 0, 0, 0)
         self.registers.finish(-_ERESTARTSYS, restartable=True)
-        self._missed_stop = True  # the kernel must look at that code even if another thread has taken the signal
+        self._missed_stop = True  # the kernel must process that code even if another thread has taken the signal
         self._resume(ptrace.CONT)
 
     def execute(self, number: int, *arguments: int) -> int:
         """Make the thread execute another system call, and return its result. Raises OSError."""
         self._enter(number, arguments)
         ptrace.request(ptrace.SYSCALL, self.tid)
-        self._await_syscall_stop(passing=False)
+        self._await_syscall_stop(will_resume=False)
         self._entering = False
         if (result := registers.result_of(self.tid)) < 0:
             raise OSError(-result, os.strerror(-result))
         return result
 
     def _enter(self, number: int, arguments: Sequence[int]) -> None:
-        """Bring the thread to the entry of this call."""
+        """Advance the thread to the entry of this system call."""
         if self.gone:
             raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))
         self._wake()
-        if self._mask is None:  # no signal handler may run on our registers
+        if self._mask is None:  # no signal handler may run with our register values
             self._mask = ptrace.signal_mask(self.tid)
             ptrace.set_signal_mask(self.tid, _ALL_SIGNALS)
         if self._entering:
@@ -93,17 +95,17 @@ class HeldCall:
         else:
             self.registers.rewind(number, arguments)
             ptrace.request(ptrace.SYSCALL, self.tid)
-            self._await_syscall_stop(passing=True)
+            self._await_syscall_stop(will_resume=True)
 
     def _wake(self) -> None:
         if self.parked:
             self.parked = False
             ptrace.request(ptrace.INTERRUPT, self.tid)
-            self._await_syscall_stop(passing=True)
+            self._await_syscall_stop(will_resume=True)
 
-    def _await_syscall_stop(self, *, passing: bool) -> None:
-        while (code := self._stops.next_of(self.tid, passing=passing)) != ptrace.SYSCALL_STOP:
-            # SIGSTOP cannot be blocked. Its process stops now, and this thread follows when it is let go.
+    def _await_syscall_stop(self, *, will_resume: bool) -> None:
+        while (code := self._stops.next_of(self.tid, will_resume=will_resume)) != ptrace.SYSCALL_STOP:
+            # SIGSTOP cannot be blocked. The process stops now, and this thread follows when it is resumed.
             event, number = divmod(code, 256)
             self._missed_stop |= number != signal.SIGTRAP
             ptrace.request(ptrace.SYSCALL, self.tid, 0, 0 if event else number)

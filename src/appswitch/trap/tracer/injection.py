@@ -1,4 +1,6 @@
-"""Gives a held thread a descriptor: it makes a socket pair, we send through one end, and it receives at the other."""
+"""Installs a descriptor in a stopped thread: the thread creates a socket pair, and receives ours over it
+(SCM_RIGHTS).
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,7 @@ from appswitch.linux.arch import NR
 from appswitch.linux.view import view
 from appswitch.trap.tracer.held_call import HeldCall
 
-# The thread's calls use this much of its stack: a struct msghdr, room for one SCM_RIGHTS message, and int[2].
+# The thread's calls use this much of its stack: a struct msghdr, space for one SCM_RIGHTS message, and an int[2].
 _HEADER, _RIGHTS, _PAIR = struct.Struct("=32xQQ8x"), struct.Struct("=Q8xi4x"), struct.Struct("=ii")
 _SCRATCH_SIZE = _HEADER.size + _RIGHTS.size + _PAIR.size
 _INT, _LIMIT = struct.Struct("=i"), struct.Struct("=QQ")
@@ -48,7 +50,7 @@ def _install(call: HeldCall, ours: int, target: int | None, cloexec: bool, limit
             if target is None and limit is not None and sender >= limit:
                 raise OSError(*_EMFILE)
             _send(call.tid, sender, ours)
-            if target is None:  # it has the lowest free number
+            if target is None:  # free the lowest number for the new descriptor
                 call.execute(NR.close, temporary.pop(0))
             flags = socket.MSG_DONTWAIT | (socket.MSG_CMSG_CLOEXEC if cloexec or target is not None else 0)
             call.execute(NR.recvmsg, receiver, address, flags)
@@ -67,7 +69,10 @@ def _install(call: HeldCall, ours: int, target: int | None, cloexec: bool, limit
 
 
 def _send(tid: int, number: int, ours: int) -> None:
-    """Another thread may have put any file at that number, so nothing is written but an empty Unix datagram."""
+    """Send our descriptor through the thread's socket.
+
+    Another thread may have put any file at that number, so nothing is written but an empty Unix datagram.
+    """
     if (copy := pidfd.copy_of(tid, number)) < 0:
         raise OSError(errno.EBADF, os.strerror(errno.EBADF))
     try:
@@ -82,7 +87,7 @@ def _send(tid: int, number: int, ours: int) -> None:
 
 def _close(call: HeldCall, numbers: list[int]) -> None:
     if len(numbers) > 1 and numbers[-1] - numbers[0] == len(numbers) - 1:
-        with suppress(OSError):  # the program's own filter may not know this call
+        with suppress(OSError):  # the program's own seccomp filter may forbid this call
             call.execute(NR.close_range, numbers[0], numbers[-1], 0)
             return
     for number in numbers:
@@ -107,11 +112,11 @@ def _scratch(call: HeldCall) -> Iterator[int]:
 
 @contextmanager
 def _raised_limit(call: HeldCall) -> Iterator[int]:
-    """Make room for the temporary descriptors. Yields the program's own limit."""
+    """Raise the thread's descriptor limit for the temporary descriptors. Yields the program's own limit."""
     soft, hard = _exchange_limit(call, None)
     try:
         _exchange_limit(call, (soft + _SPARE_FDS, max(hard, soft + _SPARE_FDS)))
-    except PermissionError:  # its hard limit has no room
+    except PermissionError:  # it is at its hard limit
         raise OSError(*_EMFILE) from None
     try:
         yield soft

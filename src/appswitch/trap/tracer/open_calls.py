@@ -1,4 +1,4 @@
-"""The calls that wait for an answer, and the shared memory in which a worker sees that they do."""
+"""Tracks a tracer's unanswered calls, and publishes their ids in memory that it shares with the worker."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from appswitch.trap.tracer.held_call import HeldCall
 
 
 class OpenCalls:
+    """The unanswered calls. A worker treats a call as pending while its id is in its slot of the shared memory."""
+
     def __init__(self) -> None:
         self.by_thread: dict[int, HeldCall] = {}
         self.by_id: dict[int, HeldCall] = {}
@@ -18,7 +20,7 @@ class OpenCalls:
         self._serials = itertools.count(1)
 
     def add(self, call: HeldCall) -> bool:
-        """Give it a new id. Returns False if there is no slot."""
+        """Assign a call a new id. Returns False if no slot is free."""
         slot = self._free.pop() if self._free else len(self.by_id)
         if slot >= SLOTS:
             return False
@@ -27,7 +29,7 @@ class OpenCalls:
         return True
 
     def withdraw(self, call: HeldCall) -> None:
-        """From now on a worker sees it as gone."""
+        """Clear a call's slot, so that the worker sees it as gone."""
         self._slots[call.id % SLOTS] = 0
 
     def remove(self, call: HeldCall) -> None:
@@ -37,7 +39,9 @@ class OpenCalls:
             self._free.append(call.id % SLOTS)
 
     def share(self, file: int) -> None:
-        """Move to a new worker's memory. All calls get new ids, so what was sent to its predecessor is void."""
+        """Switch to a new worker's memory. All calls get new ids, which invalidates those sent to the previous
+        worker.
+        """
         calls = list(self.by_id.values())
         for call in calls:
             self.remove(call)

@@ -1,4 +1,4 @@
-"""A tracer's process. It lives as long as its program does, whatever happens to the switch."""
+"""The main loop of a tracer process. It lives as long as its program does, whatever happens to the switch."""
 
 from __future__ import annotations
 
@@ -32,17 +32,17 @@ _OPTIONS = (
 )
 #: Seconds for which a thread stays stopped without an answer. Its signals are delayed by at most that.
 _PARK_AFTER = 0.005
-#: Stops that are handled before the worker's requests get a turn.
+#: The maximum number of stops that are handled before the worker's requests.
 _MAX_STOPS_PER_TURN = 64
 _PR_GET_SECUREBITS, _SECBIT_NO_SETUID_FIXUP = 27, 4
 _WORD = (1 << 64) - 1
 
 
 def seize(pid: int, uid: int) -> None:
-    """Start tracing a process, with no more rights than its user has. Raises OSError.
+    """Start tracing a process, with only its user's privileges. Raises OSError.
 
-    The kernel thus refuses a process of anybody else, also one that has just inherited the pid. It remembers these
-    rights, so the program gains none by executing a set-user-ID file either.
+    The kernel therefore refuses another user's process, even one that has just reused the pid. It also remembers these
+    privileges, so the program gains none by executing a set-user-ID file.
     """
     own = os.geteuid()
     if uid != own and libc.call("prctl", _PR_GET_SECUREBITS, 0, 0, 0, 0) & _SECBIT_NO_SETUID_FIXUP:
@@ -55,7 +55,7 @@ def seize(pid: int, uid: int) -> None:
 
 
 class Tracer:
-    """Serves the threads that this process has seized. `link` leads to their worker."""
+    """Serves the threads that this process has seized. `link` is the socket to their worker."""
 
     def __init__(self, link: socket.socket) -> None:
         self._link, self._linked = link, True
@@ -63,11 +63,12 @@ class Tracer:
         #: The serial number of the last installation.
         self._installed = 0
         self._stops, self._calls = Stops(self._on_gone), OpenCalls()
-        #: Calls that the worker has not been sent yet.
+        #: The calls that have not been sent to the worker yet.
         self._unsent: deque[HeldCall] = deque()
-        #: When to park each call that is stopped, the earliest first.
+        #: The time at which to park each stopped call, earliest first.
         self._park_at: dict[HeldCall, float] = {}
-        #: The real last argument of each thread whose call proceeds with a mark.
+        #: The real last argument of each thread whose call is being repeated with PROCEED_MARK, which the filter lets
+        #: through.
         self._marked: dict[int, int] = {}
         self._children = signalfd.block_all(signal.SIGCHLD)
         self._poll = select.poll()
@@ -77,7 +78,7 @@ class Tracer:
         self._requests.register(link, select.POLLIN)
 
     def run(self) -> None:
-        """Returns when the program's last thread has ended."""
+        """Serve until the program's last thread has exited."""
         with suppress(ChildProcessError):
             while True:
                 self._park_overdue()
@@ -100,7 +101,7 @@ class Tracer:
     # the program's threads --------------------------------------------------------------------------
 
     def _handle_stops(self) -> bool:
-        """Returns True if there may be more."""
+        """Handle a batch of stops. Returns True if more may be waiting."""
         for _ in range(_MAX_STOPS_PER_TURN):
             if (stop := self._stops.next()) is None:
                 return False
@@ -137,7 +138,7 @@ class Tracer:
             call.answer(-errno.ENOBUFS)
 
     def _on_interruption(self, call: HeldCall) -> None:
-        """A signal has woken a parked call. An answer that is already on its way still wins."""
+        """Handle a signal that has woken a parked call. An answer that is already on its way still wins."""
         call.parked = False
         self._calls.withdraw(call)
         while self._linked and self._requests.poll(0):
@@ -169,12 +170,12 @@ class Tracer:
         while self._unsent:
             call = self._unsent[0]
             saved = call.registers
-            words = [word & _WORD for word in (saved.ip, *saved.arguments, self._installed)]
+            fields = [value & _WORD for value in (saved.ip, *saved.arguments, self._installed)]
             try:
                 if call.id in self._calls.by_id:
-                    data = protocol.CALL.pack(call.id, call.tid, 0, saved.number, arch.AUDIT_ARCH, *words)
+                    data = protocol.CALL.pack(call.id, call.tid, 0, saved.number, arch.AUDIT_ARCH, *fields)
                     self._link.send(data, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
-            except OSError:  # full, or closed
+            except OSError:  # the link is full or closed
                 return
             self._unsent.popleft()
 
@@ -211,14 +212,14 @@ class Tracer:
         self._unsent = deque(self._calls.by_id.values())
 
     def _on_unlinked(self) -> None:
-        """All processes of the switch have died. No worker can follow."""
+        """Fail all calls, because every process of the switch has died and no worker can follow."""
         self._linked = False
         self._poll.unregister(self._link)
         for call in list(self._calls.by_id.values()):
             self._finish(call, -errno.ENOSYS)
 
     def _finish(self, call: HeldCall, result: int | None) -> None:
-        """Answer the call, or for None let it proceed."""
+        """Answer the call, or let it proceed if `result` is None."""
         if call.gone:
             return
         with suppress(ProcessLookupError):
@@ -236,7 +237,8 @@ class Tracer:
             except OSError as error:
                 result = -(error.errno or errno.EIO)
                 call.failure = serial, result
-            os.close(fds.pop())  # now: the worker, or the peer, may look whether the socket is still open
+            # Close it now, because the worker or the peer may check whether the socket is still open.
+            os.close(fds.pop())
             if target is None and result >= 0:
                 self._finish(call, result)
             elif not call.gone and not call.parked:

@@ -1,4 +1,4 @@
-"""What wait(2) reports of the traced threads."""
+"""Reads the stops and exits of traced threads with waitid(2)."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ _PEEK = os.WEXITED | os.WSTOPPED | os.WNOWAIT | ptrace.WALL
 
 
 class Stops:
-    """`on_gone` is called for a thread that has ended, or has executed another program.
+    """The stream of stops. `on_gone` is called for a thread that has exited, or has executed another program.
 
-    That happens before the thread is reaped. Afterwards any process could get its id, and a worker must not take that
-    process for the caller.
+    That happens before the thread is reaped. Afterwards any process could reuse its id, and a worker must not mistake
+    that process for the caller.
     """
 
     def __init__(self, on_gone: Callable[[int], None]) -> None:
@@ -25,7 +25,9 @@ class Stops:
         self._deferred: deque[tuple[int, int]] = deque()
 
     def next(self) -> tuple[int, int] | None:
-        """A stopped thread and its code, without waiting. Raises ChildProcessError if no thread is left."""
+        """Return a stopped thread and its stop code, or None, without waiting. Raises ChildProcessError if none is
+        left.
+        """
         if self._deferred:
             return self._deferred.popleft()
         while (event := self._take(os.WNOHANG)) is not None:
@@ -33,17 +35,18 @@ class Stops:
                 return event
         return None
 
-    def next_of(self, tid: int, *, passing: bool) -> int:
+    def next_of(self, tid: int, *, will_resume: bool) -> int:
         """Wait for this thread to stop, and return the code. Raises ProcessLookupError if it is gone.
 
-        `passing`: the caller resumes the thread before the next wait, which saves consuming the report.
+        If the caller `will_resume` the thread before the next wait, the report need not be consumed, which saves a
+        call.
         """
         for deferred in self._deferred:
             if deferred[0] == tid:
                 self._deferred.remove(deferred)
                 return deferred[1]
-        # Waits for all threads, because the end of a process's first is reported only after the others'.
-        while (event := self._take(0, tid if passing else 0)) is not None:
+        # Wait for any thread, because the exit of a process's main thread is reported only after the others'.
+        while (event := self._take(0, tid if will_resume else 0)) is not None:
             other, code = event
             replaced = code >> 8 == ptrace.EVENT_EXEC
             if code and (other != tid or replaced):
@@ -54,19 +57,19 @@ class Stops:
                 return code
         raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))
 
-    def _take(self, flags: int, passing: int = 0) -> tuple[int, int] | None:
-        """The next event. Its code is 0 if the thread has ended."""
-        while (seen := os.waitid(os.P_ALL, 0, _PEEK | flags)) is not None:
-            tid = seen.si_pid
-            if seen.si_code != os.CLD_TRAPPED:
+    def _take(self, flags: int, resuming_tid: int = 0) -> tuple[int, int] | None:
+        """Return the next (thread, code). The code is 0 if the thread has exited."""
+        while (info := os.waitid(os.P_ALL, 0, _PEEK | flags)) is not None:
+            tid = info.si_pid
+            if info.si_code != os.CLD_TRAPPED:
                 self._forget(tid)
                 os.waitid(os.P_PID, tid, os.WEXITED | ptrace.WALL)
                 return tid, 0
-            if tid == passing and seen.si_status == ptrace.SYSCALL_STOP:
-                return tid, seen.si_status
+            if tid == resuming_tid and info.si_status == ptrace.SYSCALL_STOP:
+                return tid, info.si_status
             try:
                 stop = os.waitid(os.P_PID, tid, os.WSTOPPED | os.WNOHANG | ptrace.WALL)
-            except ChildProcessError:  # killed meanwhile
+            except ChildProcessError:  # it was killed meanwhile
                 continue
             if stop is not None:
                 if stop.si_status >> 8 == ptrace.EVENT_EXEC:

@@ -1,4 +1,4 @@
-"""Trapped calls in words, as strace(1) has them. Pure: what was read and written comes in as bytes."""
+"""Formats trapped calls as strace(1) does. Pure: the caller passes the bytes that were read and written."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from appswitch.model.address import show
 from appswitch.trap.calls import ioctl
 from appswitch.trap.program import as_int
 
-Name = Callable[[bytes], str | None]
-"""Gives the name that a virtual IP stands for."""
+NameLookup = Callable[[bytes], str | None]
+"""Returns the name of a virtual IP."""
 
 NAMES = {number: name for name, number in NUMBERS.items()}
-#: Calls whose first argument points to an address that the program gives.
+#: The calls whose second argument points to an address that the program supplies.
 TAKES_ADDRESS = {NUMBERS[name] for name in ("connect", "bind")}
 SETSOCKOPT, CONNECT = NUMBERS["setsockopt"], NUMBERS["connect"]
 
@@ -30,66 +30,68 @@ _LEVELS = {
     socket.IPPROTO_IP: ("IPPROTO_IP", "IP_"),
     socket.IPPROTO_IPV6: ("IPPROTO_IPV6", "IPV6_"),
 }
-_NO_OPTIONS = ("SO_J1939_", "SO_VM_", "IP_DEFAULT_", "IP_MAX_", "IPV6_RTHDR_TYPE_")
-# Reversed, for of two names with one number the first in order of the alphabet is the usual one.
+_NOT_OPTIONS = ("SO_J1939_", "SO_VM_", "IP_DEFAULT_", "IP_MAX_", "IPV6_RTHDR_TYPE_")
+# Sorted in reverse, because of two names for one number, the alphabetically first is the usual one.
 _OPTIONS = {
     (level, value): name
     for level, (_, prefix) in _LEVELS.items()
     for name, value in sorted(vars(socket).items(), reverse=True)
-    if name.startswith(prefix) and isinstance(value, int) and not name.startswith(_NO_OPTIONS)
+    if name.startswith(prefix) and isinstance(value, int) and not name.startswith(_NOT_OPTIONS)
 }
 _OPTIONS |= {(socket.SOL_SOCKET, value): name for value, name in ((3, "SO_TYPE"), (4, "SO_ERROR"), (57, "SO_COOKIE"))}
 _REQUESTS = {value: name for name, value in vars(ioctl).items() if name.startswith("SIOC")}
 _ACCEPT_FLAGS = {int(socket.SOCK_NONBLOCK): "SOCK_NONBLOCK", int(socket.SOCK_CLOEXEC): "SOCK_CLOEXEC"}
 _EPOLL_CLOEXEC = os.O_CLOEXEC
-_HEX_SHOWN = 16
+_MAX_HEX_BYTES = 16
 
 
-def call_text(call: Call, given: bytes, written: bytes, name_of: Name) -> str:
-    """The call with its arguments; `given` and `written` is what it points to, and what was put there."""
+def call_text(call: Call, given: bytes, written: bytes, name_of: NameLookup) -> str:
+    """Format a call with its arguments. `given` is the data that it points to, and `written` the data returned
+    there.
+    """
     name = NAMES.get(call.nr, f"syscall {call.nr}")
-    words = [str(as_int(call.a0))]
+    parts = [str(as_int(call.a0))]
     if name in ("connect", "bind"):
-        words.append(_address(given, name_of))
+        parts.append(_address(given, name_of))
     elif name in _RETURNS_ADDRESS:
         if call.a1:
-            words.append(_address(written, name_of) if written else "...")
+            parts.append(_address(written, name_of) if written else "...")
         if name == "accept4" and call.a3:
-            words.append(_flags(as_int(call.a3)))
+            parts.append(_flags(as_int(call.a3)))
     elif name == "listen":
-        words.append(str(as_int(call.a1)))
+        parts.append(str(as_int(call.a1)))
     elif name in ("setsockopt", "getsockopt"):
         level, option = as_int(call.a1), as_int(call.a2)
-        words.append(_LEVELS[level][0] if level in _LEVELS else str(level))
-        words.append(_OPTIONS.get((level, option), str(option)))
-        words.append(_value(given if name == "setsockopt" else written))
+        parts.append(_LEVELS[level][0] if level in _LEVELS else str(level))
+        parts.append(_OPTIONS.get((level, option), str(option)))
+        parts.append(_value(given if name == "setsockopt" else written))
     elif name == "ioctl":
         request = call.a1 & 0xFFFFFFFF
-        words.append(_REQUESTS.get(request, f"{request:#x}"))
+        parts.append(_REQUESTS.get(request, f"{request:#x}"))
     elif name == "epoll_create1":
-        words = ["EPOLL_CLOEXEC" if as_int(call.a0) == _EPOLL_CLOEXEC else words[0]]
-    return f"{name}({', '.join(words)})"
+        parts = ["EPOLL_CLOEXEC" if as_int(call.a0) == _EPOLL_CLOEXEC else parts[0]]
+    return f"{name}({', '.join(parts)})"
 
 
 def error_text(code: int) -> str:
-    """What a call that fails with this errno returns."""
+    """Format the result of a call that fails with this errno."""
     return f"-1 {errno.errorcode.get(code, code)} ({os.strerror(code)})"
 
 
 def address_of(raw: bytes) -> tuple[bytes, int] | None:
-    """(address, port) of an IPv4 or IPv6 socket address; None when it is none, or not whole."""
+    """Decode an IPv4 or IPv6 sockaddr into (address, port). Returns None for another family, or if it is truncated."""
     family = int.from_bytes(raw[:2], "little")
-    smallest = sockaddr.IN_SIZE if family == socket.AF_INET else sockaddr.IN6_MINIMUM
-    if family not in (socket.AF_INET, socket.AF_INET6) or len(raw) < smallest:
+    min_size = sockaddr.IN_SIZE if family == socket.AF_INET else sockaddr.IN6_MINIMUM
+    if family not in (socket.AF_INET, socket.AF_INET6) or len(raw) < min_size:
         return None
     return sockaddr.decode(raw.ljust(sockaddr.IN6_SIZE, b"\0"))
 
 
-def _address(raw: bytes, name_of: Name) -> str:
-    found = address_of(raw)
-    if found is not None:
-        name = name_of(found[0])
-        return show(*found) + (f' "{name}"' if name else "")
+def _address(raw: bytes, name_of: NameLookup) -> str:
+    decoded = address_of(raw)
+    if decoded is not None:
+        name = name_of(decoded[0])
+        return show(*decoded) + (f' "{name}"' if name else "")
     family = int.from_bytes(raw[:2], "little")
     if len(raw) >= 2 and family == socket.AF_UNSPEC:
         return "AF_UNSPEC"
@@ -100,10 +102,10 @@ def _address(raw: bytes, name_of: Name) -> str:
 
 
 def _flags(value: int) -> str:
-    words = [word for bit, word in _ACCEPT_FLAGS.items() if value & bit]
+    parts = [flag for bit, flag in _ACCEPT_FLAGS.items() if value & bit]
     if rest := value & ~sum(_ACCEPT_FLAGS):
-        words.append(f"{rest:#x}")
-    return "|".join(words)
+        parts.append(f"{rest:#x}")
+    return "|".join(parts)
 
 
 def _value(raw: bytes) -> str:
@@ -111,4 +113,4 @@ def _value(raw: bytes) -> str:
 
 
 def _hex(raw: bytes) -> str:
-    return raw[:_HEX_SHOWN].hex() + ("..." if len(raw) > _HEX_SHOWN else "") if raw else "..."
+    return raw[:_MAX_HEX_BYTES].hex() + ("..." if len(raw) > _MAX_HEX_BYTES else "") if raw else "..."

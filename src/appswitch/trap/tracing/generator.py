@@ -1,4 +1,4 @@
-"""Wraps a program's generator: every answer passes here, at once or later, and becomes a line of the trace."""
+"""Wraps a program's generator, so that every answer, immediate or delayed, becomes a line of the trace."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from appswitch.trap.tracing import formatting
 from appswitch.trap.tracing.sink import Sink
 from appswitch.trap.worker import Worker
 
-#: Seconds between looks for calls that are not being made any more: nobody announces that.
-_LOOK_EVERY = 1.0
-_VALUE_MOST = 64
-_DNS = 53
+#: Seconds between checks for interrupted calls, which the kernel does not report.
+_CHECK_INTERVAL = 1.0
+_MAX_VALUE_SIZE = 64
+_DNS_PORT = 53
 _REFUSALS = {errno.ECONNREFUSED: "nothing listens there", errno.EHOSTUNREACH: "no program has this virtual IP"}
-#: What connect() fails with before anything is decided, or after.
+#: Errors of connect() that do not come from the routing decision.
 _UNDECIDED = {
     errno.EAFNOSUPPORT,
     errno.EALREADY,
@@ -40,11 +40,11 @@ _UNDECIDED = {
 
 
 @dataclass(slots=True)
-class _Open:
-    """A call that has no answer yet. `given`: what it points to; `written`: what the switch has put there."""
+class _OpenCall:
+    """An unanswered call. `given` is the data that it points to, and `written` what the switch has written there."""
 
     call: Call
-    began: float
+    started_at: float
     given: bytes
     written: bytes = b""
 
@@ -59,22 +59,22 @@ class TracingGenerator:
         self.valid, self.replace = inner.valid, inner.replace
         self._worker = worker
         self._sink = sink
-        self._open: dict[int, _Open] = {}
-        self._looking = False
+        self._open: dict[int, _OpenCall] = {}
+        self._check_scheduled = False
 
     def receive(self) -> Call | None:
         if (call := self._inner.receive()) is None:
             return None
-        self._is_over(call.tid)
-        self._open[call.tid] = _Open(call, time.monotonic(), _given(call))
-        if not self._looking:
-            self._looking = True
-            self._worker.events.call_later(_LOOK_EVERY, self._look)
+        self._trace_interrupted(call.tid)
+        self._open[call.tid] = _OpenCall(call, time.monotonic(), _read_argument(call))
+        if not self._check_scheduled:
+            self._check_scheduled = True
+            self._worker.events.call_later(_CHECK_INTERVAL, self._check_interrupted)
         return call
 
     def close(self) -> None:
         for tid in list(self._open):
-            self._is_over(tid)
+            self._trace_interrupted(tid)
         self._sink.close()
         self._inner.close()
 
@@ -82,8 +82,8 @@ class TracingGenerator:
 
     def write(self, call: Call, address: int, data: bytes, address2: int = 0, data2: bytes = b"") -> None:
         self._inner.write(call, address, data, address2, data2)
-        if data2 and (found := self._found(call)) is not None:  # a result with its length
-            found.written = data
+        if data2 and (entry := self._lookup(call)) is not None:  # a result with its length
+            entry.written = data
 
     def reply(self, call: Call, value: int, error: int = 0) -> bool:
         line = self._line(call, formatting.error_text(error) if error else str(value), error)
@@ -103,65 +103,67 @@ class TracingGenerator:
 
     # lines ------------------------------------------------------------------------------------------
 
-    def _found(self, call: Call) -> _Open | None:
-        found = self._open.get(call.tid)
-        return found if found is not None and found.call.id == call.id else None
+    def _lookup(self, call: Call) -> _OpenCall | None:
+        entry = self._open.get(call.tid)
+        return entry if entry is not None and entry.call.id == call.id else None
 
     def _line(self, call: Call, result: str, code: int | None, accepted: End | None = None) -> str | None:
-        """Of a call about to be answered, while its thread stands still; `code` None: by the kernel."""
-        found = self._found(call)
-        if found is None:
+        """Format the line for a call that is about to be answered. `code` is None if the kernel will execute it."""
+        entry = self._lookup(call)
+        if entry is None:
             return None
-        took = round((time.monotonic() - found.began) * 1e6)
+        elapsed_us = round((time.monotonic() - entry.started_at) * 1e6)
         if code is None:
-            why = "native"
+            detail = "native"
         elif accepted is not None:
-            why = f"{KINDS[accepted.kind]} from {self._called(*accepted.peer)}"
+            detail = f"{KINDS[accepted.kind]} from {self._label(*accepted.peer)}"
         else:
-            why = self._connected(found, code) if call.nr == formatting.CONNECT else ""
-        text = formatting.call_text(call, found.given, found.written, self._name)
-        return f"{text} = {result} <{why}{', ' if why else ''}{took} µs>"
+            detail = self._explain_connect(entry, code) if call.nr == formatting.CONNECT else ""
+        text = formatting.call_text(call, entry.given, entry.written, self._name)
+        return f"{text} = {result} <{detail}{', ' if detail else ''}{elapsed_us} µs>"
 
-    def _answered(self, call: Call, line: str | None, heard: bool) -> bool:
+    def _answered(self, call: Call, line: str | None, delivered: bool) -> bool:
+        """Write a call's line if the answer was `delivered`, and otherwise trace it as interrupted."""
         if line is not None:
-            if heard:
+            if delivered:
                 del self._open[call.tid]
-                self._tell(call.tid, line)
+                self._write_line(call.tid, line)
             else:
-                self._is_over(call.tid)
-        return heard
+                self._trace_interrupted(call.tid)
+        return delivered
 
-    def _is_over(self, tid: int) -> None:
-        """A call that has no answer will get none: its thread was interrupted, or has ended."""
-        found = self._open.pop(tid, None)
-        if found is not None:
-            took = round((time.monotonic() - found.began) * 1e6)
-            text = formatting.call_text(found.call, found.given, b"", self._name)
-            self._tell(tid, f"{text} = ? <interrupted, within {took} µs>")
+    def _trace_interrupted(self, tid: int) -> None:
+        """Trace a thread's open call as interrupted, because a signal or the thread's exit has ended it."""
+        entry = self._open.pop(tid, None)
+        if entry is not None:
+            elapsed_us = round((time.monotonic() - entry.started_at) * 1e6)
+            text = formatting.call_text(entry.call, entry.given, b"", self._name)
+            self._write_line(tid, f"{text} = ? <interrupted, within {elapsed_us} µs>")
 
-    def _look(self) -> None:
-        for tid, found in list(self._open.items()):
-            if not self.valid(found.call):
-                self._is_over(tid)
-        self._looking = bool(self._open)
-        if self._looking:
-            self._worker.events.call_later(_LOOK_EVERY, self._look)
+    def _check_interrupted(self) -> None:
+        for tid, entry in list(self._open.items()):
+            if not self.valid(entry.call):
+                self._trace_interrupted(tid)
+        self._check_scheduled = bool(self._open)
+        if self._check_scheduled:
+            self._worker.events.call_later(_CHECK_INTERVAL, self._check_interrupted)
 
-    def _tell(self, tid: int, line: str) -> None:
+    def _write_line(self, tid: int, line: str) -> None:
         self._sink.write(f"{datetime.datetime.now():%H:%M:%S.%f} {tid} {line}")
 
-    # what became of a connect() -----------------------------------------------------------------------
+    # explaining a connect() ---------------------------------------------------------------------------
 
-    def _connected(self, found: _Open, code: int) -> str:
-        address = formatting.address_of(found.given)
+    def _explain_connect(self, entry: _OpenCall, code: int) -> str:
+        """Return a short explanation of a connect()'s result."""
+        address = formatting.address_of(entry.given)
         if address is None or code in _UNDECIDED:
             return ""
-        if self._is_nested(found.call):
+        if self._is_nested(entry.call):
             return "in its own namespace"
-        if address[1] == _DNS:
+        if address[1] == _DNS_PORT:
             return "answered by the switch"
-        if code in (0, errno.EINPROGRESS) and (way := self._way(found.call, address)):
-            return way
+        if code in (0, errno.EINPROGRESS) and (description := self._describe_connection(entry.call, address)):
+            return description
         decision = self._worker.decide(self._program, *address)
         if isinstance(decision, Deny):
             return "denied: --egress deny" if decision == EGRESS_DENIED else f"denied: {decision.rule}"
@@ -179,12 +181,12 @@ class TracingGenerator:
         try:
             return is_nested(sock)
         except OSError:
-            return False  # no socket
+            return False  # it is not a socket
         finally:
             release(sock)
 
-    def _way(self, call: Call, address: tuple[bytes, int]) -> str:
-        """By what transport, and to whom; "" when it is no connection of ours."""
+    def _describe_connection(self, call: Call, address: tuple[bytes, int]) -> str:
+        """Describe the transport and the peer, or return "" if the switch did not make this connection."""
         try:
             sock = self._program.borrow(call, call.a0)
         except (Failure, OSError):
@@ -199,11 +201,11 @@ class TracingGenerator:
                     host, port = sock.getpeername()[:2]
                 except OSError:
                     return kind
-                return f"{kind} to {self._called(*address)} at {f'[{host}]' if ':' in host else host}:{port}"
+                return f"{kind} to {self._label(*address)} at {f'[{host}]' if ':' in host else host}:{port}"
             name = self._name(address[0])
             number = end.to or self._instance_by_other_end(end)
             if not number:
-                return f"{kind} to {self._called(*address)}"
+                return f"{kind} to {self._label(*address)}"
             return f"{kind} to {name or show(*address)}/{number}"
         except OSError:
             return ""
@@ -211,8 +213,8 @@ class TracingGenerator:
             release(sock)
 
     def _instance_by_other_end(self, end: End) -> int:
-        """The program that has the other end; 0 when it has not accepted it yet, or another worker knows."""
-        for other in self._worker.ends.latest(_VALUE_MOST):
+        """Return the program that has the other end, or 0 if it has not accepted yet or another worker serves it."""
+        for other in self._worker.ends.latest(_MAX_VALUE_SIZE):
             if other.server and other.peer == end.local and other.local == end.peer:
                 return other.program
         return 0
@@ -221,16 +223,16 @@ class TracingGenerator:
         names = self._worker.table.names_of(behind(address))
         return names[0] if names else None
 
-    def _called(self, address: bytes, port: int) -> str:
+    def _label(self, address: bytes, port: int) -> str:
         return self._name(address) or show(address, port)
 
 
-def _given(call: Call) -> bytes:
-    """What the call points to, if it is shown."""
+def _read_argument(call: Call) -> bytes:
+    """Read the data that a call points to, if the trace shows it."""
     if call.nr in formatting.TAKES_ADDRESS:
         address, length = call.a1, min(as_int(call.a2), sockaddr.LARGEST)
     elif call.nr == formatting.SETSOCKOPT:
-        address, length = call.a3, min(as_int(call.a4), _VALUE_MOST)
+        address, length = call.a3, min(as_int(call.a4), _MAX_VALUE_SIZE)
     else:
         return b""
     try:

@@ -1,4 +1,4 @@
-"""Where the lines of a trace go. A reader that is slow or gone never keeps the worker: lines are left out then."""
+"""Writes the lines of a trace. A slow or missing reader never blocks the worker: lines are dropped instead."""
 
 from __future__ import annotations
 
@@ -8,37 +8,37 @@ import socket
 import stat
 from collections.abc import Callable
 
-_AT_ONCE = socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL
+_NONBLOCKING = socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL
 _RWF_NOWAIT = 8  # linux/fs.h; for pipes since Linux 6.4
 
 Write = Callable[[bytes], int]
 
 
 class Sink:
-    """`fd` is ours from now on: a pipe, terminal, socket or file. OSError when it cannot be written without waiting."""
+    """Owns `fd`, which is a pipe, terminal, socket or file. Raises OSError if it cannot be written without blocking."""
 
     def __init__(self, fd: int) -> None:
         self.lost = 0
-        self._rest = b""
+        self._unwritten = b""
         self._write, self._close = _writer(fd)
 
     def write(self, line: str) -> None:
         """Write a line, or count it as lost."""
-        told = f"... {self.lost} lines lost\n" if self.lost else ""
-        if self._send(f"{told}{line}\n".encode(errors="backslashreplace")):
+        notice = f"... {self.lost} lines lost\n" if self.lost else ""
+        if self._send(f"{notice}{line}\n".encode(errors="backslashreplace")):
             self.lost = 0
         else:
             self.lost += 1
 
     def _send(self, data: bytes) -> bool:
-        """False when nothing of it could be written. What was cut off by a full terminal goes first next time."""
+        """Return False if none of `data` could be written. The rest of a partial write is sent first the next time."""
         try:
-            done = self._write(self._rest + data)
+            written = self._write(self._unwritten + data)
         except OSError:
-            return False  # full, or nobody reads any more
-        whole = self._rest + data
-        taken = done > len(self._rest) or not self._rest
-        self._rest = whole[done:] if taken else self._rest[done:]
+            return False  # it is full, or the reader has gone
+        whole = self._unwritten + data
+        taken = written > len(self._unwritten) or not self._unwritten
+        self._unwritten = whole[written:] if taken else self._unwritten[written:]
         return taken
 
     def close(self) -> None:
@@ -46,24 +46,24 @@ class Sink:
 
 
 def check(fd: int, uid: int) -> int:
-    """The descriptor, if a process of user `uid` can make a sink of it; OSError."""
+    """Return the descriptor if a process of user `uid` can use it as a sink. Raises OSError otherwise."""
     if uid != 0 and stat.S_ISCHR(os.fstat(fd).st_mode):
         os.close(_open_again(fd))
     return fd
 
 
 def _writer(fd: int) -> tuple[Write, Callable[[], None]]:
-    """What writes to it and never waits, and what closes it.
+    """Return a function that writes without blocking, and one that closes the descriptor.
 
-    O_NONBLOCK is never set, nor relied on: it belongs to whoever else has the file open, the program first of all.
+    O_NONBLOCK is neither set nor relied on, because the program and other processes share the open file's flags.
     """
     mode = os.fstat(fd).st_mode
     if stat.S_ISSOCK(mode):
         sock = socket.socket(fileno=fd)
-        return lambda data: sock.send(data, _AT_ONCE), sock.close
+        return lambda data: sock.send(data, _NONBLOCKING), sock.close
     if stat.S_ISFIFO(mode):
         return lambda data: _write_to_pipe(fd, data), lambda: os.close(fd)
-    if stat.S_ISREG(mode):  # with the same offset as the program's own writes
+    if stat.S_ISREG(mode):  # share the file offset with the program's own writes
         return lambda data: os.write(fd, data), lambda: os.close(fd)
     try:
         ours = _open_again(fd)
@@ -86,5 +86,5 @@ def _write_to_pipe(fd: int, data: bytes) -> int:
 
 
 def _open_again(fd: int) -> int:
-    """The terminal or pipe that a descriptor writes to, for writes that never wait."""
+    """Reopen the terminal or pipe behind a descriptor, for non-blocking writes."""
     return os.open(f"/proc/self/fd/{fd}", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC)

@@ -31,7 +31,7 @@ def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) 
     """
     worker = attempt.worker
     nonblocking = bool(attempt.describe() & os.O_NONBLOCK)
-    if unix.fits(attempt, row.transport):
+    if unix.is_possible(attempt, row.transport):
         ours, theirs = _connecting_pair()
         try:
             worker.buffers.apply(theirs)
@@ -53,7 +53,7 @@ def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) 
             ours.close()
         theirs.close()  # another process also has the socket
     if nonblocking or not attempt.program.generator.valid(attempt.call):
-        tcp.join(attempt, _DeferredDelivery(worker, row), note)
+        tcp.connect(attempt, _DeferredDelivery(worker, row), note)
     else:
         _retry_later(attempt, row, retry)
 

@@ -1,5 +1,8 @@
-"""To another host: a socket of this host's network takes the place of the caller's, and the program's data goes
-straight to the host of the instance, after a header that says who calls (`appswitch.header`).
+"""Connects to an instance on another host.
+
+A socket of this host's network replaces the caller's. It first sends a header with the client's identity
+(`appswitch.header`), and the program's data then goes directly to the other host. If an instance fails, the same socket
+is connected to the next one (`remote_connect`), even after the program has received it.
 """
 
 from __future__ import annotations
@@ -42,59 +45,59 @@ from appswitch.trap.worker import Worker
 _FASTOPEN_NO_COOKIE = 34
 #: Seconds that getsockopt(SO_ERROR) may wait for the next instance. That covers a LAN, and stalls no event loop.
 FAILOVER_GRACE = 0.005
-#: Further endpoints of a ClusterIP that one socket may fail over to.
+#: The maximum number of further ClusterIP endpoints that one socket may fail over to.
 MAX_FALLBACKS = 3
 
 
-def join(attempt: Attempt, rows: Sequence[Service], note: Note) -> None:
-    """Connect to the first of these instances that can be had; Failure with the error of the last if none can now."""
+def connect_remote(attempt: Attempt, rows: Sequence[Service], note: Note) -> None:
+    """Start connecting to these instances in order. Raises Failure with the last errno if all fail immediately."""
     worker, program, call = attempt.worker, attempt.program, attempt.call
     client, server = (note.client, note.client_port), (note.server, note.server_port)
     party = worker.table.policy.access().party(program.identity)
     if attempt.cluster_ip is None:
-        trial = RemoteConnect(worker.hosts, worker.counters, attempt.family, rows, client, server, party.tags, party)
+        dialer = RemoteConnect(worker.hosts, worker.counters, attempt.family, rows, client, server, party.tags, party)
     else:
         targets = dict.fromkeys(rows, server) | _fallback_targets(attempt)
-        trial = _EndpointsConnect(worker, attempt.family, targets, client, party)
-    trial.recorder = attempt.recorder("remote")
-    begun, attempt.started_remote = attempt.started_remote, None
-    with closing(begun[0] if begun else _socket.socket(trial.family, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)) as new:
+        dialer = _EndpointsConnect(worker, attempt.family, targets, client, party)
+    dialer.recorder = attempt.recorder("remote")
+    started, attempt.started_remote = attempt.started_remote, None
+    with closing(started[0] if started else _socket.socket(dialer.family, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)) as new:
         nonblocking = attempt.copy_settings(new)
         options = attempt.options()
-        if begun:
-            trial.take_over(begun[1])
-            failed = bool(trial.check(new))
+        if started:
+            dialer.take_over(started[1])
+            failed = bool(dialer.check(new))
         else:
             if program.identity.uid != os.geteuid():
-                os.fchown(new.fileno(), program.identity.uid, -1)  # for rules that go by a socket's user
+                os.fchown(new.fileno(), program.identity.uid, -1)  # for firewall rules that match a socket's owner
             copy_to_remote(options, new)
             new.setsockopt(IPPROTO_TCP, _FASTOPEN_NO_COOKIE, 1)
-            failed = trial.start(new) is State.FAILED
+            failed = dialer.start(new) is State.FAILED
         if failed:
             attempt.restore_options(options)
-            raise Failure(trial.code)
-        if trial.unsent:
+            raise Failure(dialer.code)
+        if dialer.unsent:
             attempt.restore_options(options)
-            _BackgroundDial(BackgroundConnect.begin(attempt, note), trial, _copy(trial, new))
+            _BackgroundDial(BackgroundConnect.begin(attempt, note), dialer, _copy(dialer, new))
             return
-        end = _give(attempt, trial, new, note, nonblocking)
-        follow(worker, program, call, trial, new, end, nonblocking=nonblocking)
+        end = _install(attempt, dialer, new, note, nonblocking)
+        follow(worker, program, call, dialer, new, end, nonblocking=nonblocking)
 
 
 def _fallback_targets(attempt: Attempt) -> dict[Service, Address]:
-    """The instances of a ClusterIP's next endpoints that can be reached directly, each with its endpoint."""
+    """Return the directly reachable instances of a ClusterIP's next endpoints, each with its endpoint's address."""
     upcoming = list(islice(attempt.fallbacks, MAX_FALLBACKS))
     attempt.fallbacks = chain(upcoming, attempt.fallbacks)
     return {
         row: (address, port)
         for address, port, decision in upcoming
-        if type(decision) is Reach and decision.source == attempt.reach.source  # not Audited: none would be recorded
+        if type(decision) is Reach and decision.source == attempt.reach.source  # an Audited one would not be recorded
         for row in decision.instances
     }
 
 
 class _EndpointsConnect(RemoteConnect):
-    """For a ClusterIP, whose instances each have an address of their own."""
+    """A remote connect to a ClusterIP, whose instances each have their own address."""
 
     def __init__(
         self, worker: Worker, family: int, targets: dict[Service, Address], client: Address, party: Party
@@ -109,56 +112,67 @@ class _EndpointsConnect(RemoteConnect):
 
 
 def dial(
-    connect: DetachedConnect, reach: Reach, port: int, rows: Sequence[Service], began: int, transport: str = "remote"
+    connect: DetachedConnect,
+    reach: Reach,
+    port: int,
+    rows: Sequence[Service],
+    started_at: int,
+    transport: str = "remote",
 ) -> None:
-    """As `join`, for a connect() that runs in the background already."""
+    """Like `connect`, for a connect() that already runs in the background."""
     worker, end, server = connect.worker, connect.end, (reach.destination, port)
     party = worker.table.policy.access().party(connect.program.identity)
-    trial = RemoteConnect(worker.hosts, worker.counters, end.family, rows, end.local, server, party.tags, party)
-    trial.recorder = partial(worker.flows.ended, end.program, reach, transport, began)
+    dialer = RemoteConnect(worker.hosts, worker.counters, end.family, rows, end.local, server, party.tags, party)
+    dialer.recorder = partial(worker.flows.ended, end.program, reach, transport, started_at)
     try:
-        sock = connect.new_socket(trial.family)
+        sock = connect.new_socket(dialer.family)
     except OSError:
         connect.fail(errno.ENOBUFS)
         return
     sock.setsockopt(IPPROTO_TCP, _FASTOPEN_NO_COOKIE, 1)
-    trial.start(sock)
-    _BackgroundDial(connect, trial, sock)
+    dialer.start(sock)
+    _BackgroundDial(connect, dialer, sock)
 
 
 def follow(
     worker: Worker,
     program: TrappedProgram,
     call: Call,
-    trial: RemoteConnect,
+    dialer: RemoteConnect,
     sock: _socket.socket,
     end: End,
     *,
     nonblocking: bool,
 ) -> None:
-    """The program has the socket: answer the call or park it, and keep an eye on the connection if need be."""
-    if (trial.more or (nonblocking and trial.should_sample())) and is_under_way(sock):
-        worker.remote_connects.add(end.cookie, trial, SocketFinder.of_call(program, call, sock).copy)
+    """Answer or park a call whose program has the socket, and track the connect if it may need a failover."""
+    if (dialer.more or (nonblocking and dialer.should_sample())) and is_under_way(sock):
+        worker.remote_connects.add(end.cookie, dialer, SocketFinder.of_call(program, call, sock).copy)
     if nonblocking:
-        trial.record(0)  # nobody looks at it again, as a rule
+        dialer.record(0)  # usually the outcome is never checked again
         program.fail(call, errno.EINPROGRESS)
     else:
-        _wait_or_answer(worker, program, call, trial, sock, end)
+        _wait_or_answer(worker, program, call, dialer, sock, end)
 
 
 def resumed(
-    worker: Worker, program: TrappedProgram, reach: Reach, rows: Sequence[Service], end: End, began: int, started: float
+    worker: Worker,
+    program: TrappedProgram,
+    reach: Reach,
+    rows: Sequence[Service],
+    end: End,
+    started_at: int,
+    attempt_started: float,
 ) -> RemoteConnect:
-    """For a connect to the first of `rows` that the compiled core has begun."""
+    """Return a dialer for a connect to the first of `rows` that the compiled core has started."""
     party = worker.table.policy.access().party(program.identity)
-    trial = RemoteConnect(worker.hosts, worker.counters, end.family, rows, end.local, end.peer, party.tags, party)
-    trial.recorder = partial(worker.flows.ended, program.number, reach, "remote", began)
-    trial.resume(rows[0], started)
-    return trial
+    dialer = RemoteConnect(worker.hosts, worker.counters, end.family, rows, end.local, end.peer, party.tags, party)
+    dialer.recorder = partial(worker.flows.ended, program.number, reach, "remote", started_at)
+    dialer.resume(rows[0], attempt_started)
+    return dialer
 
 
 def take_over(worker: Worker, handshake: Handshake) -> None:
-    """Continue as if `follow` had been called when it began."""
+    """Continue a handshake from the compiled core, as if `follow` had been called at its start."""
     program, waiter = handshake.program, handshake.waiter
     if worker.programs.get(program.number) is not program:
         return
@@ -173,125 +187,129 @@ def take_over(worker: Worker, handshake: Handshake) -> None:
 
 
 def _track(worker: Worker, handshake: Handshake) -> RemoteConnect:
+    """Return a dialer for an escalated handshake, and track it if further instances remain."""
     program, call, end = handshake.program, handshake.call, handshake.end
-    trial = resumed(worker, program, handshake.reach, handshake.rows, end, handshake.began, handshake.started)
+    dialer = resumed(worker, program, handshake.reach, handshake.rows, end, handshake.began, handshake.started)
     if handshake.waiter is None:
-        trial.mark_recorded(0)
-    if trial.more:
-        own = procfs.network_namespace(handshake.process) or namespace.of_socket(program.diag.fileno())
-        holder = SocketFinder(own, handshake.inode, *((pid, as_int(call.a0)) for pid in (handshake.process, call.tid)))
-        worker.remote_connects.add(end.cookie, trial, holder.copy)
-    return trial
+        dialer.mark_recorded(0)
+    if dialer.more:
+        netns = procfs.network_namespace(handshake.process) or namespace.of_socket(program.diag.fileno())
+        finder = SocketFinder(
+            netns, handshake.inode, *((pid, as_int(call.a0)) for pid in (handshake.process, call.tid))
+        )
+        worker.remote_connects.add(end.cookie, dialer, finder.copy)
+    return dialer
 
 
-def _give(attempt: Attempt, trial: RemoteConnect, new: _socket.socket, note: Note, nonblocking: bool) -> End:
-    """Put the socket into the caller; from now on the program may send."""
-    # Known before the program has it: should this worker die in between, the call is made again and finds it.
+def _install(attempt: Attempt, dialer: RemoteConnect, new: _socket.socket, note: Note, nonblocking: bool) -> End:
+    """Install the socket in the caller. From now on the program may send."""
+    # Register the end first. If this worker dies in between, the repeated call finds it.
     end = attempt.register_end(cookie_of(new), REMOTE, note._replace(kind=REMOTE), {}, in_progress=False)
-    if trial.set_nonblocking and not nonblocking:
+    if dialer.set_nonblocking and not nonblocking:
         fcntl.fcntl(new.fileno(), fcntl.F_SETFL, 0)
     try:
         attempt.exchange(new)
     except BaseException:
         attempt.worker.ends.forget(end.cookie)
         raise
-    trial.handed_over = True
+    dialer.handed_over = True
     attempt.worker.counters.add("remote")
     return end
 
 
 def _wait_or_answer(
-    worker: Worker, program: TrappedProgram, call: Call, trial: RemoteConnect, sock: _socket.socket, end: End
+    worker: Worker, program: TrappedProgram, call: Call, dialer: RemoteConnect, sock: _socket.socket, end: End
 ) -> None:
     if is_under_way(sock):
-        _wait_for_answer(worker, program, call, trial, sock, end)
+        _wait_for_answer(worker, program, call, dialer, sock, end)
     else:
         worker.remote_connects.forget(end.cookie)
-        _answer(program, call, trial, sock, end)
+        _answer(program, call, dialer, sock, end)
 
 
 def _wait_for_answer(
-    worker: Worker, program: TrappedProgram, call: Call, trial: RemoteConnect, sock: _socket.socket, end: End
+    worker: Worker, program: TrappedProgram, call: Call, dialer: RemoteConnect, sock: _socket.socket, end: End
 ) -> None:
     def done(code: int, ours: _socket.socket) -> None:
         if code:
             program.fail(call, code)
         else:
-            _answer(program, call, trial, ours, end)
+            _answer(program, call, dialer, ours, end)
 
-    waiting = _wait(worker, program, call, trial, sock, done)
-    waiting.until(deadline_of(sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)  # the connection goes on without it
+    waiting = _wait(worker, program, call, dialer, sock, done)
+    waiting.until(deadline_of(sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)  # the connect continues after the timeout
 
 
-def _answer(program: TrappedProgram, call: Call, trial: RemoteConnect, sock: _socket.socket, end: End) -> None:
-    """The connect() has succeeded, unless its other end has reset it again; `sock` is not needed any more."""
+def _answer(program: TrappedProgram, call: Call, dialer: RemoteConnect, sock: _socket.socket, end: End) -> None:
+    """Answer a connect() that has succeeded, unless the peer has already reset it, and close `sock`."""
     code = confirm(sock)
-    trial.record(code)
-    sock.close()  # while the program still waits
+    dialer.record(code)
+    sock.close()  # before the program runs again
     if code:
         program.fail(call, code)
     elif not program.reply(call):
-        end.in_progress = True  # the call was cancelled; when it is made again it gets its 0
+        end.in_progress = True  # the call was interrupted; its restart returns 0
 
 
 def _wait(
     worker: Worker,
     program: TrappedProgram,
     call: Call,
-    trial: RemoteConnect,
+    dialer: RemoteConnect,
     sock: _socket.socket,
     done: Callable[[int, _socket.socket], None],
 ) -> WaitingCall:
-    """Park a call until a connect on a socket that the program has comes to an end. `done` gets the errno and a copy
-    of the socket. When the call is interrupted, the outcome is for whoever asks next.
+    """Park a call until a connect on the program's socket finishes, and then call `done` with the errno and a copy.
+
+    If the call is interrupted, the outcome is left for the next call.
     """
-    ours = _copy(trial, sock)
-    waiting = trial.waiting = worker.pending.park(program, call)
+    ours = _copy(dialer, sock)
+    waiting = dialer.waiting = worker.pending.park(program, call)
     outcome: int | None = None
 
-    def look() -> None:
+    def check() -> None:
         nonlocal outcome
-        outcome = trial.check(ours)
+        outcome = dialer.check(ours)
         if outcome is not None:
             worker.remote_connects.forget(cookie_of(ours))
             with closing(ours), waiting:
                 done(outcome, ours)
 
     waiting.at_end(lambda: ours.close() if outcome is None else None)
-    waiting.watch(ours.fileno(), look, CONNECTED)
-    _look_when_silent(worker, trial, look, lambda: trial.more and waiting.is_pending())
+    waiting.watch(ours.fileno(), check, CONNECTED)
+    _check_on_timeouts(worker, dialer, check, lambda: dialer.more and waiting.is_pending())
     return waiting
 
 
-def _look_when_silent(
-    worker: Worker, trial: RemoteConnect, look: Callable[[], None], wanted: Callable[[], bool]
+def _check_on_timeouts(
+    worker: Worker, dialer: RemoteConnect, check: Callable[[], None], wanted: Callable[[], bool]
 ) -> None:
-    """Look whenever an instance has had its time, for as long as that is wanted."""
+    """Call `check` each time that an instance's timeout expires, for as long as `wanted` returns True."""
 
     def tick() -> None:
         if wanted():
-            look()
-            _look_when_silent(worker, trial, look, wanted)
+            check()
+            _check_on_timeouts(worker, dialer, check, wanted)
 
     if wanted():
-        worker.events.call_at(trial.started_at + CONNECT_TIMEOUT, tick)
+        worker.events.call_at(dialer.started_at + CONNECT_TIMEOUT, tick)
 
 
 class _BackgroundDial:
-    """For a header that must go out before the program can send. Owns `sock`, on which `trial` has begun."""
+    """Runs a dialer in the background, because its header must be sent before the program's data. Owns `sock`."""
 
-    def __init__(self, connect: DetachedConnect, trial: RemoteConnect, sock: _socket.socket) -> None:
-        self._connect, self._trial, self._sock, self._events = connect, trial, sock, connect.worker.events
-        self._handle = self._events.watch(sock.fileno(), lambda _: self._look(), CONNECTED)
-        self._timer = Timer(self._events, self._look)
+    def __init__(self, connect: DetachedConnect, dialer: RemoteConnect, sock: _socket.socket) -> None:
+        self._connect, self._dialer, self._sock, self._events = connect, dialer, sock, connect.worker.events
+        self._handle = self._events.watch(sock.fileno(), lambda _: self._check(), CONNECTED)
+        self._timer = Timer(self._events, self._check)
         connect.abort = self._give_up
-        self._look()
+        self._check()
 
-    def _look(self) -> None:
-        outcome = self._trial.check(self._sock)
+    def _check(self) -> None:
+        outcome = self._dialer.check(self._sock)
         if outcome is None:
-            if self._trial.more:
-                self._timer.start(self._trial.deadline - time.monotonic())
+            if self._dialer.more:
+                self._timer.start(self._dialer.deadline - time.monotonic())
             return
         self._stop()
         if outcome:
@@ -302,7 +320,7 @@ class _BackgroundDial:
             self._connect.succeed(self._sock)
 
     def _give_up(self) -> None:
-        self._trial.record(errno.ETIMEDOUT)
+        self._dialer.record(errno.ETIMEDOUT)
         self._stop()
         self._sock.close()
 
@@ -311,41 +329,41 @@ class _BackgroundDial:
         self._events.unwatch(self._sock, self._handle)
 
 
-# what a program asks of a socket that it has --------------------------------------------------------------
+# the program's later calls on its socket ------------------------------------------------------------------
 
 
 def answer_error(
     worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, answer: Callable[[int], None]
 ) -> bool:
-    """Answer getsockopt(SO_ERROR): an instance that failed is passed over before the program hears of it.
+    """Answer getsockopt(SO_ERROR), after failing over from an instance that has failed.
 
-    If the next one needs more than FAILOVER_GRACE, the answer is 0, and the program's first read or write waits for
-    the outcome. Returns False when the kernel's own answer is right.
+    If the next instance takes longer than FAILOVER_GRACE, the answer is 0, and the program's first read or write waits
+    for the outcome. Returns False if the kernel's own answer is correct.
     """
     cookie = cookie_of(sock)
-    trial = worker.remote_connects.get(cookie)
-    if trial is None or not trial.is_unattended():
+    dialer = worker.remote_connects.get(cookie)
+    if dialer is None or not dialer.is_unattended():
         return False
 
     def done(code: int, _: object = None) -> None:
         worker.handle(lambda *_: answer(code), program, call)
 
     def too_slow(*_: object) -> None:
-        trial.promised = True
-        if trial.more:
-            _move_to_background(worker, program, call, cookie, trial)
+        dialer.promised = True
+        if dialer.more:
+            _move_to_background(worker, program, call, cookie, dialer)
         answer(0)
 
-    ours = _copy(trial, sock)
-    code = trial.code
+    ours = _copy(dialer, sock)
+    code = dialer.code
     try:
-        if trial.state is not State.FAILED:
-            if not (trial.attempts > 1 if is_under_way(ours) else has_failed(ours) and trial.more):
-                _see(worker, cookie, ours, trial)  # it asks too early, or hears the truth
+        if dialer.state is not State.FAILED:
+            if not (dialer.attempts > 1 if is_under_way(ours) else has_failed(ours) and dialer.more):
+                _settle(worker, cookie, ours, dialer)  # the program asks too early, or the kernel's answer is final
                 return False
-            outcome = trial.check(ours)
+            outcome = dialer.check(ours)
             if outcome is None:
-                waiting = _wait(worker, program, call, trial, ours, done)
+                waiting = _wait(worker, program, call, dialer, ours, done)
                 waiting.until(time.monotonic() + FAILOVER_GRACE, partial(worker.handle, too_slow, program, call))
                 return True
             code = outcome
@@ -356,51 +374,53 @@ def answer_error(
     return True
 
 
-def _move_to_background(worker: Worker, program: TrappedProgram, call: Call, cookie: int, trial: RemoteConnect) -> None:
-    """The program is about to use its socket, and would see the errors of further failovers on it."""
+def _move_to_background(
+    worker: Worker, program: TrappedProgram, call: Call, cookie: int, dialer: RemoteConnect
+) -> None:
+    """Give the program a placeholder, because it is about to use its socket and would see later failovers' errors."""
     with Attempt(worker, program, call, program.borrow(call, call.a0)) as attempt:
         if attempt.examine() and attempt.cookie == cookie and (end := attempt.previous_end) is not None:
             connect = BackgroundConnect.install(attempt, Note(REMOTE, *end.local, *end.peer))
             connect.promised = True
             worker.remote_connects.forget(cookie)
-            _BackgroundDial(connect, trial, _copy(trial, attempt.sock))
+            _BackgroundDial(connect, dialer, _copy(dialer, attempt.sock))
 
 
-def _copy(trial: RemoteConnect, sock: _socket.socket) -> _socket.socket:
-    return _socket.socket(trial.family, SOCK_STREAM, 0, os.dup(sock.fileno()))
+def _copy(dialer: RemoteConnect, sock: _socket.socket) -> _socket.socket:
+    return _socket.socket(dialer.family, SOCK_STREAM, 0, os.dup(sock.fileno()))
 
 
-def _see(worker: Worker, cookie: int, sock: _socket.socket, trial: RemoteConnect) -> None:
-    """Nothing is left to be done about a trial that has ended."""
+def _settle(worker: Worker, cookie: int, sock: _socket.socket, dialer: RemoteConnect) -> None:
+    """Stop tracking a connect that has finished."""
     if is_under_way(sock):
         return
     worker.remote_connects.forget(cookie)
     if not has_failed(sock):
         try:
-            trial.established(sock)
+            dialer.established(sock)
         except OSError:
-            pass  # the program will see
+            pass  # the program will get the error
 
 
 def connect_again(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, end: End) -> bool:
-    """Answer another connect() on a socket that was put in; False when there is nothing left to be tried on it."""
-    trial = worker.remote_connects.get(end.cookie)
-    if trial is None:
+    """Answer a repeated connect() on an installed socket. Returns False if no failover is left to try."""
+    dialer = worker.remote_connects.get(end.cookie)
+    if dialer is None:
         return False
-    if not trial.is_unattended():
+    if not dialer.is_unattended():
         raise Failure(errno.EALREADY)
-    ours = _copy(trial, sock)
+    ours = _copy(dialer, sock)
     try:
-        if trial.state is not State.FAILED and not is_under_way(ours) and not (has_failed(ours) and trial.more):
-            _see(worker, end.cookie, ours, trial)
+        if dialer.state is not State.FAILED and not is_under_way(ours) and not (has_failed(ours) and dialer.more):
+            _settle(worker, end.cookie, ours, dialer)
             return False
-        outcome = trial.check(ours)
+        outcome = dialer.check(ours)
         if outcome:
             worker.remote_connects.forget(end.cookie)
             raise Failure(outcome)
         if outcome is None and fcntl.fcntl(ours.fileno(), fcntl.F_GETFL) & os.O_NONBLOCK:
             raise Failure(errno.EALREADY)
-        _wait_or_answer(worker, program, call, trial, ours, end)
+        _wait_or_answer(worker, program, call, dialer, ours, end)
         return True
     finally:
         ours.close()

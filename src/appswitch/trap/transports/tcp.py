@@ -1,5 +1,7 @@
-"""TCP on this host, with nothing replaced: the caller's own socket is connected to an acceptor in its own namespace,
-and what is accepted there goes to the server. Epoll registrations, dups and options stay the kernel's own.
+"""Connects over TCP on this host, without replacing the caller's socket.
+
+The socket is connected to an *acceptor*, a listener that the worker has in the caller's own namespace. The accepted
+socket then goes to the server. Epoll registrations, duplicates and options need no special handling.
 """
 
 from __future__ import annotations
@@ -21,16 +23,16 @@ from appswitch.table.ends import REMOTE, TCP
 from appswitch.trap.program import Borrowed, Failure, cookie_of
 from appswitch.trap.transports.attempt import Attempt, loopback_address
 
-_LOOPBACK_MS = 50
-#: With these the client may hold back the last step of the handshake for 200 ms (tcp(7)).
+_ACCEPT_TIMEOUT_MS = 50
+#: With these options the client may delay the last step of the handshake by 200 ms (tcp(7)).
 DELAYING = {(IPPROTO_TCP, TCP_QUICKACK), (IPPROTO_TCP, TCP_DEFER_ACCEPT)}
 
 
 @functools.cache
 def acceptor_for(family: int, v4: bool, dual: bool) -> tuple[tuple[int, bool], bytes]:
-    """Its key in Program.acceptors, and its address for a socket of this family.
+    """Return an acceptor's key in `TrappedProgram.acceptors`, and its address for a socket of this family.
 
-    `v4`: the destination is of IPv4. `dual`: the server listens on IPv6, and is to get a socket of that family.
+    `v4` means that the destination is IPv4. `dual` means that the server listens on IPv6, and expects such a socket.
     """
     to_v6 = v4 and dual
     return (int(AF_INET6 if to_v6 or not v4 else AF_INET), v4), loopback_address(
@@ -38,8 +40,8 @@ def acceptor_for(family: int, v4: bool, dual: bool) -> tuple[tuple[int, bool], b
     )
 
 
-def join(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) -> None:
-    """Connect the caller's socket inside its namespace, have the accepted end delivered, answer as the kernel did."""
+def connect(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) -> None:
+    """Connect the caller's socket inside its namespace, deliver the accepted socket, and answer with the result."""
     program, call = attempt.program, attempt.call
     kind, address = acceptor_for(attempt.family, is_v4(note.server), attempt.dual)
     acceptor = program.acceptors.get(kind)
@@ -63,11 +65,11 @@ def join(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) -> 
     if code:
         program.fail(call, code)
     elif not program.reply(call):
-        end.in_progress = True  # the call was cancelled; when it is made again it gets its 0
+        end.in_progress = True  # the call was interrupted; its restart returns 0
 
 
-def join_by_pair(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) -> None:
-    """For a socket that an earlier connect() has replaced, if the server takes no Unix end: TCP over the host's."""
+def connect_by_pair(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) -> None:
+    """Connect over the host's loopback, for an already replaced socket whose server cannot take a Unix socket."""
     ours, theirs = loopback_pair()
     with ours, theirs:
         ours.setblocking(True)
@@ -82,32 +84,34 @@ def join_by_pair(attempt: Attempt, deliver: Callable[[int, Note], None], note: N
 
 @contextlib.contextmanager
 def _window_of(acceptor: socket.socket, size: bytes | None) -> Iterator[None]:
-    """Have the handshake offer the window that goes with the listener's SO_RCVBUF, if it was set.
+    """Make the handshake offer the window that matches the listener's SO_RCVBUF, if it has set one.
 
-    A client that was offered a large one makes segments that do not fit into a small one afterwards: each waits for
-    the persist timer.
+    A client that was offered a large window builds segments that do not fit a small one later, and each of them then
+    waits for the persist timer.
     """
     if size is None:
         yield
         return
-    before = acceptor.getsockopt(SOL_SOCKET, SO_RCVBUF)
-    acceptor.setsockopt(SOL_SOCKET, SO_RCVBUF, int.from_bytes(size[:4], "little") // 2)  # told twice (socket(7))
+    saved = acceptor.getsockopt(SOL_SOCKET, SO_RCVBUF)
+    # The value was read back doubled (socket(7)).
+    acceptor.setsockopt(SOL_SOCKET, SO_RCVBUF, int.from_bytes(size[:4], "little") // 2)
     try:
         yield
     finally:
-        acceptor.setsockopt(SOL_SOCKET, SO_RCVBUF, before // 2)
-        acceptor.setsockopt(SOL_SOCKET, SO_BUF_LOCK, 0)  # else windows would not grow any more
+        acceptor.setsockopt(SOL_SOCKET, SO_RCVBUF, saved // 2)
+        acceptor.setsockopt(SOL_SOCKET, SO_BUF_LOCK, 0)  # re-enable window autotuning
 
 
 def _acknowledge(sock: Borrowed) -> None:
-    before = sock.getsockopt(IPPROTO_TCP, TCP_QUICKACK)
+    """Send the handshake's last ACK now, and restore the program's setting."""
+    saved = sock.getsockopt(IPPROTO_TCP, TCP_QUICKACK)
     sock.setsockopt(IPPROTO_TCP, TCP_QUICKACK, 1)
-    if not before:
+    if not saved:
         sock.setsockopt(IPPROTO_TCP, TCP_QUICKACK, 0)
 
 
 def _drain(acceptor: socket.socket) -> None:
-    """Whatever came to the acceptor without us is not ours to serve."""
+    """Close any connections to the acceptor that the worker did not make."""
     while True:
         try:
             acceptor.accept()[0].close()
@@ -116,14 +120,14 @@ def _drain(acceptor: socket.socket) -> None:
 
 
 def _accept_from(acceptor: socket.socket, client: Borrowed) -> socket.socket | None:
-    """The other end of `client`, which has just been connected to the acceptor."""
-    ours = client.getsockname()[1]
-    while handoff.wait_readable(acceptor.fileno(), _LOOPBACK_MS):
+    """Accept the peer of `client`, which has just connected to the acceptor. Returns None if it does not arrive."""
+    client_port = client.getsockname()[1]
+    while handoff.wait_readable(acceptor.fileno(), _ACCEPT_TIMEOUT_MS):
         try:
             sock, address = acceptor.accept()
         except OSError:
             continue
-        if address[1] == ours:
+        if address[1] == client_port:
             sock.setblocking(True)
             return sock
         sock.close()

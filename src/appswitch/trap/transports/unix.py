@@ -1,4 +1,4 @@
-"""On one host a connection is a Unix stream pair: no TCP, several times faster."""
+"""Connects two programs of one host with a Unix stream pair, which is several times faster than TCP."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from appswitch.trap.sockets import SUPPORTED_BY_UNIX, apply_options
 from appswitch.trap.transports import tcp
 from appswitch.trap.transports.attempt import Attempt
 
-#: Brings the server's end (a descriptor that stays ours) to the server.
+#: Passes the server's socket to the server. The caller keeps the descriptor.
 Deliver = Callable[[int, Note], None]
 
-#: Options that only TCP can honour: a program that sets one before connect() keeps TCP.
+#: Only TCP supports these options. A program that sets one before connect() keeps its TCP socket.
 TCP_ONLY = {
     (SOL_SOCKET, SO_ZEROCOPY),
     (SOL_SOCKET, SO_RCVLOWAT),
@@ -31,22 +31,22 @@ TCP_ONLY = {
     (IPPROTO_TCP, TCP_INQ),
     *((SOL_SOCKET, name) for name in SO_TIMESTAMPS),
 }
-_QUICKACK = (IPPROTO_TCP, socket.TCP_QUICKACK)  # not permanent (tcp(7))
+_QUICKACK = (IPPROTO_TCP, socket.TCP_QUICKACK)  # this option is not permanent (tcp(7))
 _RESET_AT_CLOSE = (socket.SO_LINGER, RESET_AT_CLOSE)
 
 
-def fits(attempt: Attempt, asked_by_service: str) -> bool:
-    """May the socket become a Unix end? Whatever is in doubt stays TCP (docs/transparency.md)."""
+def is_possible(attempt: Attempt, service_transport: str) -> bool:
+    """Return whether a Unix socket may replace the caller's. In doubt it stays TCP (docs/transparency.md)."""
     if not attempt.is_native:
         attempt.find_registrations()
-        return True  # there is no TCP socket of its own any more
+        return True  # its own TCP socket was already replaced
     program, call = attempt.program, attempt.call
-    as_good = (
+    is_safe = (
         attempt.worker.buffers.enough
-        and asked_by_service != sigpipe.AUTO_TCP
+        and service_transport != sigpipe.AUTO_TCP
         and not sigpipe.dies_of_sigpipe(call.tid, call.ip)
     )
-    if not options.unix_is_wanted(program.options.transport, asked_by_service, as_good):
+    if not options.unix_is_wanted(program.options.transport, service_transport, is_safe):
         return False
     if not TCP_ONLY.isdisjoint(program.touched.get(attempt.cookie, ())):
         return False
@@ -55,11 +55,11 @@ def fits(attempt: Attempt, asked_by_service: str) -> bool:
     return not program.epolls.any or attempt.find_registrations()
 
 
-def join(attempt: Attempt, deliver: Deliver, note: Note, *, queued: bool = False) -> None:
-    """Make a pair, put one end into the caller, have the other delivered, answer. `queued`: into the listener's queue.
+def connect(attempt: Attempt, deliver: Deliver, note: Note, *, queued: bool = False) -> None:
+    """Create a pair, install one end in the caller, deliver the other, and answer.
 
-    Neither end has a name, so that recvfrom(2) tells none: as over TCP. One that came out of the listener's queue by
-    itself would have the listener's.
+    `queued` means that the server's end goes into the listener's queue. Neither end has a name, so recvfrom(2) reports
+    none, as over TCP. A socket accepted directly from the Unix listener would have that listener's name.
     """
     worker = attempt.worker
     ours, theirs = _socket.socketpair(socket.AF_UNIX, SOCK_STREAM)
@@ -67,11 +67,11 @@ def join(attempt: Attempt, deliver: Deliver, note: Note, *, queued: bool = False
         worker.buffers.apply(theirs)
         to_server = handoff.reset_unless_accepted(ours, note) if queued else note
         nonblocking = attempt.copy_settings(ours)
-        # As connected only once the server has the other end: should this worker die in between, the call is made
-        # again, and the next one begins anew.
-        end = _put_in(attempt, ours, note)
+        # The end counts as connected only once the server has its peer. If this worker dies in between, the call is
+        # repeated, and the next worker starts over.
+        end = _install(attempt, ours, note)
         if end is None:
-            tcp.join(attempt, deliver, note)
+            tcp.connect(attempt, deliver, note)
             return
         deliver(theirs.fileno(), to_server)
         worker.ends.note_closed(end.cookie, False)
@@ -82,21 +82,21 @@ def join(attempt: Attempt, deliver: Deliver, note: Note, *, queued: bool = False
     _answer(attempt, end, nonblocking)
 
 
-def carry(options: Options, ours: _socket.socket) -> Options:
-    """Set those of a program's options that a Unix socket keeps; returns those that the worker must remember."""
+def copy_options(options: Options, ours: _socket.socket) -> Options:
+    """Set those of a program's options that a Unix socket supports, and return the ones to emulate."""
     if options:
         options.pop(_QUICKACK, None)
         apply_options(ours, {key: options.pop(key) for key in SUPPORTED_BY_UNIX.intersection(options)})
     return options
 
 
-def _put_in(attempt: Attempt, ours: _socket.socket, note: Note) -> End | None:
-    """Put the client's end into the caller; None, and nothing is changed, when it stays TCP."""
+def _install(attempt: Attempt, ours: _socket.socket, note: Note) -> End | None:
+    """Install the client's end in the caller. Returns None, and changes nothing, if the socket must stay TCP."""
     worker = attempt.worker
     worker.buffers.apply(ours)
-    remembered = carry(attempt.options(), ours)
-    # known before the program has it
-    end = attempt.register_end(cookie_of(ours), UNIX, note, remembered, in_progress=True, connected=False)
+    emulated = copy_options(attempt.options(), ours)
+    # Register the end before the program has it.
+    end = attempt.register_end(cookie_of(ours), UNIX, note, emulated, in_progress=True, connected=False)
     swapped = False
     try:
         swapped = attempt.swap(ours)
@@ -109,7 +109,7 @@ def _put_in(attempt: Attempt, ours: _socket.socket, note: Note) -> End | None:
 def _answer(attempt: Attempt, end: End, nonblocking: bool) -> None:
     attempt.worker.counters.add("unix")
     if nonblocking:
-        attempt.program.fail(attempt.call, errno.EINPROGRESS)  # so that events come as they do natively
+        attempt.program.fail(attempt.call, errno.EINPROGRESS)  # so that the program gets the same events as natively
     elif attempt.program.reply(attempt.call):
         end.in_progress = False
-    # else the call was cancelled; when it is made again it gets its 0
+    # Otherwise the call was interrupted, and its restart returns 0.
