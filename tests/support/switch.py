@@ -87,10 +87,10 @@ class Switch:
             return connection.request(ControlRequest(op=command))["result"]
         return self.cli(command, "-o", "json")  # which tries again, or tells what is wrong
 
-    def request(self, op: str, **fields: Any) -> Any:
-        """Return the result of a control request with these fields."""
+    def request(self, request: ControlRequest) -> Any:
+        """Return the result of a control request."""
         with self._connect() as connection:
-            return connection.request({"op": op, **fields})["result"]
+            return connection.request(request)["result"]
 
     @contextlib.contextmanager
     def _connect(self) -> Iterator[Connection]:

@@ -1,11 +1,13 @@
 """`resolve`, connect(), a datagram and `flows` agree, under each generator and in each state of the gateways."""
 
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from itertools import product
 from random import Random
 from socket import SOCK_DGRAM, SOCK_STREAM
 
 import pytest
 
+from appswitch.control.requests import ListFlows, ResolveTarget
 from appswitch.model.flow import NO_LISTENER, NO_OWNER
 from support.policies import apply, rule
 from support.program import wait_until
@@ -89,10 +91,10 @@ def gateway_states(edge):
 def check(host, client, name, target, protocol):
     """Compare one connection and its flow with the prediction, and return the predicted error."""
     address, port = target
-    (predicted,) = host.request("resolve", target=f"[{address}]:{port}", **{"as": name})["ports"]
+    (predicted,) = host.request(ResolveTarget(target=f"[{address}]:{port}", as_=name))["ports"]
 
     def flows():
-        rows = host.request("flows", client=name, limit=1000)["flows"]
+        rows = host.request(ListFlows(client=name, limit=1000))["flows"]
         return [row for row in rows if (row["destination"], row["port"], row["protocol"]) == (*target, protocol)]
 
     before = len(flows())
@@ -136,11 +138,12 @@ def test_resolve_connect_and_flows_agree(edge, actor_on, generator):
         clients[name] = actor_on(host, name, options=[*options, "--egress", egress])
         clients[name](SERVE + PROBE)
     by_gateway = f"{generator}-gateway"
-    for expected in gateway_states(edge):
-        for protocol in ("tcp", "udp"):
-            assert check(host, clients[by_gateway], by_gateway, TARGETS[0], protocol) == expected
-        apply(host, random_policy(random))
-        for name, client in clients.items():
-            for target in TARGETS:
-                check(host, client, name, target, random.choice(["tcp", "udp"]))
-        check(host, clients[by_gateway], by_gateway, TARGETS[0], "tcp")  # is cached when the gateways change
+    with closing(gateway_states(edge)) as states:
+        for expected in states:
+            for protocol in ("tcp", "udp"):
+                assert check(host, clients[by_gateway], by_gateway, TARGETS[0], protocol) == expected
+            apply(host, random_policy(random))
+            for (name, client), target in product(clients.items(), TARGETS):
+                # A datagram to a closed port of loopback never leaves the program's namespace.
+                check(host, client, name, target, "tcp" if target[0] == "::1" else random.choice(["tcp", "udp"]))
+            check(host, clients[by_gateway], by_gateway, TARGETS[0], "tcp")  # is cached when the gateways change
