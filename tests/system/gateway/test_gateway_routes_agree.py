@@ -56,8 +56,8 @@ def edge(lab):
 
 def random_policy(random):
     text = f"default = '{random.choice(['allow', 'deny', 'group'])}'\n"
-    text += rule("allow", server=f"ip = '{OUTSIDE4}', port = 7")
-    servers = ["name = 'guarded'", "name = 'open'", "outside = true, port = 9", f"ip = '{OUTSIDE6}'"]
+    text += rule("allow", server=f"outside = true, ip = '{OUTSIDE4}', port = 7")
+    servers = ["name = 'guarded'", "name = 'open'", "outside = true, port = 9", f"outside = true, ip = '{OUTSIDE6}'"]
     for server in random.choices(servers, k=5):
         client = random.choice(["", "name = '*-allow'", "name = '*-gateway'"])
         text += rule(random.choice(["allow", "audit", "deny"]), client, server)

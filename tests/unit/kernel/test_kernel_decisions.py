@@ -68,7 +68,7 @@ def random_policy(random):
         text += "[[owner]]\nname = 'web'\nby = { user = 1234 }\n"
     for _ in range(random.randrange(6)):
         networks = ["192.0.2.0/24", "192.0.2.128/25", "100.0.0.0/8", "2001:db8::/32"]
-        server = [random.choice(["outside = true", "name = 'db'", f"ip = '{random.choice(networks)}'"])]
+        server = [random.choice(["outside = true", "name = 'db'", f"outside = true, ip = '{random.choice(networks)}'"])]
         server += random.choice([[], ["port = 80"], ["port = '80-443'"]])
         server += random.choice([[], [], ["protocol = 'udp'"], ["protocol = 'tcp'"]])
         text += f"[[rule]]\nfrom = {{ name = '{random.choice(['web', '*', 'other'])}' }}\n"
