@@ -1,1 +1,8 @@
-"""`appswitch app`: application files, and the runner that starts their parts. A client of the switch."""
+"""Implements `appswitch app`, which runs the programs of an application file (docs/apps.md). It is a client of the
+switch.
+
+A *part* is one entry of app.toml. A *copy* is one running application, such as that of a git worktree. `file/` turns
+app.toml into a plan (`plan.py`), and `runner/` is the background process that carries it out. Commands find a runner
+through its directory (`state.py`) and talk to it with `session.py`. `readiness.py` asks the switch which parts are
+ready.
+"""

@@ -1,4 +1,4 @@
-"""The command line that starts a program under the switch."""
+"""Builds and executes the `appswitch run` command line that starts a part of an application."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from appswitch.launch import confine, launcher
 
 
 def run_command(run_dir: RunDir, options: Sequence[str], command: Sequence[str]) -> list[str]:
-    """`appswitch run` of this installation. It gets the part's environment, but ignores PYTHONPATH and its like."""
+    """Return the argv of this installation's `appswitch run`. Its Python ignores the part's PYTHONPATH and the like."""
     path = [os.path.abspath(entry) for entry in sys.path if entry]
     code = f"import sys; sys.path[:] = {path!a}; from appswitch.__main__ import main; sys.exit(main())"
     compiled = launcher.installed() if " " not in sys.executable else None
@@ -21,4 +21,5 @@ def run_command(run_dir: RunDir, options: Sequence[str], command: Sequence[str])
 
 
 def become(argv: Sequence[str], env: Mapping[str, str]) -> NoReturn:
+    """Replace this process with `argv`."""
     confine.become(argv[0], argv, {os.fsencode(name): os.fsencode(value) for name, value in env.items()})

@@ -1,61 +1,69 @@
-"""The runner's status, corrected by what the switch knows now. The runner stops asking once a part is ready. Pure."""
+"""Corrects the status that an application's runner reports with what the switch knows now. Pure.
+
+This is needed because the runner stops polling the switch once a part is ready, and because it may have been killed.
+"""
 
 from __future__ import annotations
 
 from appswitch.app import status
 from appswitch.app.file.document import COMMAND_PART
-from appswitch.app.readiness import Observation, Program
-from appswitch.app.state import Record
-from appswitch.app.status import Status
+from appswitch.app.readiness import Observation, ObservedProgram
+from appswitch.app.state import CopyRecord
+from appswitch.app.status import InstanceStatus
 from appswitch.model.states import DENIED, DRAINING, UNHEALTHY
 
-_ORPHANED = "its runner was killed: use `appswitch app up` or `down`"
+_ORPHANED_DETAIL = "its runner was killed: use `appswitch app up` or `down`"
 
 
-def of_running(row: Status, copy: str, seen: Observation | None) -> Status:
-    """For an instance whose runner is up. `copy`: the digest. `seen`: None if no switch answers."""
+def diagnose_instance(row: InstanceStatus, copy_digest: str, observation: Observation | None) -> InstanceStatus:
+    """Return the corrected status of an instance whose runner is up. `observation` is None if no switch answers."""
     if row.state != status.READY:
         return row
-    program = seen and next((each for each in seen.own(copy) if each.pid == row.pid), None)
-    if seen is None or program is None:
-        why = "the switch is down" if seen is None else "it has lost its switch"
-        return row._replace(state=status.DISCONNECTED, detail=f"{why}: use `appswitch app up`", urls=[])
+    program = observation and next(
+        (each for each in observation.own_programs(copy_digest) if each.pid == row.pid), None
+    )
+    if observation is None or program is None:
+        reason = "the switch is down" if observation is None else "it has lost its switch"
+        return row._replace(state=status.DISCONNECTED, detail=f"{reason}: use `appswitch app up`", urls=[])
     if program.denial:
         return row._replace(state=DENIED, detail=program.denial, urls=[])
     if program.health == UNHEALTHY:
         return row._replace(state=UNHEALTHY, detail=program.health_reason or "")
-    if any(each.state == DRAINING for each in seen.of(program)):
+    if any(each.state == DRAINING for each in observation.listeners_of(program)):
         return row._replace(state=DRAINING, detail="`appswitch undrain` ends that")
     return row
 
 
-def of_copy(record: Record, seen: Observation | None, *, has_runner: bool) -> list[Status]:
-    """All instances on this host, including those that the record does not have."""
-    programs = {program.pid: program for program in (seen.own(record.digest) if seen else ())}
+def diagnose_copy(record: CopyRecord, observation: Observation | None, *, has_runner: bool) -> list[InstanceStatus]:
+    """Return the status of all of a copy's instances on this host, including those that `record` lacks."""
+    programs = {program.pid: program for program in (observation.own_programs(record.digest) if observation else ())}
     rows = []
     for row in record.parts:
         program = programs.pop(row.pid or 0, None) if record.is_of_this_boot else None
         if has_runner:
-            row = of_running(row, record.digest, seen)
+            row = diagnose_instance(row, record.digest, observation)
         elif program:
-            row = row._replace(state=status.ORPHANED, detail=_ORPHANED)
+            row = row._replace(state=status.ORPHANED, detail=_ORPHANED_DETAIL)
         elif not record.ended and row.state != status.FAILED:
             row = row._replace(state=status.STOPPED, detail="", pid=None, urls=[])
         rows.append(row)
     for program in programs.values():
         if is_part(program) and not (program.managed and has_runner):
             rows = [row for row in rows if (row.label, row.state) != (program.label, status.STOPPED)]
-            rows.append(_unrecorded(program, record.name))
+            rows.append(_unrecorded_status(program, record.name))
     return rows
 
 
-def is_part(program: Program) -> bool:
-    """It is neither a marker nor a command of `app run`."""
+def is_part(program: ObservedProgram) -> bool:
+    """Return whether a program is a part, rather than a readiness marker or a command of `app run`."""
     return program.label not in (program.name, f"{program.name}/{COMMAND_PART}")
 
 
-def _unrecorded(program: Program, application: str) -> Status:
+def _unrecorded_status(program: ObservedProgram, application: str) -> InstanceStatus:
+    """Build the status of a part that only the switch knows, deriving its key from its label."""
     host, _, part = (program.label or "").partition("/")
     key = "/".join([*reversed(f".{host}".removesuffix(f".{application}").split(".")[1:]), part])
-    state, detail = (status.ORPHANED, _ORPHANED) if program.managed else (status.RUNNING, "by systemd or app exec")
-    return Status(key, key, f"{host}/{part}", (), state, detail, program.pid)
+    state, detail = (
+        (status.ORPHANED, _ORPHANED_DETAIL) if program.managed else (status.RUNNING, "by systemd or app exec")
+    )
+    return InstanceStatus(key, key, f"{host}/{part}", (), state, detail, program.pid)

@@ -1,4 +1,4 @@
-"""The parts' output: split into lines, made safe for a terminal, and kept in bounded files."""
+"""Splits the output of an application's parts into lines, sanitizes them for a terminal, and keeps rotating logs."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-#: A part has two files of at most this size. A longer line is split.
+#: Bytes. A part has two log files of at most MAX_LOG_SIZE. A line longer than MAX_LINE is split.
 MAX_LOG_SIZE, MAX_LINE = 4 << 20, 16 << 10
 
 COLOR = re.compile(r"\x1b\[[0-9;:]*m")
 _ESCAPE = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b[\]P^_X][^\x07\x1b]*(?:\x07|\x1b\\)?|\x1b[ -/]*[0-~]")
 _CONTROL = re.compile(r"(?!\x1b\[[0-9;:]*m)[\x00-\x08\x0a-\x1f\x7f-\x9f]")
-_OUTPUT, _NOTE = "|", "*"
+_OUTPUT_MARK, _NOTE_MARK = "|", "*"
 
 
-class Line(NamedTuple):
-    """`name`: the instance's. `is_note`: the runner wrote it, not the program."""
+class LogLine(NamedTuple):
+    """One log line of the instance `name`. `is_note` is true if the runner wrote it rather than the program."""
 
     time: float
     name: str
@@ -31,31 +31,35 @@ class Line(NamedTuple):
 
 
 def split(data: bytes, *, final: bool = False) -> tuple[list[str], bytes]:
-    """The complete lines, and the rest. With `final` the rest is a line too."""
+    """Return the complete lines in `data`, and the remaining bytes. With `final`, the remainder is a line too."""
     *lines, rest = data.split(b"\n")
     if rest and (final or len(rest) >= MAX_LINE):
         lines, rest = [*lines, rest], b""
     texts = (line.decode(errors="replace") for line in lines)
-    return [clean(text[at : at + MAX_LINE]) for text in texts for at in range(0, len(text) or 1, MAX_LINE)], rest
+    return [
+        clean(text[offset : offset + MAX_LINE]) for text in texts for offset in range(0, len(text) or 1, MAX_LINE)
+    ], rest
 
 
 def clean(text: str) -> str:
-    """Keep colours, and the last state of a progress bar. One part must not clear the screen that all share."""
+    """Remove control sequences, so that no part can clear the shared screen. Keep colours and a progress bar's end."""
     if text.isprintable():
         return text
-    text = _ESCAPE.sub(lambda found: found[0] if COLOR.fullmatch(found[0]) else "", text)
+    text = _ESCAPE.sub(lambda match: match[0] if COLOR.fullmatch(match[0]) else "", text)
     return _CONTROL.sub("", text.rstrip("\r").rpartition("\r")[2])
 
 
 class LogFile:
-    """Of one part, with all its instances."""
+    """The log file of one part, shared by all its instances."""
 
     def __init__(self, directory: Path, key: str) -> None:
         self._current, self._previous = _paths(directory, key)
 
-    def append(self, lines: Iterable[Line]) -> None:
-        """Raises OSError."""
-        data = "".join(f"{at:.6f} {name} {_NOTE if note else _OUTPUT} {text}\n" for at, name, text, note in lines)
+    def append(self, lines: Iterable[LogLine]) -> None:
+        """Append lines, rotating the file first if it would grow too large. Raises OSError if writing fails."""
+        data = "".join(
+            f"{stamp:.6f} {name} {_NOTE_MARK if note else _OUTPUT_MARK} {text}\n" for stamp, name, text, note in lines
+        )
         encoded = data.encode(errors="backslashreplace")
         with suppress(FileNotFoundError):
             if os.path.getsize(self._current) + len(encoded) > MAX_LOG_SIZE:
@@ -64,21 +68,24 @@ class LogFile:
             file.write(encoded)
 
 
-def read(directory: Path, keys: Collection[str], tail: int | None, until: float = math.inf) -> Iterator[Line]:
-    """The lines of these parts, oldest first. `tail`: at most so many of each part."""
-    each = ((line for line in _lines(directory, key) if line.time <= until) for key in keys)
-    return heapq.merge(*(lines if tail is None else deque(lines, tail) for lines in each), key=lambda line: line.time)
+def read(directory: Path, keys: Collection[str], tail: int | None, until: float = math.inf) -> Iterator[LogLine]:
+    """Return the lines of these parts, oldest first. `tail` limits the number of lines of each part."""
+    streams = ((line for line in _read_lines(directory, key) if line.time <= until) for key in keys)
+    return heapq.merge(
+        *(lines if tail is None else deque(lines, tail) for lines in streams), key=lambda line: line.time
+    )
 
 
-def _lines(directory: Path, key: str) -> Iterator[Line]:
+def _read_lines(directory: Path, key: str) -> Iterator[LogLine]:
     for path in reversed(_paths(directory, key)):
         with suppress(FileNotFoundError), open(path, encoding="utf-8", errors="replace", newline="\n") as file:
             for raw in file:
-                with suppress(ValueError):  # a full disk has cut it short
-                    at, name, mark, text = raw.removesuffix("\n").split(" ", 3)
-                    yield Line(float(at), name, text, mark == _NOTE)
+                with suppress(ValueError):  # the line was truncated by a full disk
+                    stamp, name, mark, text = raw.removesuffix("\n").split(" ", 3)
+                    yield LogLine(float(stamp), name, text, mark == _NOTE_MARK)
 
 
 def _paths(directory: Path, key: str) -> tuple[Path, Path]:
+    """Return the paths of a part's current and previous log files."""
     name = key.replace("/", ".")
     return directory / f"{name}.log", directory / f"{name}.log.1"

@@ -1,4 +1,7 @@
-"""A plan: all parts of one copy of an application, with its includes flattened. Pure."""
+"""The plan of an application: all its parts, with includes flattened. `file.planner` builds it for the runner. Pure.
+
+A plan describes one *copy*, which is an application file run under one name, such as that of a git worktree.
+"""
 
 from __future__ import annotations
 
@@ -12,15 +15,17 @@ from appswitch.model import app_tags
 from appswitch.text.similar import similar_names
 
 MANAGED_OPTION = f"--tag={app_tags.MANAGED}=true"
-#: Variables that every part gets.
+#: The environment variables that every part gets.
 APP_VARIABLE, PART_VARIABLE, INSTANCE_VARIABLE = "APPSWITCH_APP", "APPSWITCH_PART", "APPSWITCH_INSTANCE"
 
 
 class Part(NamedTuple):
-    """`key`: what commands call it, such as `api` or `pay/api`. `host`: the name of its virtual host.
+    """One entry of an application file, ready to start. It is sent to the runner as a JSON list of its fields.
 
-    `options` and `links` are for `appswitch run`. `needs`: keys. `ports`: it is ready when it listens on one of them;
-    on any port if there are none. `opens`: ports of the host. `is_needed`: by another part.
+    `key` is its name in commands, such as `api` or `pay/api`, and `host` is the name of its virtual host. `options` and
+    `links` are passed to `appswitch run`. `needs` has the keys of its dependencies; `is_needed` is true if another part
+    depends on it. It is ready when it listens on one of `ports`, or on any port if that list is empty. `opens` has the
+    host's ports that are opened for it.
     """
 
     key: str
@@ -44,7 +49,7 @@ class Part(NamedTuple):
 
     @property
     def label(self) -> str:
-        """As the switch's listings show it."""
+        """The part's name in the switch's listings."""
         return self.host if self.kind == EXTERNAL else f"{self.host}/{self.key.rpartition('/')[2]}"
 
     @property
@@ -53,16 +58,18 @@ class Part(NamedTuple):
 
     @property
     def marker(self) -> str | None:
-        """A name by which other hosts see that it is ready, if they need it and cannot tell from a listener."""
+        """The name that is registered to tell other hosts that the part is ready, or None if they need no such
+        signal.
+        """
         is_visible = self.kind == EXTERNAL or (
             self.kind != ONCE and (self.ready == LISTEN or self.health) and self.health != "cmd"
         )
         return f"{self.key.rpartition('/')[2]}.ready.{self.host}" if self.is_needed and not is_visible else None
 
     def runs_like(self, other: Part) -> bool:
-        """Whether a process that was started for one also serves the other.
+        """Return whether a process that was started for this part can also serve as `other`.
 
-        Adding a part gives all others a new link, which alone must not restart them.
+        Added links are ignored: a new part gives all others a new link, which alone must not restart them.
         """
         fields = ("kind", "command", "folder", "env", "options", "needs")
         same_links = all(other.links.get(alias, name) == name for alias, name in self.links.items())
@@ -72,12 +79,12 @@ class Part(NamedTuple):
         return [*self.options, *link_options(self.links)]
 
     def environment(self, base: Mapping[str, str], instance: int) -> dict[str, str]:
-        ours = {APP_VARIABLE: self.host, PART_VARIABLE: self.key, INSTANCE_VARIABLE: str(instance)}
-        return {**base, "PWD": self.folder, **self.env, **ours}
+        variables = {APP_VARIABLE: self.host, PART_VARIABLE: self.key, INSTANCE_VARIABLE: str(instance)}
+        return {**base, "PWD": self.folder, **self.env, **variables}
 
 
 class Plan(NamedTuple):
-    """`parts`: by key, each after those that it needs. `env` and `options` are for `app run`."""
+    """All parts of one copy. `parts` maps keys to parts in dependency order. `env` and `options` are for `app run`."""
 
     name: str
     file: str
@@ -96,27 +103,30 @@ class Plan(NamedTuple):
 
     @property
     def hosts(self) -> list[str]:
-        """The names of its own virtual hosts."""
+        """The names of the copy's own virtual hosts."""
         return list(dict.fromkeys([self.name, *(part.host for part in self.parts.values() if part.kind != EXTERNAL)]))
 
     @property
     def graph(self) -> dict[str, list[str]]:
+        """The keys that each part depends on, by key."""
         return {key: part.needs for key, part in self.parts.items()}
 
-    def select(self, words: Sequence[str], *, with_needs: bool = False) -> list[str]:
-        """The keys of the parts to start; all if there are no words. Raises SwitchError for an unknown word."""
-        keys = select({key: part.label for key, part in self.parts.items()}, words)
+    def select(self, selectors: Sequence[str], *, with_needs: bool = False) -> list[str]:
+        """Return the keys of the parts to start, or all if `selectors` is empty. Raises SwitchError for an unknown
+        one.
+        """
+        keys = select({key: part.label for key, part in self.parts.items()}, selectors)
         chosen = {*keys, *(needed(self.graph, keys) if with_needs else ())}
         return [key for key, part in self.parts.items() if key in chosen and part.kind != EXTERNAL]
 
 
 def digest(file: str, name: str) -> str:
-    """Identifies a copy on its host: the value of the tag `app.file`."""
+    """Return the digest that identifies a copy on its host. It is the value of the tag `app.file`."""
     return hashlib.sha256(f"{file}\0{name}".encode(errors="backslashreplace")).hexdigest()[:12]
 
 
-def identity_options(host: str, copy: str) -> list[str]:
-    return [f"--name={host}", f"--tag={app_tags.FILE}={copy}"]
+def identity_options(host: str, copy_digest: str) -> list[str]:
+    return [f"--name={host}", f"--tag={app_tags.FILE}={copy_digest}"]
 
 
 def link_options(links: Mapping[str, str]) -> list[str]:
@@ -128,25 +138,28 @@ def url(host: str, port: int) -> str:
 
 
 def needed(graph: Mapping[str, Sequence[str]], keys: Iterable[str]) -> set[str]:
-    """Everything that these parts need, directly or not."""
-    found: set[str] = set()
+    """Return the keys of all direct and indirect dependencies of these parts."""
+    dependencies: set[str] = set()
     pending = list(keys)
     while pending:
-        new = set(graph.get(pending.pop(), ())) - found
-        found |= new
+        new = set(graph.get(pending.pop(), ())) - dependencies
+        dependencies |= new
         pending += new
-    return found
+    return dependencies
 
 
-def select(labels: Mapping[str, str], words: Sequence[str]) -> list[str]:
-    """`labels`: by key. A word is a key, a label, or an included application. Raises SwitchError if it is unknown."""
-    found = set() if words else set(labels)
-    for given in words:
-        word = given.strip().lower().rstrip("/")
-        keys = [key for key, label in labels.items() if word in (key, label) or key.startswith(f"{word}/")]
+def select(labels: Mapping[str, str], selectors: Sequence[str]) -> list[str]:
+    """Return the keys that `selectors` name, each by key, label or included application. `labels` maps keys to labels.
+
+    Raises SwitchError if a selector matches nothing.
+    """
+    selected = set() if selectors else set(labels)
+    for given in selectors:
+        selector = given.strip().lower().rstrip("/")
+        keys = [key for key, label in labels.items() if selector in (key, label) or key.startswith(f"{selector}/")]
         if not keys:
-            similar = similar_names(word[:80], labels)
+            similar = similar_names(selector[:80], labels)
             hint = f"did you mean {similar[0]}?" if similar else f"the parts are {', '.join(list(labels)[:30])}"
             raise SwitchError(f"the application has no part {given[:80]!r}: {hint}")
-        found.update(keys)
-    return [key for key in labels if key in found]
+        selected.update(keys)
+    return [key for key in labels if key in selected]

@@ -1,6 +1,6 @@
-"""All processes of one program, and how they are ended.
+"""Finds and stops all processes of one part of an application.
 
-They are found by their network namespace, so a daemon that has left its session and its parent is found too.
+Processes are found by their network namespace, which also finds a daemon that has left its session and its parent.
 """
 
 from __future__ import annotations
@@ -14,34 +14,37 @@ from appswitch.linux import program_cgroup, program_processes
 from appswitch.linux.program_processes import Process
 from appswitch.switch.supervisor.stop_order import next_targets
 
-#: Seconds from SIGTERM to SIGKILL by default, and from SIGKILL to giving up.
+#: Seconds from SIGTERM to SIGKILL (the default), and from SIGKILL to giving up.
 STOP_TIMEOUT, _KILL_TIMEOUT = 10.0, 5.0
-#: Seconds between two steps of a stop.
+#: Seconds between calls of `ProcessTree.stop_step`.
 STEP_INTERVAL = 0.02
 
 
 class ProcessTree:
-    """`first`: the pid that `run` had. `is_child`: it is our child and leads a session, and is not reaped yet."""
+    """The processes of one program. `root_pid` is the pid that `appswitch run` had.
 
-    def __init__(self, first: int, *, is_child: bool) -> None:
-        self.first, self._is_child = first, is_child
-        #: The kernel reuses the number of a namespace at once, so it is kept open.
+    `is_child` is true if that process is a child of this one, leads a session, and has not been reaped.
+    """
+
+    def __init__(self, root_pid: int, *, is_child: bool) -> None:
+        self.root_pid, self._is_child = root_pid, is_child
+        #: The kernel reuses the inode number of a freed namespace immediately, so a descriptor keeps it alive.
         self.namespace, self._namespace_fd = 0, -1
-        self._known: set[str] = set()
-        self._original: set[str] | None = None
+        self._known_keys: set[str] = set()
+        self._initial_keys: set[str] | None = None
         self._signalled: set[str] = set()
-        self._began, self._timeout = 0.0, STOP_TIMEOUT
+        self._stop_started_at, self._timeout = 0.0, STOP_TIMEOUT
         self.was_killed = False
         self.survivors: list[int] = []
 
     def pin(self, namespace: int, pids: Iterable[int]) -> bool:
-        """Hold the namespace open, by way of one of these processes. Returns whether one is in it."""
+        """Open the namespace through one of `pids` and keep it open. Return False if none of them is in it."""
         for pid in pids:
             with suppress(OSError):
-                # Under the kernel generator the program's mount namespace holds it.
-                by_group = program_cgroup.of_group(pid) == namespace
-                fd = os.open(f"/proc/{pid}/ns/{'mnt' if by_group else 'net'}", os.O_RDONLY)
-                if (program_cgroup.namespace_of(pid) if by_group else os.fstat(fd).st_ino) == namespace:
+                # Under the kernel generator, a cgroup identifies the program, and its mount namespace is held.
+                by_cgroup = program_cgroup.of_group(pid) == namespace
+                fd = os.open(f"/proc/{pid}/ns/{'mnt' if by_cgroup else 'net'}", os.O_RDONLY)
+                if (program_cgroup.namespace_of(pid) if by_cgroup else os.fstat(fd).st_ino) == namespace:
                     self.close()
                     self.namespace, self._namespace_fd = namespace, fd
                     return True
@@ -54,21 +57,21 @@ class ProcessTree:
         self.namespace, self._namespace_fd = 0, -1
 
     def members(self, processes: list[Process]) -> list[Process]:
-        """`processes`: from `program_processes.scan`."""
+        """Return the program's processes among `processes`, a result of `program_processes.scan`."""
         if self._is_child:
-            self._known |= {process.key for process in processes if _session(process.pid) == self.first}
-        found = program_processes.select(processes, [self.namespace], self._known)
-        if self._is_child and all(process.pid != self.first for process in found):
-            found += filter(None, [program_processes.find(self.first)])  # it has no namespace of its own yet
-        self._known = {process.key for process in found}
-        return found
+            self._known_keys |= {process.key for process in processes if _session_id(process.pid) == self.root_pid}
+        members = program_processes.select(processes, [self.namespace], self._known_keys)
+        if self._is_child and all(process.pid != self.root_pid for process in members):
+            members += filter(None, [program_processes.find(self.root_pid)])  # it has no namespace of its own yet
+        self._known_keys = {process.key for process in members}
+        return members
 
-    def stop_step(self, processes: list[Process], now: float, timeout: float, number: int) -> bool:
-        """Signal the processes whose turn it is. Returns True when none is left, or SIGKILL has had no effect."""
+    def stop_step(self, processes: list[Process], now: float, timeout: float, signum: int) -> bool:
+        """Signal the processes that are next in order. Return True when none is left, or SIGKILL has had no effect."""
         tree = self.members(processes)
-        if self._original is None:
-            self._original, self._began, self._timeout = {process.key for process in tree}, now, timeout
-        elapsed = now - self._began
+        if self._initial_keys is None:
+            self._initial_keys, self._stop_started_at, self._timeout = {process.key for process in tree}, now, timeout
+        elapsed = now - self._stop_started_at
         self._timeout = min(self._timeout, max(timeout, elapsed))
         if tree and elapsed >= self._timeout:
             self.was_killed = True
@@ -78,15 +81,15 @@ class ProcessTree:
                 self.survivors = [process.pid for process in tree]
                 return True
             return False
-        # A shell dies of SIGTERM, which gives its child a turn. It may outlive any other signal.
-        overdue = elapsed >= self._timeout / 2 or number != signal.SIGTERM
-        for process in next_targets(tree, self.first, self._original, self._signalled, overdue=overdue):
+        # A shell exits on SIGTERM, after which its child is signalled. It may survive any other signal.
+        overdue = elapsed >= self._timeout / 2 or signum != signal.SIGTERM
+        for process in next_targets(tree, self.root_pid, self._initial_keys, self._signalled, overdue=overdue):
             self._signalled.add(process.key)
-            program_processes.terminate(process, os.geteuid(), number)
+            program_processes.terminate(process, os.geteuid(), signum)
         return not tree
 
 
-def _session(pid: int) -> int:
+def _session_id(pid: int) -> int:
     try:
         return os.getsid(pid)
     except OSError:

@@ -1,4 +1,8 @@
-"""What the switch knows of an application, and what follows from it: who is ready, and whose a name is."""
+"""Asks the switch about an application, and decides which of its parts are ready and whether its names are free.
+
+A *copy* is one running application, identified by `plan.digest`. A *marker* is a name that announces a part's
+readiness.
+"""
 
 from __future__ import annotations
 
@@ -13,14 +17,15 @@ from appswitch.control.paths import RunDir
 from appswitch.control.requests import GetApp
 from appswitch.model.states import HEALTHY, UP
 
-#: From here up, a port may be one that the kernel chose.
+#: The kernel may have chosen any port from this one up.
 FIRST_EPHEMERAL_PORT = 32768
 
 
-class Program(NamedTuple):
-    """A program of this host. `pid`: the one that `run` had. `file`: its tag `app.file`.
+class ObservedProgram(NamedTuple):
+    """A program of this host. The field names are keys of the switch's reply.
 
-    `denial`: which of its claims the policy reserves for others.
+    `pid` is the pid that `appswitch run` had, and `file` is its tag `app.file`. `managed` is true if a runner started
+    it. `denial` says which of its claims the policy reserves for others.
     """
 
     number: int
@@ -36,8 +41,8 @@ class Program(NamedTuple):
     denial: str | None = None
 
 
-class Listener(NamedTuple):
-    """`host`: "" for this one."""
+class ObservedListener(NamedTuple):
+    """A listener on any host. `host` is "" for this host. The field names are keys of the switch's reply."""
 
     name: str | None
     label: str | None
@@ -50,60 +55,65 @@ class Listener(NamedTuple):
 
 
 class Observation(NamedTuple):
-    """`hosts`: by name, the hosts that run it; "" is this one. `stopped`: programs that `appswitch stop` has ended."""
+    """A snapshot of what the switch knows about an application.
+
+    `hosts` maps each name to the hosts that run it, where "" is this host. `stopped` has the numbers of the programs
+    that `appswitch stop` has ended.
+    """
 
     cluster: bool = False
-    programs: tuple[Program, ...] = ()
-    listeners: tuple[Listener, ...] = ()
+    programs: tuple[ObservedProgram, ...] = ()
+    listeners: tuple[ObservedListener, ...] = ()
     hosts: dict[str, list[str]] = {}
     stopped: tuple[int, ...] = ()
 
-    def of(self, program: Program) -> list[Listener]:
-        return [each for each in self.listeners if not each.host and each.program == program.number]
+    def listeners_of(self, program: ObservedProgram) -> list[ObservedListener]:
+        return [listener for listener in self.listeners if not listener.host and listener.program == program.number]
 
-    def own(self, copy: str) -> list[Program]:
-        """This user's programs of the copy with this digest."""
-        return [each for each in self.programs if each.file == copy and each.uid == os.geteuid()]
+    def own_programs(self, copy_digest: str) -> list[ObservedProgram]:
+        """Return this user's programs that belong to the copy with this digest."""
+        return [program for program in self.programs if program.file == copy_digest and program.uid == os.geteuid()]
 
 
-def observe(run_dir: RunDir, copy: str, names: Iterable[str] = ()) -> Observation:
-    """Raises SwitchError if the switch does not answer."""
-    found = client.request(run_dir, GetApp(file=copy, names=sorted(set(names))))["result"]
+def observe(run_dir: RunDir, copy_digest: str, names: Iterable[str] = ()) -> Observation:
+    """Ask the switch about a copy and about `names`. Raises SwitchError if it does not answer."""
+    reply = client.request(run_dir, GetApp(file=copy_digest, names=sorted(set(names))))["result"]
     return Observation(
-        found["cluster"],
-        tuple(Program(*map(row.get, Program._fields)) for row in found["programs"]),
-        tuple(Listener(*map(row.get, Listener._fields)) for row in found["services"]),
-        found["hosts"],
-        tuple(found["stopped"]),
+        reply["cluster"],
+        tuple(ObservedProgram(*map(row.get, ObservedProgram._fields)) for row in reply["programs"]),
+        tuple(ObservedListener(*map(row.get, ObservedListener._fields)) for row in reply["services"]),
+        reply["hosts"],
+        tuple(reply["stopped"]),
     )
 
 
 def names_of(plan: Plan) -> list[str]:
-    """All that must be observed for a plan."""
+    """Return all names that must be observed for a plan."""
     return [plan.name, *(name for part in plan.parts.values() for name in (part.host, part.marker) if name)]
 
 
-def serves(part: Part, listener: Listener) -> bool:
+def serves(part: Part, listener: ObservedListener) -> bool:
+    """Return whether a listener counts towards the part's readiness."""
     if part.ports:
         return listener.port in part.ports
     return listener.protocol == "tcp" or listener.port < FIRST_EPHEMERAL_PORT
 
 
-def pending(part: Part, program: Program, seen: Observation) -> str | None:
-    """What a program of this host has yet to do, as "to …"; None if it is ready."""
+def unmet_condition(part: Part, program: ObservedProgram, observation: Observation) -> str | None:
+    """Describe what a local program must still do, such as "to listen". Return None if it is ready."""
     if part.health and program.health != UP:
         return "to pass its health check" + (f" ({program.health_reason})" if program.health_reason else "")
     if part.ready == START or (part.health and not part.ports):
         return None
-    listeners = seen.of(program)
-    if any(serves(part, each) for each in listeners):
+    listeners = observation.listeners_of(program)
+    if any(serves(part, listener) for listener in listeners):
         return None
-    others = ", ".join(map(str, sorted({each.port for each in listeners if each.protocol == "tcp"})))
-    return goal(part._replace(health="")) + (f" (it listens on {others})" if others else "")
+    other_ports = ", ".join(map(str, sorted({listener.port for listener in listeners if listener.protocol == "tcp"})))
+    return ready_condition(part._replace(health="")) + (f" (it listens on {other_ports})" if other_ports else "")
 
 
-def goal(part: Part) -> str:
-    """What makes a part ready, as "to …"."""
+def ready_condition(part: Part) -> str:
+    """Describe what makes a part ready, such as "to listen"."""
     if part.kind == ONCE:
         return "to finish"
     if part.health:
@@ -113,45 +123,45 @@ def goal(part: Part) -> str:
     return "to listen" + (f" on port {' or '.join(map(str, dict.fromkeys(part.ports)))}" if part.ports else "")
 
 
-def is_ready_here(part: Part, seen: Observation) -> bool:
-    """For a part that a systemd unit or `app exec` runs on this host. It needs no listener unless the file says so."""
+def is_ready_here(part: Part, observation: Observation) -> bool:
+    """Return whether a part that systemd or `app exec` runs here is ready. By default it needs no listener."""
     part = part._replace(ready=START) if part.ready == AUTO else part
-    programs = [each for each in seen.programs if each.label == part.label and not each.managed]
-    return part.kind == RUN and any(pending(part, program, seen) is None for program in programs)
+    programs = [each for each in observation.programs if each.label == part.label and not each.managed]
+    return part.kind == RUN and any(unmet_condition(part, program, observation) is None for program in programs)
 
 
-def is_ready_anywhere(part: Part, seen: Observation) -> bool:
-    """For a part that this runner does not run: another host's, a systemd unit's, or an external application."""
-    if part.marker in seen.hosts or is_ready_here(part, seen):
+def is_ready_anywhere(part: Part, observation: Observation) -> bool:
+    """Return whether a part that this runner does not run is ready: on another host, under systemd, or external."""
+    if part.marker in observation.hosts or is_ready_here(part, observation):
         return True
-    healthy = [each for each in seen.listeners if each.state in HEALTHY and serves(part, each)]
+    healthy = [listener for listener in observation.listeners if listener.state in HEALTHY and serves(part, listener)]
     if part.kind == EXTERNAL:
-        return any(each.name == part.host and not each.loopback for each in healthy)
-    return part.kind == RUN and any(each.label == part.label for each in healthy)
+        return any(listener.name == part.host and not listener.loopback for listener in healthy)
+    return part.kind == RUN and any(listener.label == part.label for listener in healthy)
 
 
-def conflict(plan: Plan, seen: Observation) -> str | None:
-    """Why this copy cannot have its names on this host."""
+def name_conflict(plan: Plan, observation: Observation) -> str | None:
+    """Return an error message if another program on this host uses one of the copy's names, or else None."""
     rename = "give this copy another name with --as NAME"
-    for program in seen.programs:
-        ours = program.file == plan.digest and program.uid == os.geteuid()
-        if program.name not in plan.hosts or ours or program.denial:
+    for program in observation.programs:
+        is_ours = program.file == plan.digest and program.uid == os.geteuid()
+        if program.name not in plan.hosts or is_ours or program.denial:
             continue
         if program.uid != os.geteuid():
             return f"the name {program.name} is in use by user {program.uid}: {rename}"
         if program.file is not None:
             return f"the name {program.name} is in use by another folder's application (pid {program.pid}): {rename}"
-        if seen.of(program):
+        if observation.listeners_of(program):
             return f"the name {program.name} is in use by a server (pid {program.pid}): stop it, or {rename}"
     return None
 
 
-def elsewhere(plan: Plan, seen: Observation) -> dict[str, list[str]]:
-    """The copy's names that other hosts have, with those hosts."""
-    return {name: hosts for name in plan.hosts if (hosts := list(filter(None, seen.hosts.get(name, ()))))}
+def names_on_other_hosts(plan: Plan, observation: Observation) -> dict[str, list[str]]:
+    """Map each of the copy's names that other hosts also use to those hosts."""
+    return {name: hosts for name in plan.hosts if (hosts := list(filter(None, observation.hosts.get(name, ()))))}
 
 
-def other_hosts(part: Part, seen: Observation) -> list[str]:
-    """Those on which a part is known to run."""
-    hosts = {each.host for each in seen.listeners if each.label == part.label}
-    return sorted({*hosts, *seen.hosts.get(part.marker or "", ())} - {""})
+def other_hosts(part: Part, observation: Observation) -> list[str]:
+    """Return the other hosts on which a part is known to run."""
+    hosts = {listener.host for listener in observation.listeners if listener.label == part.label}
+    return sorted({*hosts, *observation.hosts.get(part.marker or "", ())} - {""})

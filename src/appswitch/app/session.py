@@ -1,4 +1,4 @@
-"""A command's side of the connection to a runner (see `runner.server`)."""
+"""The client side of the connection from an `appswitch app` command to a runner. `runner.server` has the protocol."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ import time
 from collections.abc import Callable
 from contextlib import closing, suppress
 
-from appswitch.app.logs import Line
+from appswitch.app.logs import LogLine
 from appswitch.app.runner.clients import MAX_MESSAGE
-from appswitch.app.state import Record, StateDir
-from appswitch.app.status import Status
+from appswitch.app.state import CopyRecord, StateDir
+from appswitch.app.status import InstanceStatus
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 
@@ -20,35 +20,38 @@ _RETRY_INTERVAL, _LOCK_TIMEOUT, _STATUS_TIMEOUT = 0.02, 120.0, 5.0
 
 
 class Session:
-    """`on_lines` gets a part's key and its lines. The other attributes are those of the last status.
+    """A connection to a runner. `on_lines` is called with a part's key and its output lines.
 
-    `is_closed`: the runner has exited; it was killed unless `has_ended`.
+    The public attributes hold the last status event. `is_closed` means that the runner has exited; unless `has_ended`
+    is also set, it was killed.
     """
 
-    def __init__(self, state: StateDir, sock: socket.socket, on_lines: Callable[[str, list[Line]], None]) -> None:
+    def __init__(self, state: StateDir, sock: socket.socket, on_lines: Callable[[str, list[LogLine]], None]) -> None:
         self.state, self._sock, self._on_lines = state, sock, on_lines
         self._incoming = wire.Incoming(MAX_MESSAGE)
         self._sent = self._answered = 0
-        self.rows: list[Status] = []
+        self.rows: list[InstanceStatus] = []
         self.file = self.warning = ""
         self.survivors: list[int] = []
         self.is_distributed = self.is_kept = self.is_ending = self.has_ended = self.is_closed = False
 
     def send(self, op: str, **fields: object) -> None:
-        """May be called from a signal handler."""
+        """Send a request. This is safe to call from a signal handler."""
         self._sent += 1
-        with suppress(OSError):  # `wait` finds the connection closed
+        with suppress(OSError):  # `wait` will notice the closed connection
             wire.send(self._sock, {"op": op, **fields}, limit=MAX_MESSAGE)
 
     def wait(self, is_done: Callable[[], bool] = lambda: False, timeout: float | None = None) -> bool:
-        """Handle events until all requests are answered and `is_done`, or the runner exits. False after `timeout`."""
+        """Handle events until all requests are answered and `is_done()`, or the runner exits. Return False on
+        timeout.
+        """
         deadline = None if timeout is None else time.monotonic() + timeout
         while not self.is_closed and not (self._answered >= self._sent and is_done()):
-            if whole := self._incoming.take():
-                self._handle(whole[0])
+            if received := self._incoming.take():
+                self._on_event(received[0])
                 continue
-            left = None if deadline is None else deadline - time.monotonic()
-            if (left is not None and left <= 0) or not select.select([self._sock], [], [], left)[0]:
+            remaining = None if deadline is None else deadline - time.monotonic()
+            if (remaining is not None and remaining <= 0) or not select.select([self._sock], [], [], remaining)[0]:
                 return False
             try:
                 self._incoming.receive(self._sock)
@@ -59,23 +62,23 @@ class Session:
     def close(self) -> None:
         self._sock.close()
 
-    def _handle(self, event: wire.Message) -> None:
+    def _on_event(self, event: wire.Message) -> None:
         if event["event"] == "lines":
-            self._on_lines(event["key"], [Line(*line) for line in event["lines"]])
+            self._on_lines(event["key"], [LogLine(*line) for line in event["lines"]])
         elif event["event"] == "status":
-            self.rows = [Status.from_json(row) for row in event["parts"]]
+            self.rows = [InstanceStatus.from_json(row) for row in event["parts"]]
             self.file, self.survivors, self._answered = event["file"], event["survivors"], event["answered"]
             self.is_distributed, self.warning = event["distributed"], event["warning"]
             self.is_kept, self.is_ending, self.has_ended = event["kept"], event["ending"], event["ended"]
 
     def _on_closed(self) -> None:
         self.is_closed = True
-        if not self.has_ended and (record := self.state.read()) and record.ended:  # we were too slow to read it
+        if not self.has_ended and (record := self.state.read()) and record.ended:  # the last event was missed
             self.rows, self.has_ended = list(record.parts), True
 
 
-def current(state: StateDir, saved: Record) -> tuple[Record, str]:
-    """The runner's own status, which may be newer than the saved one, and its warning if it has one."""
+def current_status(state: StateDir, saved: CopyRecord) -> tuple[CopyRecord, str]:
+    """Return the runner's live status and its warning, if any. Fall back to `saved` if it does not answer."""
     if (sock := state.connect()) is None:
         return saved, ""
     with closing(Session(state, sock, lambda *_: None)) as session:
@@ -87,7 +90,7 @@ def current(state: StateDir, saved: Record) -> tuple[Record, str]:
 
 
 def connect_or_lock(state: StateDir) -> socket.socket | int:
-    """A connection to the copy's runner, or the lock if there is none. Raises SwitchError."""
+    """Return a connection to the runner, or the lock's descriptor if none runs. Raises SwitchError on timeout."""
     deadline = time.monotonic() + _LOCK_TIMEOUT
     while time.monotonic() < deadline:
         if (sock := state.connect()) is not None:

@@ -1,6 +1,6 @@
-"""The directory of one copy: its runner's lock and socket, its last status, and its logs.
+"""The state directory of one running application (a *copy*): its runner's lock and socket, last status and logs.
 
-It belongs to the user, not to the switch, so logs outlive both the runner and the switch.
+The directory belongs to the user, not to the switch, so logs outlive both the runner and the switch.
 """
 
 from __future__ import annotations
@@ -17,21 +17,25 @@ from pathlib import Path
 from typing import NamedTuple
 
 from appswitch.app import plan
-from appswitch.app.status import Status
+from appswitch.app.status import InstanceStatus
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 
 
-class Record(NamedTuple):
-    """`distributed`: it was started with --only. `ended`: its runner has stopped everything and exited."""
+class CopyRecord(NamedTuple):
+    """The contents of status.json, whose keys are these field names.
+
+    `distributed` is true if the copy was started with --only. `ended` is true once its runner has stopped everything
+    and exited. `boot` is the kernel's boot ID.
+    """
 
     name: str
     file: str
     distributed: bool = False
     ended: bool = False
     boot: str = ""
-    parts: Sequence[Status] = ()
+    parts: Sequence[InstanceStatus] = ()
 
     @property
     def digest(self) -> str:
@@ -39,52 +43,54 @@ class Record(NamedTuple):
 
     @property
     def is_of_this_boot(self) -> bool:
-        return self.boot == _identifier("/proc/sys/kernel/random/boot_id")
+        return self.boot == _read_id("/proc/sys/kernel/random/boot_id")
 
 
 class StateDir:
+    """The state directory of the copy `name`."""
+
     def __init__(self, run_dir: RunDir, name: str, environ: Mapping[str, str]) -> None:
         self.run_dir, self.name = run_dir, name
-        self.path = _base(run_dir, environ) / name
+        self.path = _base_dir(run_dir, environ) / name
         self.logs = self.path / "logs"
         self.runner_log = self.path / "runner.log"
 
     def lock(self) -> int | None:
-        """A descriptor that makes its holder the only runner; None if another has it. Raises SwitchError."""
+        """Take the runner's lock and return its descriptor, or None if it is held. Raises SwitchError on I/O errors."""
         try:
             for folder in (*reversed(self.path.parents[:3]), self.path):
                 folder.mkdir(0o700, parents=True, exist_ok=True)
             fd = os.open(self.path / "lock", os.O_RDWR | os.O_CREAT, 0o600)
         except OSError as error:
-            raise self.unusable(error) from None
+            raise self.unusable_error(error) from None
         with suppress(BlockingIOError, FileNotFoundError):
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            if os.path.samestat(os.fstat(fd), os.stat(self.path / "lock")):  # else it was pruned meanwhile
+            if os.path.samestat(os.fstat(fd), os.stat(self.path / "lock")):  # unless pruned meanwhile
                 return fd
         os.close(fd)
         return None
 
-    def unusable(self, error: OSError) -> SwitchError:
+    def unusable_error(self, error: OSError) -> SwitchError:
         return SwitchError(
             f"cannot keep the application's logs in {self.path} ({error.strerror}): fix that, or set "
             "XDG_STATE_HOME to a folder that you can write to"
         )
 
     def listen(self) -> socket.socket:
-        """Begin anew, without the last run's logs. The caller has the lock. Raises OSError."""
+        """Delete the last run's logs and return the runner's listening socket. Needs the lock. Raises OSError."""
         shutil.rmtree(self.logs, ignore_errors=True)
         self.logs.mkdir(0o700)
         (self.path / "runner.sock").unlink(missing_ok=True)
         sock = socket.socket(socket.AF_UNIX)
-        with self._address() as address:
+        with self._socket_address() as address:
             sock.bind(address)
         sock.listen(128)
         return sock
 
     def connect(self) -> socket.socket | None:
-        """None if no runner is up."""
+        """Connect to the runner. Return None if none is running."""
         sock = socket.socket(socket.AF_UNIX)
-        with suppress(OSError), self._address() as address:
+        with suppress(OSError), self._socket_address() as address:
             sock.connect(address)
             return sock
         sock.close()
@@ -95,25 +101,25 @@ class StateDir:
             sock.close()
         return sock is not None
 
-    def read(self) -> Record | None:
-        """None if there is none, or a power cut has damaged it."""
+    def read(self) -> CopyRecord | None:
+        """Return the saved status, or None if it is missing or a power cut has damaged it."""
         try:
-            found = json.loads((self.path / "status.json").read_bytes())
-            record = Record(*(found[field] for field in Record._fields))
-            return record._replace(parts=[Status.from_json(row) for row in found["parts"]])
+            document = json.loads((self.path / "status.json").read_bytes())
+            record = CopyRecord(*(document[field] for field in CopyRecord._fields))
+            return record._replace(parts=[InstanceStatus.from_json(row) for row in document["parts"]])
         except (OSError, ValueError, LookupError, TypeError):
             return None
 
-    def write(self, record: Record) -> None:
-        """The caller has the lock. It is not synced, because its processes end with the host too. Raises OSError."""
+    def write(self, record: CopyRecord) -> None:
+        """Save the status, without fsync because the parts do not survive a crash. Needs the lock. Raises OSError."""
         document = record._asdict() | {"parts": [row._asdict() for row in record.parts]}
-        document["boot"] = record.boot or _identifier("/proc/sys/kernel/random/boot_id")
+        document["boot"] = record.boot or _read_id("/proc/sys/kernel/random/boot_id")
         (self.path / "status.new").write_text(json.dumps(document))
         os.replace(self.path / "status.new", self.path / "status.json")
 
     @contextmanager
-    def _address(self) -> Iterator[str]:
-        """The directory's own path may be too long for a socket."""
+    def _socket_address(self) -> Iterator[str]:
+        """Yield a short path to the socket, because the real path may be too long for a socket address."""
         fd = os.open(self.path, os.O_PATH | os.O_DIRECTORY)
         try:
             yield f"/proc/self/fd/{fd}/runner.sock"
@@ -121,10 +127,10 @@ class StateDir:
             os.close(fd)
 
 
-def copies(run_dir: RunDir, environ: Mapping[str, str]) -> list[tuple[StateDir, Record]]:
-    """This user's copies under a switch, running or not."""
+def copies(run_dir: RunDir, environ: Mapping[str, str]) -> list[tuple[StateDir, CopyRecord]]:
+    """Return this user's copies under a switch, whether running or not."""
     try:
-        states = [StateDir(run_dir, name, environ) for name in sorted(os.listdir(_base(run_dir, environ)))]
+        states = [StateDir(run_dir, name, environ) for name in sorted(os.listdir(_base_dir(run_dir, environ)))]
     except OSError:
         return []
     return [(state, record) for state in states if (record := state.read())]
@@ -139,14 +145,14 @@ def prune(run_dir: RunDir, environ: Mapping[str, str]) -> None:
             os.close(lock)
 
 
-def _base(run_dir: RunDir, environ: Mapping[str, str]) -> Path:
-    """Hosts may share a home directory, and a user may have several switches."""
-    machine = _identifier("/etc/machine-id") or socket.gethostname()
+def _base_dir(run_dir: RunDir, environ: Mapping[str, str]) -> Path:
+    """Return a directory unique to the host and switch: hosts may share a home, and a user may run several switches."""
+    machine = _read_id("/etc/machine-id") or socket.gethostname()
     switch = hashlib.sha256(os.fsencode(f"{machine} {os.geteuid()} {os.path.realpath(run_dir.path)}")).hexdigest()
     return Path(paths.user_state(environ)).absolute() / "apps" / switch[:12]
 
 
-def _identifier(path: str) -> str:
+def _read_id(path: str) -> str:
     try:
         return Path(path).read_text(errors="replace").strip()
     except OSError:

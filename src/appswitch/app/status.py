@@ -1,4 +1,4 @@
-"""The states of a part's instances, as the runner reports and saves them. Pure."""
+"""The states of the instances of an application's parts, as the runner reports and saves them. Pure."""
 
 from __future__ import annotations
 
@@ -6,21 +6,22 @@ import signal
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-#: WAITING for what it needs; BLOCKED because that has failed; RESTARTING after a delay.
+#: WAITING waits for dependencies, BLOCKED has a failed dependency, and RESTARTING waits for the restart delay.
 WAITING, BLOCKED, STARTING, READY, RESTARTING = "waiting", "blocked", "starting", "ready", "restarting"
-#: DONE: a step that runs once has succeeded. EXITED: any other part has exited with 0.
+#: DONE means that a `once` step has succeeded. EXITED means that any other part has exited with 0.
 STOPPING, STOPPED, DONE, EXITED, FAILED = "stopping", "stopped", "done", "exited", "failed"
-#: Only commands see these (`diagnosis`). Its runner was killed; it has no switch; the runner did not start it.
+#: Only `diagnosis` sets these. In order: the runner was killed; the part has no switch; the runner did not start it.
 ORPHANED, DISCONNECTED, RUNNING = "orphaned", "disconnected", "running"
 
 #: A part that keeps restarting counts as failed after this many starts.
 MAX_FAILED_STARTS = 3
 
 
-class Status(NamedTuple):
-    """One instance. `name`: its key, with its number if there are several. `process`: as `Process.key`.
+class InstanceStatus(NamedTuple):
+    """The status of one instance of a part. The field names are JSON keys.
 
-    `failures`: in a row. `last_lines`: of its output, after a failure.
+    `name` is the part's key, plus a number if it has several instances. `process` is the `Process.key` of `pid`.
+    `failures` counts consecutive failures, and `last_lines` is the end of the output before the last one.
     """
 
     key: str
@@ -38,7 +39,7 @@ class Status(NamedTuple):
     stop_signal: int = signal.SIGTERM
 
     @classmethod
-    def from_json(cls, row: Mapping[str, Any]) -> Status:
+    def from_json(cls, row: Mapping[str, Any]) -> InstanceStatus:
         return cls(*(row[field] for field in cls._fields))
 
     @property
@@ -47,11 +48,11 @@ class Status(NamedTuple):
         return self.state == FAILED or looping
 
     @property
-    def is_good(self) -> bool:
+    def is_ok(self) -> bool:
         return self.state in (READY, DONE, EXITED)
 
 
-def unsettled(rows: Iterable[Status], keys: Collection[str]) -> list[Status]:
-    """The instances of these parts that may still become ready."""
-    on_the_way = (WAITING, STARTING, RESTARTING, STOPPING)
-    return [row for row in rows if row.key in keys and row.state in on_the_way and not row.has_failed]
+def unsettled(rows: Iterable[InstanceStatus], keys: Collection[str]) -> list[InstanceStatus]:
+    """Return the instances of these parts that may still become ready."""
+    transitional = (WAITING, STARTING, RESTARTING, STOPPING)
+    return [row for row in rows if row.key in keys and row.state in transitional and not row.has_failed]

@@ -15,7 +15,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.switch.api.web import Server
 from appswitch.text.listen_address import LOOPBACK
 from appswitch.text.number import whole
-from appswitch.ui.site import Site
+from appswitch.ui.site import MapSite
 
 
 def main(values: Values) -> int:
@@ -28,7 +28,7 @@ def main(values: Values) -> int:
     named = paths.named(values.one("--run-dir"), {})
     with _listen(wanted) as listener:
         port = listener.getsockname()[1]
-        site: Site = Site(
+        site: MapSite = MapSite(
             client,
             ["--run-dir", named.path] if named else [],
             lambda: tell(f"A browser has opened it. For another: {site.link(port)}"),

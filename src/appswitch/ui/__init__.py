@@ -1,1 +1,4 @@
-"""The map of `appswitch ui` (docs/map.md): `page/` runs in the browser, `site.py` serves it, `access.py` guards it."""
+"""The web page of `appswitch ui`, which draws a map of services and traffic (docs/map.md).
+
+`page/` runs in the browser. `site.py` serves it and proxies the switch's API, and `access.py` authenticates requests.
+"""

@@ -1,4 +1,6 @@
-"""Who may see the page. Every user of the host can connect to loopback, and so can every site in the browser."""
+"""Authenticates requests to `appswitch ui`. Loopback alone is no protection: any local user or web site can reach
+it.
+"""
 
 from __future__ import annotations
 
@@ -9,48 +11,50 @@ from http import HTTPStatus
 
 from appswitch.switch.api.web import Refused, Request
 
-_COOKIE = "appswitch"
-#: With any port, for `ssh -L` may bring the page to another.
-_LOOPBACK = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:[0-9]{1,5})?", re.IGNORECASE)
+_COOKIE_NAME = "appswitch"
+#: Any port is accepted, because `ssh -L` may forward the page to a different one.
+_LOOPBACK_HOST = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:[0-9]{1,5})?", re.IGNORECASE)
 
 
-def check_site(request: Request) -> None:
-    """Refused when the request names another host (DNS rebinding), or another site has made it."""
+def check_origin(request: Request) -> None:
+    """Raise Refused if the request names another host (DNS rebinding) or comes from another site."""
     host = request.headers.get("host", "")
-    if not _LOOPBACK.fullmatch(host):
+    if not _LOOPBACK_HOST.fullmatch(host):
         raise Refused(HTTPStatus.FORBIDDEN, "this page answers only at 127.0.0.1 and localhost")
     if request.headers.get("origin") not in (None, f"http://{host}"):
         raise Refused(HTTPStatus.FORBIDDEN, "this page does not answer other sites")
 
 
-class Access:
-    """A secret that is good once becomes a cookie.
+class PageAccess:
+    """Exchanges a one-time secret for a session cookie, and checks that cookie.
 
-    Browsers send a host's cookies to all its ports, and another user may listen at one. So the page lives below a
-    random path, and the cookie is for that path alone.
+    Browsers send a host's cookies to all its ports, and another user may listen on one. The page is therefore served
+    below a random path, and the cookie is limited to that path.
     """
 
     def __init__(self) -> None:
         self.secret = secrets.token_urlsafe(24)
         self.path = f"/{secrets.token_urlsafe(12)}/"
-        self._cookie = f"{_COOKIE}={secrets.token_urlsafe(24)}"
+        self._cookie = f"{_COOKIE_NAME}={secrets.token_urlsafe(24)}"
         self._lock = threading.Lock()
 
     def exchange(self, secret: str) -> str:
-        """The value of Set-Cookie. A new secret takes this one's place. Refused."""
+        """Use up the secret, generate a new one, and return the value of Set-Cookie. Raises Refused if it is wrong."""
         with self._lock:
-            if not _same(secret, self.secret):
+            if not _constant_time_equal(secret, self.secret):
                 raise Refused(HTTPStatus.FORBIDDEN, "a link works once: open the last one that `appswitch ui` printed")
             self.secret = secrets.token_urlsafe(24)
         return f"{self._cookie}; Path={self.path}; HttpOnly; SameSite=Strict"
 
     def check(self, request: Request) -> str:
-        """What the request's path has after the page's own. Refused without the cookie."""
+        """Return the request's path relative to the page. Raises Refused if the cookie or the path is wrong."""
         cookies = request.headers.get("cookie", "").split(";")
-        if not any(_same(cookie.strip(), self._cookie) for cookie in cookies) or not request.path.startswith(self.path):
+        if not any(
+            _constant_time_equal(cookie.strip(), self._cookie) for cookie in cookies
+        ) or not request.path.startswith(self.path):
             raise Refused(HTTPStatus.FORBIDDEN, "open the last link that `appswitch ui` printed")
         return request.path.removeprefix(self.path)
 
 
-def _same(given: str, secret: str) -> bool:
+def _constant_time_equal(given: str, secret: str) -> bool:
     return given.isascii() and secrets.compare_digest(given, secret)

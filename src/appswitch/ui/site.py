@@ -1,4 +1,4 @@
-"""What the browser gets: the page's files, the graph library, and the API's documents."""
+"""Answers the HTTP requests of `appswitch ui`: serves the page and its graph library, and proxies the switch's API."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from urllib.parse import parse_qs
 from appswitch.client import ApiError, Client
 from appswitch.control.errors import SwitchError
 from appswitch.switch.api.web import Refused, Request, Response, check_reads
-from appswitch.ui.access import Access, check_site
+from appswitch.ui.access import PageAccess, check_origin
 
 _MEDIA_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 _TEXT = "text/plain; charset=utf-8"
-#: What the page needs of the API.
-_DOCUMENTS = frozenset(f"v1/{name}" for name in ("status", "services", "programs", "traffic", "flows"))
-_HEADERS = {
-    # With trusted types the browser refuses to make markup of any text.
+#: The API routes that the page may request.
+_API_ROUTES = frozenset(f"v1/{name}" for name in ("status", "services", "programs", "traffic", "flows"))
+_SECURITY_HEADERS = {
+    # Trusted types make the browser refuse to turn any string into markup.
     "Content-Security-Policy": "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
     "require-trusted-types-for 'script'",
     "Cross-Origin-Opener-Policy": "same-origin",
@@ -28,8 +28,8 @@ _HEADERS = {
 }
 
 
-def _files() -> dict[str, Response]:
-    """By their names. SwitchError."""
+def _load_files() -> dict[str, Response]:
+    """Load the static files, keyed by name. Raises SwitchError if the graph library is not installed."""
     try:
         from xstatic.pkg import dagre
     except ImportError:
@@ -44,16 +44,19 @@ def _files() -> dict[str, Response]:
     }
 
 
-class Site:
-    """`options`: what a command needs to reach this switch. `opened` is called when a browser has used the link."""
+class MapSite:
+    """The web site of the map.
 
-    def __init__(self, client: Client, options: list[str], opened: Callable[[], object]) -> None:
-        self._client, self._opened = client, opened
-        self._access = Access()
-        self._files = _files() | {"options.json": Response(json.dumps(options).encode())}
+    `options` are the command-line options that select this switch. `on_opened` is called when a browser uses the link.
+    """
+
+    def __init__(self, client: Client, options: list[str], on_opened: Callable[[], object]) -> None:
+        self._client, self._on_opened = client, on_opened
+        self._access = PageAccess()
+        self._files = _load_files() | {"options.json": Response(json.dumps(options).encode())}
 
     def link(self, port: int) -> str:
-        """The address that lets one browser in."""
+        """Return the one-time URL that admits one browser."""
         return f"http://127.0.0.1:{port}/?secret={self._access.secret}"
 
     def answer(self, request: Request) -> Response:
@@ -61,22 +64,22 @@ class Site:
             response = self._answer(request)
         except Refused as refusal:
             response = replace(refusal.response(), body=f"{refusal}\n".encode(errors="replace"), media_type=_TEXT)
-        return replace(response, headers={**response.headers, **_HEADERS})
+        return replace(response, headers={**response.headers, **_SECURITY_HEADERS})
 
     def _answer(self, request: Request) -> Response:
-        check_site(request)
+        check_origin(request)
         check_reads(request)
         if request.path == "/favicon.ico":
             return self._files["icon.svg"]
         if request.path == "/":
             cookie = self._access.exchange(request.query.removeprefix("secret="))
-            self._opened()
-            # No redirect: after a click in a web terminal, that would go without the strict cookie.
+            self._on_opened()
+            # Refresh instead of redirecting: after a click in a web terminal, a redirect would omit the strict cookie.
             return Response(b"", "text/html", headers={"Set-Cookie": cookie, "Refresh": f"0; url={self._access.path}"})
         name = self._access.check(request) or "index.html"
         if name in self._files:
             return self._files[name]
-        if name not in _DOCUMENTS:
+        if name not in _API_ROUTES:
             raise Refused(HTTPStatus.NOT_FOUND, "page not found")
         try:
             return Response(self._client.get(f"/{name}", parse_qs(request.query)))

@@ -15,7 +15,7 @@ from selenium.webdriver.common.keys import Keys
 
 from appswitch.client import ApiError
 from appswitch.switch.api.web import Server
-from appswitch.ui.site import Site
+from appswitch.ui.site import MapSite
 from support.program import wait_until
 from system.api.browser import Browser
 from system.api.shop import Shop
@@ -143,7 +143,7 @@ class LargeCluster:
 
 @contextmanager
 def served(api: Any) -> Iterator[str]:
-    site = Site(api, [], lambda: None)
+    site = MapSite(api, [], lambda: None)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         thread = threading.Thread(target=Server({listener: site.answer}).serve)
         thread.start()

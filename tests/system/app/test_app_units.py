@@ -32,7 +32,7 @@ run = "web"
 needs = ["api"]
 """
 SERVICES = ["api.ready@", "api@", "db", "migrate.ready", "migrate", "web"]
-SITE = systemd.Site(["/bin/appswitch"], ["--switch", "system"], "/bin", is_system=True, wants_switch=True)
+SITE = systemd.UnitSettings(["/bin/appswitch"], ["--switch", "system"], "/bin", is_system=True, wants_switch=True)
 Export = Callable[..., tuple[int, str]]
 
 
@@ -43,7 +43,7 @@ def write(folder: Path, text: str = FILE) -> Path:
     return folder / "app.toml"
 
 
-def units(file: Path, site: systemd.Site = SITE) -> dict[str, list[str]]:
+def units(file: Path, site: systemd.UnitSettings = SITE) -> dict[str, list[str]]:
     plan = loader.load(file, "shop", {})
     return {name: text.splitlines() for name, text in systemd.units(plan, plan.select([]), site).items()}
 

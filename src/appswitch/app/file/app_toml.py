@@ -1,4 +1,4 @@
-"""Parses app.toml (docs/apps.md). Pure."""
+"""Parses and validates app.toml (docs/apps.md). Every error names its line. Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,17 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 from appswitch.app.file import document
-from appswitch.app.file.document import EXTERNAL, INCLUDE, ONCE, RUN, Document, Entry, FileError, check_value, shown
+from appswitch.app.file.document import (
+    EXTERNAL,
+    INCLUDE,
+    ONCE,
+    RUN,
+    AppEntry,
+    AppFile,
+    FileError,
+    check_value,
+    format_value,
+)
 from appswitch.model.identity import Refusal, check_address, check_name
 from appswitch.model.policy.document.positions import Positions
 from appswitch.model.program_spec import FIELDS, Repeated
@@ -21,7 +31,7 @@ _KINDS = (RUN, ONCE, INCLUDE)
 _OPTIONS = {field.option: field for field in FIELDS}
 _PART_KEYS = (*_KINDS, "needs", "dir", "env", "instances", "restart", "ready", "stop-signal", *_OPTIONS)
 _INCLUDE_KEYS = (INCLUDE, "needs", "env")
-#: What Compose and other tools call them.
+#: Maps the keys of Compose and other tools to ours, for suggestions in error messages.
 _SYNONYMS = {
     "command": RUN,
     "cmd": RUN,
@@ -37,27 +47,27 @@ _SYNONYMS = {
 }
 
 
-def parse(path: str, text: str) -> Document:
-    """Raises FileError."""
-    top, positions = _load(path, text)
-    found = Document(path, {})
-    for key, value in top.items():
-        line = found.lines[key] = positions.of((key,))[0]
+def parse(path: str, text: str) -> AppFile:
+    """Parse the text of an app.toml. Raises FileError if it is invalid."""
+    tables, positions = _load_toml(path, text)
+    app_file = AppFile(path, {})
+    for key, value in tables.items():
+        line = app_file.lines[key] = positions.of((key,))[0]
         try:
             if key == "env" or not isinstance(value, dict):
-                _set_top_level(found, key, value)
+                _set_top_level(app_file, key, value)
             else:
-                name = document.part_name(key, found.entries)
-                lines = {word: positions.of((key, word))[0] for word in value}
-                found.entries[name] = _entry(path, name, line, value, lines)
+                name = document.part_name(key, app_file.entries)
+                lines = {entry_key: positions.of((key, entry_key))[0] for entry_key in value}
+                app_file.entries[name] = _parse_entry(path, name, line, value, lines)
         except (ValueError, Refusal) as error:
             raise FileError(path, line, str(error)) from None
-    if not found.entries:
+    if not app_file.entries:
         raise FileError(path, 1, 'the file has no part: add a table such as [web], with run = "COMMAND"')
-    return found
+    return app_file
 
 
-def _load(path: str, text: str) -> tuple[dict[str, Any], Positions]:
+def _load_toml(path: str, text: str) -> tuple[dict[str, Any], Positions]:
     try:
         check_limits(text)
         return tomllib.loads(text), Positions(text)
@@ -76,50 +86,53 @@ def _load(path: str, text: str) -> tuple[dict[str, Any], Positions]:
         raise FileError(path, line, f"this is not TOML ({reason}): {hint}") from None
 
 
-def _set_top_level(found: Document, key: str, value: object) -> None:
+def _set_top_level(app_file: AppFile, key: str, value: object) -> None:
     match key, value:
         case "name", str(text):
-            found.name = check_name(text.strip())
+            app_file.name = check_name(text.strip())
         case "ip", str(text):
             check_address(text)
-            found.ip = text
+            app_file.ip = text
         case "strict", bool(strict):
-            found.strict = strict
+            app_file.strict = strict
         case "env", _:
-            found.env = _named("env", _environment, value)
+            app_file.env = _convert("env", _to_environment, value)
         case "name" | "ip" | "strict", _:
-            raise ValueError(f"{key} takes {'true or false' if key == 'strict' else 'a string'}, not {shown(value)}")
+            raise ValueError(
+                f"{key} takes {'true or false' if key == 'strict' else 'a string'}, not {format_value(value)}"
+            )
         case _, [dict(), *_]:
             raise ValueError(f"a part is a table with single brackets: write [{key[:80]}]")
         case _ if key in _PART_KEYS:
             raise ValueError(f"{key} belongs to a part: put it below a table such as [web]")
         case _:
-            raise ValueError(_unknown_key(key, ("name", "ip", "strict", "env")))
+            raise ValueError(_unknown_key_message(key, ("name", "ip", "strict", "env")))
 
 
-def _entry(path: str, name: str, line: int, table: dict[str, Any], lines: dict[str, int]) -> Entry:
-    entry, values = Entry(name, line, RUN), {}
-    for word, value in table.items():
-        key = "tag" if word == "tags" else word.replace("_", "-")
+def _parse_entry(path: str, name: str, line: int, table: dict[str, Any], lines: dict[str, int]) -> AppEntry:
+    entry, values = AppEntry(name, line, RUN), {}
+    for raw_key, value in table.items():
+        key = "tag" if raw_key == "tags" else raw_key.replace("_", "-")
         if key in values:
-            raise FileError(path, lines[word], f"{key} is already set at line {entry.lines[key]}: keep one")
+            raise FileError(path, lines[raw_key], f"{key} is already set at line {entry.lines[key]}: keep one")
         if key not in _PART_KEYS:
-            raise FileError(path, lines[word], _unknown_part_key(name, word, value))
-        values[key], entry.lines[key] = value, lines[word]
+            raise FileError(path, lines[raw_key], _unknown_part_key_message(name, raw_key, value))
+        values[key], entry.lines[key] = value, lines[raw_key]
     kinds = [key for key in values if key in _KINDS]
     if len(kinds) != 1:
-        at = entry.lines[kinds[1]] if kinds else line
-        raise FileError(path, at, f"[{name}] needs exactly one of run, once and app")
+        error_line = entry.lines[kinds[1]] if kinds else line
+        raise FileError(path, error_line, f"[{name}] needs exactly one of run, once and app")
     entry.kind = EXTERNAL if isinstance(values.get(INCLUDE), dict) else kinds[0]
     for key, value in values.items():
         try:
-            _named(key, lambda given: _set(entry, key, given), value)  # noqa: B023 (called at once)
+            _convert(key, lambda given: _set_entry_key(entry, key, given), value)  # noqa: B023  # (called immediately)
         except ValueError as error:
             raise FileError(path, entry.lines[key], str(error)) from None
     return entry
 
 
-def _named(key: str, convert: Callable[[Any], Any], value: object) -> Any:
+def _convert(key: str, convert: Callable[[Any], Any], value: object) -> Any:
+    """Return `convert(value)`. If that fails, raise ValueError with `key` in front of the message."""
     try:
         return convert(value)
     except ValueError as error:
@@ -128,8 +141,8 @@ def _named(key: str, convert: Callable[[Any], Any], value: object) -> Any:
         raise ValueError(f"{key}: {refusal}") from None
 
 
-def _set(entry: Entry, key: str, value: object) -> None:
-    """Raises ValueError with a message that continues the key's name."""
+def _set_entry_key(entry: AppEntry, key: str, value: object) -> None:
+    """Validate and store one key of an entry. Raises ValueError with a message that follows the key's name."""
     if entry.kind == EXTERNAL and key != INCLUDE:
         raise ValueError("does not apply to an application that runs already: remove it")
     if entry.kind == INCLUDE and key not in _INCLUDE_KEYS:
@@ -139,78 +152,80 @@ def _set(entry: Entry, key: str, value: object) -> None:
     match key, value:
         case "run" | "once", str(text) if text.strip():
             entry.command = document.shell_command(check_value(text))
-        case "run" | "once", [str(program), *_] as words if program:
-            entry.command = _texts(words)
+        case "run" | "once", [str(program), *_] as argv if program:
+            entry.command = _to_strings(argv)
         case "run" | "once", _:
-            raise ValueError(f"takes a command, as a string or a list of arguments, not {shown(value)}")
+            raise ValueError(f"takes a command, as a string or a list of arguments, not {format_value(value)}")
         case "app", {"name": str(name), **rest} if not rest:
             entry.target = check_name(name)
         case "app", str(target) if target:
             entry.target = check_value(target)
         case "app", _:
-            raise ValueError(f'takes a path, or {{ name = "NAME" }}, not {shown(value)}')
+            raise ValueError(f'takes a path, or {{ name = "NAME" }}, not {format_value(value)}')
         case "needs", _:
-            entry.needs = list(dict.fromkeys(name.strip().lower() for name in _texts(value)))
+            entry.needs = list(dict.fromkeys(name.strip().lower() for name in _to_strings(value)))
         case "dir", _:
-            entry.dir = _text(value)
+            entry.dir = _to_string(value)
         case "env", _:
-            entry.env = _environment(value)
+            entry.env = _to_environment(value)
         case "instances", int(count) if type(count) is int and 1 <= count <= document.MAX_INSTANCES:
             entry.instances = count
         case "instances", _:
-            raise ValueError(f"takes a whole number from 1 to {document.MAX_INSTANCES}, not {shown(value)}")
+            raise ValueError(f"takes a whole number from 1 to {document.MAX_INSTANCES}, not {format_value(value)}")
         case "restart", str(word) if word.lower() in document.RESTARTS:
             entry.restart = word.lower()
         case "restart", _:
-            raise ValueError(f'takes "no", "on-failure" or "always", not {shown(value)}')
+            raise ValueError(f'takes "no", "on-failure" or "always", not {format_value(value)}')
         case "stop-signal", str(word) if (name := word.upper().removeprefix("SIG")) in document.STOP_SIGNALS:
             entry.stop_signal = signal.Signals[f"SIG{name}"]
         case "stop-signal", _:
-            raise ValueError(f"takes one of {', '.join(document.STOP_SIGNALS)}, not {shown(value)}")
+            raise ValueError(f"takes one of {', '.join(document.STOP_SIGNALS)}, not {format_value(value)}")
         case "ready", str(word) if word.lower() in (document.LISTEN, document.START):
             entry.ready = word.lower()
         case "ready", int(port) if type(port) is int and 1 <= port <= 65535:
             entry.ready = port
         case "ready", _:
-            raise ValueError(f'takes "listen", "start" or a port, not {shown(value)}')
+            raise ValueError(f'takes "listen", "start" or a port, not {format_value(value)}')
         case _ if isinstance(_OPTIONS[key], Repeated):
-            entry.options[key] = _texts(value)
+            entry.options[key] = _to_strings(value)
         case _:
-            entry.options[key] = [_text(value).strip().lower() if _OPTIONS[key].choices else _text(value)]
+            entry.options[key] = [_to_string(value).strip().lower() if _OPTIONS[key].choices else _to_string(value)]
 
 
-def _text(value: object) -> str:
+def _to_string(value: object) -> str:
     if isinstance(value, bool) or not isinstance(value, str | int | float):
-        raise ValueError(f"takes a string or a number, not {shown(value)}")
+        raise ValueError(f"takes a string or a number, not {format_value(value)}")
     return check_value(str(value))
 
 
-def _texts(value: object) -> list[str]:
-    return [_text(item) for item in (value if isinstance(value, list) else [value])]
+def _to_strings(value: object) -> list[str]:
+    return [_to_string(item) for item in (value if isinstance(value, list) else [value])]
 
 
-def _environment(value: object) -> dict[str, str]:
+def _to_environment(value: object) -> dict[str, str]:
     if not isinstance(value, dict):
-        raise ValueError(f'takes a table, such as {{ DEBUG = "1" }}, not {shown(value)}')
+        raise ValueError(f'takes a table, such as {{ DEBUG = "1" }}, not {format_value(value)}')
     for name in value:
         if not name or "=" in name or "\0" in name:
-            raise ValueError(f"has the variable {shown(name)}, which is not a valid name")
+            raise ValueError(f"has the variable {format_value(name)}, which is not a valid name")
     return {
-        name: str(item).lower() if isinstance(item, bool) else _named(name[:80], _text, item)
+        name: str(item).lower() if isinstance(item, bool) else _convert(name[:80], _to_string, item)
         for name, item in value.items()
     }
 
 
-def _unknown_part_key(part: str, key: str, value: object) -> str:
+def _unknown_part_key_message(part: str, key: str, value: object) -> str:
     if key == "strict":
         return "strict applies to the whole file: move it above the first table"
     if isinstance(value, dict) and not value.keys().isdisjoint(_KINDS):
         return f"parts do not nest: write [{key[:80]}], not [{part}.{key[:80]}]"
-    return _unknown_key(key, _PART_KEYS)
+    return _unknown_key_message(key, _PART_KEYS)
 
 
-def _unknown_key(key: str, known: Collection[str]) -> str:
-    meant = {word: ours for word, ours in _SYNONYMS.items() if ours in known} | {word: word for word in known}
-    similar = similar_names(key[:80].lower().replace("_", "-"), meant)
-    hint = f"did you mean {meant[similar[0]]}?" if similar else f"the keys here are {', '.join(known)}"
-    return f"unknown key {shown(key)}: {hint}"
+def _unknown_key_message(key: str, known: Collection[str]) -> str:
+    candidates = {spelling: our_key for spelling, our_key in _SYNONYMS.items() if our_key in known} | {
+        spelling: spelling for spelling in known
+    }
+    similar = similar_names(key[:80].lower().replace("_", "-"), candidates)
+    hint = f"did you mean {candidates[similar[0]]}?" if similar else f"the keys here are {', '.join(known)}"
+    return f"unknown key {format_value(key)}: {hint}"

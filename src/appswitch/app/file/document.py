@@ -1,4 +1,4 @@
-"""What one application file says, before its includes are resolved."""
+"""The parsed contents of one app.toml or Procfile, before includes are resolved, and checks that both parsers use."""
 
 from __future__ import annotations
 
@@ -12,33 +12,35 @@ from appswitch.model.app_tags import PART_NAME
 #: The kinds of entries. EXTERNAL is `app = { name = … }`.
 RUN, ONCE, INCLUDE, EXTERNAL = "run", "once", "app", "external"
 NEVER, ON_FAILURE, ALWAYS = RESTARTS = "no", "on-failure", "always"
-#: When a part is ready. With AUTO it may or may not be a server.
+#: The values of `ready`, which says when a part counts as ready. With AUTO the part may or may not be a server.
 LISTEN, START, AUTO = "listen", "start", "auto"
 
-#: The part that listings and policies see for a command of `app run`.
+#: The part name under which listings and policies see a command of `app run`.
 COMMAND_PART = "app-run"
 STOP_SIGNALS = ("TERM", "INT", "QUIT", "HUP", "USR1", "USR2", "WINCH", "KILL")
 
 MAX_PARTS, MAX_INSTANCES = 500, 100
-#: Bytes of one argument or environment variable; execve(2) allows 128 KiB.
+#: The maximum size in bytes of one argument or environment variable; execve(2) allows 128 KiB.
 MAX_VALUE = 100_000
 
-_PLAIN_WORDS = re.compile(r"[\w./+-]+( +[\w@%+=:,./-]+)*")
-_SHELL_WORDS = re.compile(r"\.|cd|command|eval|exec|exit|export|read|set|source|time|trap|ulimit|umask|unset|wait")
+_PLAIN_COMMAND = re.compile(r"[\w./+-]+( +[\w@%+=:,./-]+)*")
+_SHELL_BUILTINS = re.compile(r"\.|cd|command|eval|exec|exit|export|read|set|source|time|trap|ulimit|umask|unset|wait")
 
 
 class FileError(SwitchError):
+    """An error at a line of an application file."""
+
     def __init__(self, path: str, line: int, text: str) -> None:
         super().__init__(f"{path}:{line}: {text}")
         self.path, self.line, self.text = path, line, text
 
 
 @dataclass(slots=True)
-class Entry:
+class AppEntry:
     """A table of app.toml, or a line of a Procfile.
 
-    `target`: an include's path, or an external application's name. `options`: of `appswitch run`, without `--`.
-    `opens_any`: each port that it listens on is opened. `lines`: of its keys.
+    `target` is an include's path or an external application's name. `options` has options of `appswitch run`, without
+    `--`. With `opens_any`, every port that the part listens on is opened. `lines` has the line number of each key.
     """
 
     name: str
@@ -62,11 +64,11 @@ class Entry:
 
 
 @dataclass(slots=True)
-class Document:
-    """`path`: as errors show it."""
+class AppFile:
+    """One parsed application file. `path` is formatted for error messages, and `lines` has the line of each key."""
 
     path: str
-    entries: dict[str, Entry]
+    entries: dict[str, AppEntry]
     name: str | None = None
     ip: str | None = None
     strict: bool = False
@@ -74,16 +76,19 @@ class Document:
     lines: dict[str, int] = field(default_factory=dict)
 
 
-def shown(value: object) -> str:
+def format_value(value: object) -> str:
+    """Format a value for an error message, truncated to 80 characters."""
     text = repr(value).lower() if isinstance(value, bool) else repr(value)
     return text if len(text) <= 80 else text[:80] + "…"
 
 
-def part_name(word: str, others: dict[str, Entry]) -> str:
-    """The name of a new entry in lower case. Raises ValueError if it is invalid or taken."""
-    name = word.lower()
+def part_name(raw_name: str, others: dict[str, AppEntry]) -> str:
+    """Return the lower-case name for a new entry. Raises ValueError if it is invalid or already among `others`."""
+    name = raw_name.lower()
     if not PART_NAME.fullmatch(name):
-        raise ValueError(f"{shown(word)} cannot name a part: use up to 63 letters, digits, '_' and inner '-'")
+        raise ValueError(
+            f"{format_value(raw_name)} cannot name a part: use up to 63 letters, digits, '_' and inner '-'"
+        )
     if name == COMMAND_PART:
         raise ValueError(f"{name} is the name of the commands of `appswitch app run`: choose another")
     if name in others:
@@ -94,7 +99,7 @@ def part_name(word: str, others: dict[str, Entry]) -> str:
 
 
 def check_value(text: str) -> str:
-    """Raises ValueError, with a message that continues a key's name, if execve(2) would reject it."""
+    """Return `text`. Raises ValueError, with a message that follows a key's name, if execve(2) would reject it."""
     if "\0" in text:
         raise ValueError("contains a NUL character: remove it")
     if len(text.encode(errors="replace")) > MAX_VALUE:
@@ -103,8 +108,10 @@ def check_value(text: str) -> str:
 
 
 def shell_command(text: str) -> list[str]:
-    """The arguments for a command line. One that needs no shell gets none, so that signals reach it directly."""
-    words = text.split()
-    if _PLAIN_WORDS.fullmatch(text.strip()) and not _SHELL_WORDS.fullmatch(words[0]):
-        return words
+    """Return the argv for a command line. A shell is used only if needed, so that signals reach the command
+    directly.
+    """
+    argv = text.split()
+    if _PLAIN_COMMAND.fullmatch(text.strip()) and not _SHELL_BUILTINS.fullmatch(argv[0]):
+        return argv
     return ["/bin/sh", "-c", text]

@@ -1,4 +1,4 @@
-"""Parses a .env file with python-dotenv, but reports the lines that it would skip. Pure."""
+"""Parses a .env file with python-dotenv, but reports the invalid lines that the library would skip. Pure."""
 
 from __future__ import annotations
 
@@ -12,30 +12,33 @@ from dotenv.variables import parse_variables
 
 from appswitch.app.file.document import MAX_VALUE, FileError, check_value
 
-#: Bytes of all values, after `${NAME}` is expanded.
-MAX_TOTAL = 1 << 20
+#: The maximum size in bytes of all values together, after `${NAME}` is expanded.
+MAX_TOTAL_SIZE = 1 << 20
 _SINGLE_QUOTED = re.compile(r"[^=]*=\s*'")
 
 
 def parse(path: str, text: str, environment: Mapping[str, str]) -> dict[str, str]:
-    """`${NAME}` is expanded from earlier lines or `environment`, except in single quotes. Raises FileError."""
-    found: dict[str, str] = {}
-    known, total = ChainMap(found, dict(environment)), 0
+    """Return the variables of a .env file. Raises FileError if it is invalid.
+
+    `${NAME}` is expanded from earlier lines or from `environment`, except in single quotes.
+    """
+    variables: dict[str, str] = {}
+    known, total = ChainMap(variables, dict(environment)), 0
     for key, value, (source, line), error in parse_stream(io.StringIO(text)):
-        line += source.count("\n", 0, len(source) - len(source.lstrip()))  # it counts from the blank lines before
-        # The line itself is not shown: it may hold a secret.
+        line += source.count("\n", 0, len(source) - len(source.lstrip()))  # dotenv starts at preceding blank lines
+        # Errors do not quote the line, because it may hold a secret.
         if error or (key and "\0" in key):
             raise FileError(path, line, "expected NAME=VALUE, with any quotes closed")
         if key is None or value is None:
             continue
         try:
-            found[key] = check_value(value if _SINGLE_QUOTED.match(source) else _expand(check_value(value), known))
+            variables[key] = check_value(value if _SINGLE_QUOTED.match(source) else _expand(check_value(value), known))
         except ValueError as problem:
             raise FileError(path, line, f"{key[:80]} {problem}") from None
-        total += len(found[key])
-        if total > MAX_TOTAL:
-            raise FileError(path, line, f"the values exceed {MAX_TOTAL >> 20} MiB together: put some into files")
-    return found
+        total += len(variables[key])
+        if total > MAX_TOTAL_SIZE:
+            raise FileError(path, line, f"the values exceed {MAX_TOTAL_SIZE >> 20} MiB together: put some into files")
+    return variables
 
 
 def _expand(value: str, known: Mapping[str, str]) -> str:

@@ -1,4 +1,4 @@
-"""Reads an application file, its .env and the files that it includes."""
+"""Reads an application file, its .env and the files that it includes, and passes them to the planner."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from appswitch.app.file import app_toml, env_file, naming, procfile
-from appswitch.app.file.document import INCLUDE, MAX_PARTS, ONCE, RUN, Document, Entry, FileError, shown
+from appswitch.app.file.document import INCLUDE, MAX_PARTS, ONCE, RUN, AppEntry, AppFile, FileError, format_value
 from appswitch.app.file.planner import Source, build
 from appswitch.app.plan import Plan
 from appswitch.control.errors import SwitchError
@@ -18,7 +18,10 @@ MAX_FILE_SIZE, MAX_DEPTH = 1 << 20, 16
 
 
 def load(path: Path, name: str | None, environment: Mapping[str, str]) -> Plan:
-    """`name`: the copy's, if the user chose one. Raises SwitchError, as FileError where a line is to blame."""
+    """Return the plan of the application at `path`. `name` overrides its default name.
+
+    Raises SwitchError, or its subclass FileError if a particular line is at fault.
+    """
     path = canonical(path)
     source = _Loader(environment).read(path, ())
     worktree = naming.checkout(path.parent).worktree
@@ -26,33 +29,37 @@ def load(path: Path, name: str | None, environment: Mapping[str, str]) -> Plan:
 
 
 def canonical(path: Path) -> Path:
-    """The file itself stays unresolved: worktrees may link to one file, and are still different copies."""
+    """Resolve the folder but not the file: worktrees that link to one file are still different applications."""
     return Path(os.path.realpath(path.parent)) / path.name
 
 
 def locate(path: Path) -> Path | None:
-    """The application file that a path to a file or a folder means."""
+    """Return the application file at `path`, or in it if it is a folder. Return None if there is none."""
     return naming.file_in(path) if os.path.isdir(path) else path if os.path.lexists(path) else None
 
 
 class _Loader:
+    """Reads files recursively, and limits their total number of entries."""
+
     def __init__(self, environment: Mapping[str, str]) -> None:
         self._environment = environment
-        self._entries = 0
+        self._entry_count = 0
 
     def read(self, path: Path, includers: tuple[Path, ...]) -> Source:
         folder, env_path = path.parent, path.parent / ".env"
         dotenv = {}
-        if os.path.lexists(env_path) and not os.path.isdir(env_path):  # a folder is a virtual environment
-            dotenv = env_file.parse(_display(env_path), _text(env_path), self._environment)
+        if os.path.lexists(env_path) and not os.path.isdir(env_path):  # a folder named .env is a virtualenv
+            dotenv = env_file.parse(_display_path(env_path), _read_text(env_path), self._environment)
         if "procfile" in path.name.lower() and path.suffix != ".toml":
-            document = procfile.parse(_display(path), _text(path), dotenv.get("PORT", self._environment.get("PORT")))
+            document = procfile.parse(
+                _display_path(path), _read_text(path), dotenv.get("PORT", self._environment.get("PORT"))
+            )
         else:
-            document = app_toml.parse(_display(path), _text(path))
+            document = app_toml.parse(_display_path(path), _read_text(path))
         source = Source(document, document.name or naming.checkout(folder).folder, str(folder), dotenv, {}, {})
         for entry in document.entries.values():
-            self._entries += 1
-            if self._entries > MAX_PARTS:
+            self._entry_count += 1
+            if self._entry_count > MAX_PARTS:
                 reason = f"an application has at most {MAX_PARTS} parts, with those that it includes"
                 raise FileError(document.path, entry.line, reason)
             if entry.kind == INCLUDE:
@@ -63,50 +70,55 @@ class _Loader:
         return source
 
 
-def _included_file(document: Document, entry: Entry, chain: tuple[Path, ...]) -> Path:
+def _included_file(document: AppFile, entry: AppEntry, chain: tuple[Path, ...]) -> Path:
+    """Return the path of the file that `entry` includes. `chain` has the including files, outermost first."""
+
     def error(text: str) -> FileError:
         return FileError(document.path, entry.line_of(INCLUDE), text)
 
-    wanted = chain[-1].parent / os.path.expanduser(entry.target)
-    if (found := locate(wanted)) is None:
-        what = "has no app.toml or Procfile" if os.path.isdir(wanted) else "does not exist"
-        raise error(f"app: {os.path.realpath(wanted)} {what}; the path is relative to this file")
-    path = canonical(found)
+    target = chain[-1].parent / os.path.expanduser(entry.target)
+    if (located := locate(target)) is None:
+        problem = "has no app.toml or Procfile" if os.path.isdir(target) else "does not exist"
+        raise error(f"app: {os.path.realpath(target)} {problem}; the path is relative to this file")
+    path = canonical(located)
     if path in chain:
-        cycle = " → ".join(map(_display, (*chain[chain.index(path) :], path)))
+        cycle = " → ".join(map(_display_path, (*chain[chain.index(path) :], path)))
         raise error(f"the includes form a cycle ({cycle}): remove one")
     if len(chain) >= MAX_DEPTH:
         raise error(f"applications nest at most {MAX_DEPTH} deep")
     return path
 
 
-def _working_folder(document: Document, entry: Entry, folder: Path) -> str:
+def _working_folder(document: AppFile, entry: AppEntry, folder: Path) -> str:
     path = folder / os.path.expanduser(entry.dir)
     if not os.path.isdir(path):
         raise FileError(
-            document.path, entry.line_of("dir"), f"dir: {shown(entry.dir)} is not a folder; it is relative to {folder}"
+            document.path,
+            entry.line_of("dir"),
+            f"dir: {format_value(entry.dir)} is not a folder; it is relative to {folder}",
         )
     return os.path.realpath(path)
 
 
-def _text(path: Path) -> str:
+def _read_text(path: Path) -> str:
     try:
         with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
             if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-                raise SwitchError(f"{_display(path)} is not a regular file: replace it with one")
+                raise SwitchError(f"{_display_path(path)} is not a regular file: replace it with one")
             data = file.read(MAX_FILE_SIZE + 1)
     except OSError as error:
-        raise SwitchError(f"cannot read {_display(path)}: {error.strerror}") from None
+        raise SwitchError(f"cannot read {_display_path(path)}: {error.strerror}") from None
     if len(data) > MAX_FILE_SIZE:
         reason = f"the file is larger than the limit of {MAX_FILE_SIZE >> 20} MiB"
-        raise FileError(_display(path), data.count(b"\n") + 1, reason)
+        raise FileError(_display_path(path), data.count(b"\n") + 1, reason)
     try:
         return saved_text.decode(data).replace("\r\n", "\n").replace("\r", "\n")
     except saved_text.NotText as error:
-        raise FileError(_display(path), error.line, "this line is not in UTF-8: save the file as UTF-8") from None
+        raise FileError(_display_path(path), error.line, "this line is not in UTF-8: save the file as UTF-8") from None
 
 
-def _display(path: Path) -> str:
+def _display_path(path: Path) -> str:
+    """Return the shorter of the relative and the absolute path, for messages."""
     try:
         return min(os.path.relpath(path), str(path), key=len)
     except OSError:  # the current directory is gone

@@ -1,4 +1,4 @@
-"""Which file a folder uses, and what its copy of the application is called."""
+"""Finds the application file of a folder, and derives the application's default name from its git checkout."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ FILE_NAMES = ("app.toml", "Procfile")
 
 
 class Checkout(NamedTuple):
-    """`folder`: the application's default name. `worktree`: the label of a linked git worktree, or ""."""
+    """The names that a folder implies. `folder` is the default application name; `worktree` labels a linked
+    worktree.
+    """
 
     folder: str
     worktree: str = ""
@@ -26,28 +28,33 @@ def file_in(folder: Path) -> Path | None:
 
 
 def find_file(start: Path) -> Path | None:
-    """The file in `start`, or the nearest one above it in the same git checkout, unless that is another user's."""
-    if (found := file_in(start)) or (root := _checkout_root(start)) is None:
-        return found
+    """Return the file in `start`, or the nearest one above it in the same git checkout unless another user owns it."""
+    if (path := file_in(start)) or (root := _checkout_root(start)) is None:
+        return path
     for folder in start.parents:
-        if folder.is_relative_to(root) and (found := file_in(folder)):
-            return found if found.lstat().st_uid in (0, os.geteuid(), start.stat().st_uid) else None
+        if folder.is_relative_to(root) and (path := file_in(folder)):
+            return path if path.lstat().st_uid in (0, os.geteuid(), start.stat().st_uid) else None
     return None
 
 
 def checkout(folder: Path) -> Checkout:
-    """Reads git's own files (gitrepository-layout(5)), so git need not be installed."""
+    """Derive a folder's names from git's own files (gitrepository-layout(5)), so that git need not be installed."""
     for root in (folder, *folder.parents):
         if os.path.isdir(root / ".git"):
             break
         with suppress(OSError, ValueError):  # no checkout here, or a submodule, which may lie in a worktree
-            private = root / _first_line(root / ".git").removeprefix("gitdir:").strip()
-            common = (private / _first_line(private / "commondir")).resolve()
-            repository = common.parent.name if common.name.startswith(".") else common.name.removesuffix(".git")
-            # Git numbers worktrees whose folders have the same name.
-            numbered = re.fullmatch(rf"{re.escape(root.name)}\d+", private.name)
-            return Checkout(_name(repository if root == folder else folder.name), _label(private if numbered else root))
-    return Checkout(_name(folder.name))
+            git_dir = root / _first_line(root / ".git").removeprefix("gitdir:").strip()
+            common_dir = (git_dir / _first_line(git_dir / "commondir")).resolve()
+            repository = (
+                common_dir.parent.name if common_dir.name.startswith(".") else common_dir.name.removesuffix(".git")
+            )
+            # Git appends a number when several worktrees have the same folder name.
+            numbered = re.fullmatch(rf"{re.escape(root.name)}\d+", git_dir.name)
+            return Checkout(
+                _application_name(repository if root == folder else folder.name),
+                _dns_label(git_dir if numbered else root),
+            )
+    return Checkout(_application_name(folder.name))
 
 
 def _checkout_root(start: Path) -> Path | None:
@@ -59,12 +66,12 @@ def _first_line(path: Path) -> str:
         return os.fsdecode(file.readline(8192)).strip()
 
 
-def _label(path: Path) -> str:
+def _dns_label(path: Path) -> str:
     return as_label(re.sub(r"[. ]+", "-", path.name).strip("-"))
 
 
-def _name(folder: str) -> str:
-    label = _label(Path(folder or "app"))
+def _application_name(folder: str) -> str:
+    label = _dns_label(Path(folder or "app"))
     try:
         return check_name(label)
     except Refusal:  # such as "2024" or "localhost"

@@ -1,4 +1,8 @@
-"""Turns a tree of application files into a plan: names, links, order and what `strict` allows. Pure."""
+"""Turns a tree of application files into a plan. Pure.
+
+It gives each part a virtual host (a name with its own IP), links (aliases for the other parts' hosts), a position in
+the start order and, under `strict`, the tags that limit what it may reach.
+"""
 
 from __future__ import annotations
 
@@ -17,10 +21,10 @@ from appswitch.app.file.document import (
     LISTEN,
     ONCE,
     RUN,
-    Document,
-    Entry,
+    AppEntry,
+    AppFile,
     FileError,
-    shown,
+    format_value,
 )
 from appswitch.app.plan import Part, Plan, digest, identity_options, link_options
 from appswitch.model import app_tags
@@ -28,14 +32,14 @@ from appswitch.model.address import pack
 from appswitch.model.identity import Refusal, check_name
 from appswitch.text.similar import similar_names
 
-#: Leaves room for a part's name in a tag, and for a marker's name.
-MAX_NAME = 128
+#: The maximum length of a host name. It leaves space for a part's name in a tag, and for a marker's name.
+MAX_NAME_LENGTH = 128
 
 
 class Source(NamedTuple):
-    """A file that was read. `name`: its own, or its default. `folders` and `included` are by entry."""
+    """A loaded file. `name` is its declared or default name. `folders` and `included` are keyed by entry name."""
 
-    document: Document
+    document: AppFile
     name: str
     folder: str
     dotenv: dict[str, str]
@@ -44,9 +48,10 @@ class Source(NamedTuple):
 
 
 class _Scope(NamedTuple):
-    """A file at its place in the tree, with what it gets from the entries that include it.
+    """A file in the include tree, with what it inherits from the entries that include it.
 
-    `prefix`: of its keys. `reach`: what it may reach outside itself; None unless an including file is strict.
+    `prefix` is prepended to its parts' keys. `reach` lists what it may reach outside itself, and is None unless an
+    including file is strict.
     """
 
     source: Source
@@ -58,35 +63,37 @@ class _Scope(NamedTuple):
     reach: list[str] | None
 
     @property
-    def entries(self) -> dict[str, Entry]:
+    def entries(self) -> dict[str, AppEntry]:
         return self.source.document.entries
 
-    def host_of(self, entry: Entry) -> str:
-        """An included application, and a part with its own name or address, is a virtual host below this one."""
+    def host_of(self, entry: AppEntry) -> str:
+        """Return an entry's virtual host. An include, or a part with its own name or address, gets a subdomain."""
         if entry.kind == EXTERNAL:
             return entry.target
         if entry.kind == INCLUDE or entry.options.keys() & {"name", "ip"}:
             return f"{entry.options.get('name', [entry.name])[0].lower()}.{self.host}"
         return self.host
 
-    def target(self, entry: Entry) -> str:
-        """As a value of the tag `app.needs`."""
+    def target(self, entry: AppEntry) -> str:
+        """Return the value of the tag `app.needs` that allows connections to `entry`."""
         return f"{self.host_of(entry)}/{entry.name if entry.kind in (RUN, ONCE) else '*'}"
 
 
 def build(source: Source, file: str, name: str) -> Plan:
-    """Raises FileError."""
+    """Return the plan for running `source` under `name`. Raises FileError if the files are inconsistent."""
     return _Planner(source, file, name).plan()
 
 
 class _Planner:
+    """Collects the parts of a file and of its includes."""
+
     def __init__(self, source: Source, file: str, name: str) -> None:
         self._root = _Scope(source, name, "", [], {}, {}, None)
         self._file, self._digest = file, digest(file, name)
         self._parts: dict[str, Part] = {}
         self._addresses: dict[bytes, str] = {}
-        #: The names that the main checkout has lead to this copy's hosts.
-        self._own_copy = {host.removesuffix(name) + source.name: host for host in _hosts(self._root)}
+        #: Maps the host names of the main checkout to this copy's, so that they also work in a worktree.
+        self._copy_hosts = {host.removesuffix(name) + source.name: host for host in _hosts(self._root)}
 
     def plan(self) -> Plan:
         root, source = self._root, self._root.source
@@ -100,25 +107,27 @@ class _Planner:
         return Plan(root.host, self._file, parts, source.dotenv | source.document.env, options)
 
     def _add_file(self, scope: _Scope) -> list[str]:
-        """Returns the keys of its parts."""
+        """Add the parts of a file and of its includes, and return their keys."""
         document, links = scope.source.document, self._links(scope)
         self._check_host(
             scope.host, document.ip, document.path, document.lines.get("name", 1), document.lines.get("ip")
         )
         keys: dict[str, list[str]] = {}
-        for entry in _ordered(document):
+        for entry in _dependency_order(document):
             needs = list(dict.fromkeys([*scope.needs, *(key for name in entry.needs for key in keys[name])]))
             if entry.kind == INCLUDE:
-                keys[entry.name] = self._add_file(_included(scope, entry, needs))
+                keys[entry.name] = self._add_file(_included_scope(scope, entry, needs))
             else:
-                part = self._part(scope, entry, needs, links)
+                part = self._build_part(scope, entry, needs, links)
                 self._parts[part.key], keys[entry.name] = part, [part.key]
-        return [key for found in keys.values() for key in found]
+        return [key for entry_keys in keys.values() for key in entry_keys]
 
     def _check_host(self, host: str, ip: str | None, path: str, line: int, ip_line: int | None) -> None:
         try:
-            if len(check_name(host)) > MAX_NAME:
-                raise Refusal(f"the name {host} is longer than {MAX_NAME} characters: shorten it, or nest less deeply")
+            if len(check_name(host)) > MAX_NAME_LENGTH:
+                raise Refusal(
+                    f"the name {host} is longer than {MAX_NAME_LENGTH} characters: shorten it, or nest less deeply"
+                )
         except Refusal as refusal:
             raise FileError(path, line, str(refusal)) from None
         with suppress(ValueError):  # run_options reports an invalid address
@@ -126,16 +135,17 @@ class _Planner:
                 raise FileError(path, ip_line or line, f"{other} already has the address {ip}: choose another")
 
     def _links(self, scope: _Scope) -> dict[str, str]:
-        links = self._own_copy | scope.links | {scope.source.name: scope.host}
+        """Return the aliases that a file's parts can use, each mapped to its virtual host."""
+        links = self._copy_hosts | scope.links | {scope.source.name: scope.host}
         links |= {host.removesuffix(f".{scope.host}"): host for host in _hosts(scope)}
         for entry in scope.entries.values():
             if entry.kind != ONCE:
                 links |= dict.fromkeys([entry.name, *entry.options.get("hostname", ())], scope.host_of(entry))
-        return _valid(links)
+        return _valid_links(links)
 
-    def _part(self, scope: _Scope, entry: Entry, needs: list[str], links: dict[str, str]) -> Part:
+    def _build_part(self, scope: _Scope, entry: AppEntry, needs: list[str], links: dict[str, str]) -> Part:
         source, document, host = scope.source, scope.source.document, scope.host_of(entry)
-        if entry.kind == EXTERNAL and host in self._own_copy.values():
+        if entry.kind == EXTERNAL and host in self._copy_hosts.values():
             raise FileError(document.path, entry.line_of(INCLUDE), f"{host} belongs to this application: use needs")
         options = {key: list(values) for key, values in entry.options.items()} | {"name": [host]}
         if host == scope.host and document.ip:
@@ -143,12 +153,12 @@ class _Planner:
         if entry.kind != EXTERNAL:
             ip = options.get("ip", [None])[0]
             self._check_host(host, ip, document.path, entry.line_of("name"), entry.lines.get("ip"))
-        if "hostname" in options and scope.host != self._root.source.name:  # it is a name, so each copy needs its own
+        if "hostname" in options and scope.host != self._root.source.name:  # each copy needs a unique hostname
             options["hostname"] = [f"{options['hostname'][0]}.{scope.host}"]
-        chosen = {link.partition("=")[0].lower() for link in options.get("link", ())}
-        links = {alias: name for alias, name in links.items() if alias not in chosen}
+        explicit_aliases = {link.partition("=")[0].lower() for link in options.get("link", ())}
+        links = {alias: name for alias, name in links.items() if alias not in explicit_aliases}
         tags = [f"{app_tags.PART}={host}/{entry.name}", f"{app_tags.FILE}={self._digest}"]
-        for target in dict.fromkeys(_reach(scope, entry)):
+        for target in dict.fromkeys(_reachable_targets(scope, entry)):
             tags.append(f"{app_tags.NEEDS}={target if target.endswith('*') else target.removeprefix(f'{host}/')}")
         arguments = [] if entry.kind == EXTERNAL else run_options.arguments(document.path, entry, options, tags, links)
         published = [*options.get("open", ()), *options.get("expose", ())]
@@ -176,38 +186,40 @@ class _Planner:
         )
 
 
-def _included(scope: _Scope, entry: Entry, needs: list[str]) -> _Scope:
-    wanted = [scope.entries[name] for name in entry.needs if name in scope.entries]
+def _included_scope(scope: _Scope, entry: AppEntry, needs: list[str]) -> _Scope:
+    """Return the scope of the file that `entry` includes."""
+    dependencies = [scope.entries[name] for name in entry.needs if name in scope.entries]
     reach = None
     if scope.source.document.strict or scope.reach is not None:
-        reach = [scope.target(other) for other in wanted if other.kind != ONCE]
+        reach = [scope.target(other) for other in dependencies if other.kind != ONCE]
         reach += [] if scope.source.document.strict else scope.reach or []
-    links = scope.links | {other.name: scope.host_of(other) for other in wanted if other.kind != ONCE}
+    links = scope.links | {other.name: scope.host_of(other) for other in dependencies if other.kind != ONCE}
     source, prefix = scope.source.included[entry.name], f"{scope.prefix}{entry.name}/"
     return _Scope(source, scope.host_of(entry), prefix, needs, entry.env | scope.env, links, reach)
 
 
 def _hosts(scope: _Scope) -> Iterator[str]:
-    """Its virtual host, and all those below it."""
+    """Yield the scope's virtual host and all those below it."""
     yield scope.host
     for entry in scope.entries.values():
         if entry.kind == INCLUDE:
-            yield from _hosts(_included(scope, entry, []))
+            yield from _hosts(_included_scope(scope, entry, []))
         elif entry.kind != EXTERNAL:
             yield scope.host_of(entry)
 
 
-def _reach(scope: _Scope, entry: Entry) -> list[str]:
-    """What a part may reach; empty if it is not restricted."""
+def _reachable_targets(scope: _Scope, entry: AppEntry) -> list[str]:
+    """Return the targets that a part may reach, or an empty list if it is not restricted."""
     if scope.source.document.strict:
-        wanted = [scope.entries[name] for name in entry.needs]
-        return [scope.target(other) for other in (entry, *wanted) if other is entry or other.kind != ONCE]
+        dependencies = [scope.entries[name] for name in entry.needs]
+        return [scope.target(other) for other in (entry, *dependencies) if other is entry or other.kind != ONCE]
     if scope.reach is None:
         return []
     return [f"{scope.host}/*", *(f"{scope.host_of(other)}/*" for other in scope.entries.values()), *scope.reach]
 
 
-def _valid(links: dict[str, str]) -> dict[str, str]:
+def _valid_links(links: dict[str, str]) -> dict[str, str]:
+    """Return the links without invalid names and without aliases of a name to itself."""
     valid = {}
     for alias, name in links.items():
         with suppress(Refusal):  # a part may be called "1" or "localhost"
@@ -216,22 +228,22 @@ def _valid(links: dict[str, str]) -> dict[str, str]:
     return valid
 
 
-def _shared_groups(document: Document) -> list[str]:
-    """The group tags with which `app run` reaches all parts. There are none if a part has none."""
+def _shared_groups(document: AppFile) -> list[str]:
+    """Return the group tags that `app run` needs to reach all parts. Return none if any part has no group."""
     programs = [entry for entry in document.entries.values() if entry.kind == RUN]
     groups = [{tag for tag in entry.options.get("tag", ()) if tag.startswith("group=")} for entry in programs]
     return sorted(set().union(*groups)) if all(groups) else []
 
 
-def _ordered(document: Document) -> list[Entry]:
-    """Each entry after those that it needs, and otherwise as in the file."""
+def _dependency_order(document: AppFile) -> list[AppEntry]:
+    """Return the entries in dependency order, otherwise in file order. Raises FileError for unknown needs or cycles."""
     entries = document.entries
     for entry in entries.values():
         for name in entry.needs:
             if name not in entries:
                 similar = similar_names(name[:80], entries)
                 hint = f"did you mean {similar[0]}?" if similar else f"it has {', '.join(list(entries)[:30])}"
-                reason = f"needs: this file has no part {shown(name)}: {hint}"
+                reason = f"needs: this file has no part {format_value(name)}: {hint}"
                 raise FileError(document.path, entry.line_of("needs"), reason)
     sorter = TopologicalSorter({name: entry.needs for name, entry in entries.items()})
     try:
@@ -240,7 +252,7 @@ def _ordered(document: Document) -> list[Entry]:
         cycle = error.args[1][::-1]
         reason = f"the needs form a cycle ({' → '.join(cycle)}): remove one"
         raise FileError(document.path, entries[cycle[0]].line_of("needs"), reason) from None
-    order: list[Entry] = []
+    order: list[AppEntry] = []
     while ready := sorter.get_ready():
         order += sorted((entries[name] for name in ready), key=lambda entry: entry.line)
         sorter.done(*ready)

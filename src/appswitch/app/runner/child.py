@@ -1,4 +1,4 @@
-"""One process that the runner has started, and its output."""
+"""Starts one process for an application's runner, and reports its output and its exit."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ from appswitch.linux import program_processes
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.timers import Timer
 
-#: Seconds until an unfinished line, such as a prompt, is shown.
+#: Seconds until an unfinished line, such as a prompt, is reported.
 _FLUSH_DELAY = 1.0
-_WINDOW = (40, 120)
-#: Bounds the reads after an exit, because a leftover process may keep writing.
+_TERMINAL_SIZE = (40, 120)
+#: Limits the reads after an exit, because a leftover process may keep writing.
 _MAX_FINAL_READS = 256
 
 
-class Child:
-    """Raises OSError if it cannot be started. `code` is set when the first process exits; negative for a signal.
+class PartProcess:
+    """A started process. The constructor raises OSError if it cannot be started.
 
-    Output goes to a pseudo-terminal, or programs would buffer it. With `open_stdin`, input never ends: file watchers
-    such as esbuild's exit when it does.
+    `exit_code` is set when the process exits, and is negative for a signal. Output goes to a pseudo-terminal, because
+    programs buffer it otherwise. With `open_stdin`, stdin stays open: file watchers such as esbuild's exit at EOF.
     """
 
     def __init__(
@@ -43,10 +43,10 @@ class Child:
         on_exit: Callable[[], None],
     ) -> None:
         self._loop, self._on_lines, self._on_exit = loop, on_lines, on_exit
-        self._rest, self._flush = b"", Timer(loop, lambda: self._emit(b"", final=True))
+        self._partial_line, self._flush_timer = b"", Timer(loop, lambda: self._emit(b"", final=True))
         with ExitStack() as undo:
-            self._output, writer = _terminal()
-            undo.callback(os.close, self._output)
+            self._output_fd, writer = _open_terminal()
+            undo.callback(os.close, self._output_fd)
             with open(writer, "wb") as output:
                 stdin = subprocess.PIPE if open_stdin else subprocess.DEVNULL
                 self._popen = subprocess.Popen(
@@ -56,20 +56,22 @@ class Child:
             undo.callback(self._popen.kill)
             self._pidfd = os.pidfd_open(self._popen.pid)
             undo.pop_all()
-        self.pid, self.started = self._popen.pid, time.monotonic()
+        self.pid, self.started_at = self._popen.pid, time.monotonic()
         self.key = process.key if (process := program_processes.find(self.pid)) else None
         self.tree = ProcessTree(self.pid, is_child=True)
-        self.code: int | None = None
-        #: Its number in the switch, once that is known.
+        self.exit_code: int | None = None
+        #: The program's number in the switch, once it is known.
         self.program: int | None = None
-        os.set_blocking(self._output, False)
-        loop.watch(self._output, select.EPOLLIN, self._on_readable)
+        os.set_blocking(self._output_fd, False)
+        loop.watch(self._output_fd, select.EPOLLIN, self._on_readable)
         loop.watch(self._pidfd, select.EPOLLIN, self._on_pidfd)
 
     def close(self) -> None:
-        """Call when its processes are gone. Until now its pid, which names their session, could not be reused."""
+        """Reap the process. Call this after all descendants are gone: until then its pid, their session ID, stays
+        reserved.
+        """
         self._drain()
-        for fd in (self._output, self._pidfd):
+        for fd in (self._output_fd, self._pidfd):
             self._loop.forget(fd)
             os.close(fd)
         if self._popen.stdin is not None:
@@ -79,7 +81,7 @@ class Child:
 
     def _on_pidfd(self, _: int) -> None:
         if status := os.waitid(os.P_PIDFD, self._pidfd, os.WEXITED | os.WNOWAIT | os.WNOHANG):
-            self.code = status.si_status if status.si_code == os.CLD_EXITED else -status.si_status
+            self.exit_code = status.si_status if status.si_code == os.CLD_EXITED else -status.si_status
             self._loop.forget(self._pidfd)
             self._drain()
             self._on_exit()
@@ -88,14 +90,15 @@ class Child:
         self._read()
 
     def _read(self) -> bool:
+        """Read and report some output. Return whether there was any."""
         try:
-            data = os.read(self._output, 1 << 14)
+            data = os.read(self._output_fd, 1 << 14)
         except BlockingIOError:
             return False
         except OSError:  # EIO: no process has the terminal open
             data = b""
         if not data:
-            self._loop.forget(self._output)
+            self._loop.forget(self._output_fd)
         self._emit(data)
         return bool(data)
 
@@ -106,21 +109,21 @@ class Child:
         self._emit(b"", final=True)
 
     def _emit(self, data: bytes, *, final: bool = False) -> None:
-        lines, self._rest = logs.split(self._rest + data, final=final)
-        if lines or not self._rest:
-            self._flush.cancel()
-        if self._rest and not self._flush.pending:
-            self._flush.start(_FLUSH_DELAY)
+        lines, self._partial_line = logs.split(self._partial_line + data, final=final)
+        if lines or not self._partial_line:
+            self._flush_timer.cancel()
+        if self._partial_line and not self._flush_timer.pending:
+            self._flush_timer.start(_FLUSH_DELAY)
         if lines:
             self._on_lines(lines)
 
 
-def _terminal() -> tuple[int, int]:
-    """The ends for reading and writing; those of a pipe where there are no pseudo-terminals."""
+def _open_terminal() -> tuple[int, int]:
+    """Return the reading and the writing descriptor of a pseudo-terminal, or of a pipe if none is available."""
     try:
         reader, writer = os.openpty()
     except OSError:
         return os.pipe()
     tty.setraw(writer)
-    termios.tcsetwinsize(writer, _WINDOW)
+    termios.tcsetwinsize(writer, _TERMINAL_SIZE)
     return reader, writer

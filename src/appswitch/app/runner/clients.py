@@ -1,4 +1,4 @@
-"""A command's connection to the runner. A command that does not read never blocks the parts."""
+"""The runner's side of a connection from an `appswitch app` command. A command that does not read blocks nothing."""
 
 from __future__ import annotations
 
@@ -8,27 +8,28 @@ import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 
-from appswitch.app.logs import Line
+from appswitch.app.logs import LogLine
 from appswitch.control import wire
 from appswitch.linux.event_loop import EventLoop
 
-#: Bytes of a message, and of the output that waits for a command. Further lines are dropped and counted.
+#: Bytes in one message, and of output queued for a command. Lines beyond the backlog are dropped and counted.
 MAX_MESSAGE, _MAX_BACKLOG = 256 << 20, 8 << 20
 _FLUSH_TIMEOUT = 5.0
 
 
-class Client:
-    """`holds`: the application runs for its sake. `follows`: the parts whose output it gets; None for all.
+class CommandConnection:
+    """One connected command.
 
-    `answered`: how many of its requests were carried out.
+    `holds` is true if the command keeps the application running. `follows` has the keys of the parts whose output it
+    receives, or is None for all. `answered` counts its completed requests.
     """
 
     def __init__(
         self,
         loop: EventLoop,
         sock: socket.socket,
-        on_request: Callable[[Client, wire.Message], None],
-        on_close: Callable[[Client], None],
+        on_request: Callable[[CommandConnection, wire.Message], None],
+        on_close: Callable[[CommandConnection], None],
     ) -> None:
         self._loop, self._sock, self._on_request, self._on_close = loop, sock, on_request, on_close
         self._incoming, self._backlog = wire.Incoming(MAX_MESSAGE), bytearray()
@@ -40,7 +41,7 @@ class Client:
         sock.setblocking(False)
         loop.watch(sock.fileno(), select.EPOLLIN, self._on_ready)
 
-    def send_lines(self, key: str, lines: list[Line]) -> None:
+    def send_lines(self, key: str, lines: list[LogLine]) -> None:
         if not self.answered or not (lines[0].is_note or self.follows is None or key in self.follows):
             return
         if len(self._backlog) > _MAX_BACKLOG:
@@ -49,14 +50,14 @@ class Client:
             self._send({"event": "lines", "key": key, "lines": lines})
 
     def send_status(self, status: wire.Message) -> None:
-        """Only if it has changed. While the backlog is full, only the newest is kept."""
+        """Send the status if it has changed. While the backlog is full, only the newest status is kept."""
         self._status = status | {"answered": self.answered}
         if self.answered and self._status != self._sent_status and len(self._backlog) <= _MAX_BACKLOG:
             self._sent_status = self._status
             self._send(self._status)
 
     def finish(self) -> None:
-        """Send what is left, as the runner exits."""
+        """Flush the backlog before the runner exits. This blocks for a limited time."""
         with suppress(OSError):
             self._sock.settimeout(_FLUSH_TIMEOUT)
             self._sock.sendall(self._backlog, socket.MSG_NOSIGNAL)
@@ -78,8 +79,8 @@ class Client:
             self._close()
             return
         try:
-            while whole := self._incoming.take():
-                self._on_request(self, whole[0])
+            while received := self._incoming.take():
+                self._on_request(self, received[0])
         except wire.Malformed:
             self._close()
 
@@ -89,7 +90,7 @@ class Client:
             return
         self._loop.change(self._sock.fileno(), select.EPOLLIN)
         if self._dropped:
-            note = Line(time.time(), "", f"{self._dropped} lines were not shown, because they came too fast", True)
+            note = LogLine(time.time(), "", f"{self._dropped} lines were not shown, because they came too fast", True)
             self._dropped = 0
             self._send({"event": "lines", "key": "", "lines": [note]})
         if self._status is not None:

@@ -1,4 +1,4 @@
-"""One instance of a part on this host, across its restarts."""
+"""The runner's state for one instance of an application's part, kept across its restarts."""
 
 from __future__ import annotations
 
@@ -7,42 +7,43 @@ from dataclasses import dataclass, field
 
 from appswitch.app import status
 from appswitch.app.plan import Part, url
-from appswitch.app.runner.child import Child
-from appswitch.app.runner.rules import Activity
-from appswitch.app.status import Status
+from appswitch.app.runner.child import PartProcess
+from appswitch.app.runner.rules import CpuActivity
+from appswitch.app.status import InstanceStatus
 
-LAST_LINES = 20
+MAX_LAST_LINES = 20
 
 
 @dataclass(slots=True, eq=False)
-class Instance:
-    """`child`: while its first process runs and is wanted. `failures`: in a row.
+class PartInstance:
+    """One instance of a part.
 
-    `opened`: for a part that opens any port, each that was tried, and whether that succeeded.
+    `child` is set while its process runs and is not being stopped. `failures` counts consecutive failures. For a part
+    that opens any port it listens on, `opened` maps each port that was tried to whether opening succeeded.
     """
 
     part: Part
     number: int
     state: str = status.WAITING
     detail: str = ""
-    child: Child | None = None
-    activity: Activity | None = None
+    child: PartProcess | None = None
+    activity: CpuActivity | None = None
     failures: int = 0
     restart_at: float = 0.0
-    was_reported: bool = False
+    slow_start_reported: bool = False
     opened: dict[int, bool] = field(default_factory=dict)
-    output: deque[str] = field(default_factory=lambda: deque(maxlen=LAST_LINES))
+    output: deque[str] = field(default_factory=lambda: deque(maxlen=MAX_LAST_LINES))
     last_lines: tuple[str, ...] = ()
 
     @property
     def name(self) -> str:
         return self.part.instance_names[self.number - 1]
 
-    def status(self, stopping: Child | None = None) -> Status:
-        """`stopping`: its last process, if that is still being ended."""
+    def status(self, stopping: PartProcess | None = None) -> InstanceStatus:
+        """Return the instance's status. `stopping` is its previous process, if that is still being stopped."""
         part, child = self.part, self.child or stopping
         ports = [*part.opens, *(port for port, is_open in self.opened.items() if is_open)]
-        return Status(
+        return InstanceStatus(
             key=part.key,
             name=self.name,
             label=part.label,

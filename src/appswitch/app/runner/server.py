@@ -1,14 +1,12 @@
-"""The runner's process: its socket, its requests, and when it exits.
+"""The main loop of an application's runner process: serves its socket, and decides when to exit.
 
-Requests and events are messages of `control.wire`:
-
-    up       {plan, start, restart, env, distributed, follow}; the command now holds the application
-    hold     the same, and nothing is changed
-    keep     the application stays up when no command holds it
-    release  the command no longer holds it; so does closing the connection
-    down     {keys, timeout}; null means all, and the runner exits
-    watch    {follow}
-
+The application stops when the last command that *holds* it lets go. Requests are messages of `control.wire`:
+    up       {plan, start, restart, env, distributed, follow}; applies the plan and holds the application
+    hold     holds the application without changing it
+    keep     keeps the application up even when no command holds it
+    release  ends the command's hold; so does closing the connection
+    down     {keys, timeout}; if keys is null, all parts stop and the runner exits
+    watch    {follow}; only subscribes to events
 Each command gets `lines` events, and a `status` event after every request and change.
 """
 
@@ -22,12 +20,12 @@ import time
 from contextlib import suppress
 
 from appswitch.app import leftovers
-from appswitch.app.logs import Line, LogFile, clean
+from appswitch.app.logs import LogFile, LogLine, clean
 from appswitch.app.plan import Plan
 from appswitch.app.process_tree import STOP_TIMEOUT
-from appswitch.app.runner.clients import Client
+from appswitch.app.runner.clients import CommandConnection
 from appswitch.app.runner.runner import Runner
-from appswitch.app.state import Record, StateDir
+from appswitch.app.state import CopyRecord, StateDir
 from appswitch.control import wire
 from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.event_loop import EventLoop
@@ -35,10 +33,10 @@ from appswitch.switch import processes
 
 
 def spawn(state: StateDir, lock: int, plan: Plan) -> socket.socket:
-    """Start a runner that is no child of this process, and return a connection to it. Raises OSError."""
-    ours, theirs = socket.socketpair()
-    with theirs, state.listen() as listener, open(state.runner_log, "wb") as log:
-        state.write(Record(plan.name, plan.file))
+    """Start a runner as a daemon, by a double fork, and return a connection to it. Raises OSError if that fails."""
+    client_end, runner_end = socket.socketpair()
+    with runner_end, state.listen() as listener, open(state.runner_log, "wb") as log:
+        state.write(CopyRecord(plan.name, plan.file))
 
         def detach() -> None:
             os.setsid()
@@ -46,24 +44,28 @@ def spawn(state: StateDir, lock: int, plan: Plan) -> socket.socket:
             with open(os.devnull, "r+b") as null:
                 for source, target in ((null, 0), (null, 1), (log, 2)):
                     os.dup2(source.fileno(), target)
-            processes.fork("appswitch-app", lambda: _Server(state, plan, listener, theirs).run(), keep, lambda: None)
+            processes.fork(
+                "appswitch-app", lambda: _Server(state, plan, listener, runner_end).run(), inherited_fds, lambda: None
+            )
 
-        keep = [lock, listener.fileno(), theirs.fileno(), log.fileno()]
-        middle = processes.fork("appswitch-app", detach, keep, ours.close)
+        inherited_fds = [lock, listener.fileno(), runner_end.fileno(), log.fileno()]
+        intermediate_pid = processes.fork("appswitch-app", detach, inherited_fds, client_end.close)
         with suppress(ChildProcessError):  # the caller ignores SIGCHLD
-            os.waitpid(middle, 0)
-    return ours
+            os.waitpid(intermediate_pid, 0)
+    return client_end
 
 
 class _Server:
-    def __init__(self, state: StateDir, plan: Plan, listener: socket.socket, first: socket.socket) -> None:
+    """Connects a `Runner` to commands, signals and the state directory."""
+
+    def __init__(self, state: StateDir, plan: Plan, listener: socket.socket, first_client: socket.socket) -> None:
         self._state, self._listener, self._loop = state, listener, EventLoop()
         self._runner = Runner(self._loop, state.run_dir, plan, self._log)
-        self._clients = [Client(self._loop, first, self._on_request, self._on_close)]
+        self._clients = [CommandConnection(self._loop, first_client, self._on_request, self._on_close)]
         self._clients[0].holds = True
         self._is_started = self._is_kept = self._is_ending = False
         self._warning = ""
-        self._saved: Record | None = None
+        self._saved: CopyRecord | None = None
         listener.setblocking(False)
         Acceptor(self._loop, listener.fileno(), self._on_accept).start()
         self._handle_signals()
@@ -80,24 +82,24 @@ class _Server:
             self._listener.close()
             self._is_ending = True
             runner.finish()
-            leftovers.wait_until_forgotten(self._state.run_dir, runner.plan.digest)
+            leftovers.wait_until_removed(self._state.run_dir, runner.plan.digest)
             self._publish(ended=True)
         finally:
             for client in self._clients:
                 client.finish()
 
     def _handle_signals(self) -> None:
-        """Parts must not inherit a signal that is ignored or blocked."""
+        """Shut down on termination signals. Also reset ignored and blocked signals, which parts must not inherit."""
         reader, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT):
-            signal.signal(number, lambda *_: None)
+        for signum in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT):
+            signal.signal(signum, lambda *_: None)
         signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
 
         def on_signal(_: int) -> None:
             os.read(reader, 64)
-            self._end(STOP_TIMEOUT)
+            self._shut_down(STOP_TIMEOUT)
 
         self._loop.watch(reader, select.EPOLLIN, on_signal)
 
@@ -105,11 +107,11 @@ class _Server:
         with suppress(OSError):
             sock = socket.socket(fileno=fd)
             if wire.credentials(sock)[1] in (0, os.geteuid()):
-                self._clients.append(Client(self._loop, sock, self._on_request, self._on_close))
+                self._clients.append(CommandConnection(self._loop, sock, self._on_request, self._on_close))
             else:
                 sock.close()
 
-    def _on_request(self, client: Client, message: wire.Message) -> None:
+    def _on_request(self, client: CommandConnection, message: wire.Message) -> None:
         runner = self._runner
         client.answered += 1
         client.follows = message.get("follow", client.follows)
@@ -127,32 +129,33 @@ class _Server:
             case {"op": "release"}:
                 self._release(client)
             case {"op": "down", "keys": None, "timeout": timeout}:
-                self._end(timeout)
+                self._shut_down(timeout)
             case {"op": "down", "keys": keys, "timeout": timeout}:
                 runner.stop(keys, timeout)
         runner.is_dirty = True
 
-    def _on_close(self, client: Client) -> None:
+    def _on_close(self, client: CommandConnection) -> None:
         self._clients.remove(client)
         self._release(client)
 
-    def _release(self, client: Client) -> None:
+    def _release(self, client: CommandConnection) -> None:
         held, client.holds = client.holds, False
         if held and not self._is_kept and not any(other.holds for other in self._clients):
-            self._end(STOP_TIMEOUT)
+            self._shut_down(STOP_TIMEOUT)
 
-    def _end(self, timeout: float) -> None:
+    def _shut_down(self, timeout: float) -> None:
         self._is_ending = True
         self._runner.stop(None, timeout)
 
     def _publish(self, *, ended: bool = False) -> None:
+        """Save the status if it has changed, and send it to all commands."""
         runner, rows = self._runner, self._runner.rows()
-        record = Record(runner.plan.name, runner.plan.file, runner.distributed, ended, parts=rows)
+        record = CopyRecord(runner.plan.name, runner.plan.file, runner.distributed, ended, parts=rows)
         if record != self._saved:
             try:
                 self._state.write(record)
                 self._saved = record
-            except OSError as error:  # commands ask us, and `down` finds the parts by way of the switch
+            except OSError as error:  # not fatal: commands ask the runner, and `down` asks the switch
                 self._warn(error)
         event = {
             "event": "status",
@@ -168,8 +171,8 @@ class _Server:
         for client in self._clients:
             client.send_status(event)
 
-    def _log(self, key: str, lines: list[Line]) -> None:
-        if lines[0].is_note:  # it may quote a path or an error
+    def _log(self, key: str, lines: list[LogLine]) -> None:
+        if lines[0].is_note:  # a note may quote a path or an error
             lines = [line._replace(text=clean(line.text)) for line in lines]
         for client in self._clients:
             client.send_lines(key, lines)

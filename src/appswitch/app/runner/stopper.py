@@ -1,4 +1,4 @@
-"""The processes that the runner is ending, each after those that need it."""
+"""Stops the processes of an application's runner in order: each part stops after the parts that depend on it."""
 
 from __future__ import annotations
 
@@ -10,16 +10,19 @@ from typing import NamedTuple
 
 from appswitch.app import leftovers, plan
 from appswitch.app.readiness import observe
-from appswitch.app.runner.child import Child
+from appswitch.app.runner.child import PartProcess
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux import program_processes
 
-_ADVICE = ", because it did not exit in time: it may need another stop-signal"
+_SIGKILL_HINT = ", because it did not exit in time: it may need another stop-signal"
 
 
-class Stop(NamedTuple):
-    """`name`: the instance's; None for a marker. `is_cleanup`: its first process has exited by itself."""
+class StopRequest(NamedTuple):
+    """A request to stop one process tree.
+
+    `name` is the instance's name, or None for a marker. `is_cleanup` is true if the main process has already exited.
+    """
 
     key: str
     name: str | None
@@ -30,43 +33,44 @@ class Stop(NamedTuple):
 
 
 class Stopper:
-    """`note` gets a key, an instance's name and a text."""
+    """Tracks the stops in progress. `note` logs a message; it takes a part's key, an instance's name and the text."""
 
-    def __init__(self, run_dir: RunDir, copy: str, note: Callable[[str, str, str], None]) -> None:
-        self._run_dir, self._copy, self._note = run_dir, copy, note
-        self.stops: dict[Child, Stop] = {}
-        self._begun: set[Child] = set()
+    def __init__(self, run_dir: RunDir, copy_digest: str, note: Callable[[str, str, str], None]) -> None:
+        self._run_dir, self._copy_digest, self._note = run_dir, copy_digest, note
+        self.stops: dict[PartProcess, StopRequest] = {}
+        self._in_progress: set[PartProcess] = set()
         self.survivors: list[int] = []
 
-    def limit(self, timeout: float) -> None:
-        """Shorten the timeouts, as a second Ctrl-C does."""
+    def limit_timeouts(self, timeout: float) -> None:
+        """Shorten all timeouts to at most `timeout`, as a second Ctrl-C does."""
         self.stops = {child: stop._replace(timeout=min(stop.timeout, timeout)) for child, stop in self.stops.items()}
 
     def step(self, graph: Mapping[str, Sequence[str]]) -> None:
-        """`graph`: what each part needs."""
+        """Advance every stop that is due. `graph` maps each part's key to the keys of its dependencies."""
         if not self.stops:
             return
         graph = {**graph, **{stop.key: stop.needs for stop in self.stops.values() if stop.name}}
-        later = plan.needed(graph, (stop.key for stop in self.stops.values()))
-        due = [child for child, stop in self.stops.items() if stop.key not in later or stop.is_cleanup]
-        due = list(dict.fromkeys([*due, *self._begun])) or list(self.stops)  # old and new needs may form a cycle
-        self._begin([child for child in due if child not in self._begun])
+        still_needed = plan.needed(graph, (stop.key for stop in self.stops.values()))
+        due = [child for child, stop in self.stops.items() if stop.key not in still_needed or stop.is_cleanup]
+        due = list(dict.fromkeys([*due, *self._in_progress])) or list(self.stops)  # old and new needs may form a cycle
+        self._start([child for child in due if child not in self._in_progress])
         processes, now = program_processes.scan(), time.monotonic()
         for child in due:
             if child.tree.stop_step(processes, now, self.stops[child].timeout, self.stops[child].signal):
                 self._finish(child)
 
-    def _begin(self, children: list[Child]) -> None:
-        self._begun.update(children)
+    def _start(self, children: list[PartProcess]) -> None:
+        """Mark these stops as started, and pin the namespaces that are not known yet."""
+        self._in_progress.update(children)
         if unpinned := {child.pid: child.tree for child in children if not child.tree.namespace}:
-            with suppress(SwitchError):  # their sessions and parents still lead to most processes
-                programs = observe(self._run_dir, self._copy).own(self._copy)
+            with suppress(SwitchError):  # most processes can still be found by session and parent
+                programs = observe(self._run_dir, self._copy_digest).own_programs(self._copy_digest)
                 trees = {program: unpinned[program.pid] for program in programs if program.pid in unpinned}
-                leftovers.pin(self._run_dir, self._copy, trees)
+                leftovers.pin_namespaces(self._run_dir, self._copy_digest, trees)
 
-    def _finish(self, child: Child) -> None:
+    def _finish(self, child: PartProcess) -> None:
         stop, tree = self.stops.pop(child), child.tree
-        self._begun.remove(child)
+        self._in_progress.remove(child)
         self.survivors += tree.survivors
         child.close()
         if stop.name is None:
@@ -77,5 +81,5 @@ class Stopper:
             self._note(
                 stop.key,
                 stop.name,
-                f"stopped by SIGKILL{_ADVICE if stop.timeout else ''}" if tree.was_killed else "stopped",
+                f"stopped by SIGKILL{_SIGKILL_HINT if stop.timeout else ''}" if tree.was_killed else "stopped",
             )

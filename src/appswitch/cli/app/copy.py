@@ -8,7 +8,7 @@ from pathlib import Path
 from appswitch.app import session, state
 from appswitch.app.file import loader, naming
 from appswitch.app.plan import Plan
-from appswitch.app.state import Record, StateDir
+from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.main import warn
 from appswitch.cli.options import UsageError, Values
 from appswitch.cli.run import find_or_start_switch
@@ -37,7 +37,7 @@ def load_running(values: Values) -> Plan:
     return loader.load(Path(plan.file), _only(live), environment())
 
 
-def find(values: Values) -> tuple[StateDir, Record]:
+def find(values: Values) -> tuple[StateDir, CopyRecord]:
     """For commands that start nothing. They work even if the file is broken or gone."""
     file, name, known = _file(values), _chosen_name(values), known_copies(values)
     if name is not None:
@@ -59,17 +59,17 @@ def find(values: Values) -> tuple[StateDir, Record]:
             return copy, record
     if live:
         _only([record.name for _, record in live])
-    return StateDir(run_dirs(values)[0], plan.name, os.environ), Record(plan.name, plan.file, ended=True)
+    return StateDir(run_dirs(values)[0], plan.name, os.environ), CopyRecord(plan.name, plan.file, ended=True)
 
 
-def current(copy: StateDir, saved: Record) -> Record:
-    record, warning = session.current(copy, saved)
+def current(copy: StateDir, saved: CopyRecord) -> CopyRecord:
+    record, warning = session.current_status(copy, saved)
     if warning:
         warn(warning)
     return record
 
 
-def not_running(values: Values, record: Record) -> str:
+def not_running(values: Values, record: CopyRecord) -> str:
     """Others are named, because this folder may have been moved or renamed while its copy ran."""
     others = [other.name for copy, other in known_copies(values) if other.name != record.name and is_live(copy, other)]
     return f"{record.name} is not running" + (
@@ -77,12 +77,12 @@ def not_running(values: Values, record: Record) -> str:
     )
 
 
-def is_live(copy: StateDir, record: Record) -> bool:
+def is_live(copy: StateDir, record: CopyRecord) -> bool:
     """Whether it runs, or its runner was killed and may have left parts."""
     return copy.has_runner() or (not record.ended and record.is_of_this_boot)
 
 
-def known_copies(values: Values) -> list[tuple[StateDir, Record]]:
+def known_copies(values: Values) -> list[tuple[StateDir, CopyRecord]]:
     return [copy for run_dir in run_dirs(values) for copy in state.copies(run_dir, os.environ)]
 
 

@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from appswitch.app import logs, status
-from appswitch.app.logs import Line
-from appswitch.app.status import Status
+from appswitch.app.logs import LogLine
+from appswitch.app.status import InstanceStatus
 
 #: Cyan, yellow, green, magenta, blue, and their bright forms. Red would look like an error.
 _COLORS = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)
@@ -29,11 +29,11 @@ class Printer:
         self._has_color = not os.environ.get("NO_COLOR") and (is_capable or os.environ.get("FORCE_COLOR", "0") != "0")
         self._encoding = getattr(sys.stdout, "encoding", None) or "utf-8"
 
-    def lines(self, lines: Iterable[Line]) -> None:
+    def lines(self, lines: Iterable[LogLine]) -> None:
         """Raises OutputClosed if standard output is."""
         self.write("".join(map(self._format, lines)))
 
-    def failures(self, rows: Iterable[Status]) -> None:
+    def failures(self, rows: Iterable[InstanceStatus]) -> None:
         """Show each failed instance with its last lines."""
         for row in rows:
             if row.has_failed:
@@ -41,7 +41,7 @@ class Printer:
                 detail = f" ({logs.clean(row.detail)})" if row.state in (status.FAILED, status.RESTARTING) else ""
                 end = "Its last lines:" if row.last_lines else "It wrote nothing."
                 self.write(f"appswitch: {row.name} {what}{detail}. {end}\n")
-                self.lines(Line(0, row.name, text) for text in row.last_lines)
+                self.lines(LogLine(0, row.name, text) for text in row.last_lines)
 
     def write(self, text: str) -> None:
         data = memoryview(text.encode(self._encoding, errors="backslashreplace"))
@@ -53,7 +53,7 @@ class Printer:
             if self._fd == 1:
                 raise OutputClosed from None
 
-    def _format(self, line: Line) -> str:
+    def _format(self, line: LogLine) -> str:
         prefix = f"{line.name:<{self._width}} {'*' if line.is_note else '|'}"
         if not self._has_color:
             return f"{prefix} {logs.COLOR.sub('', line.text)}".rstrip() + "\n"

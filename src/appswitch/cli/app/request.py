@@ -9,12 +9,12 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 
 from appswitch.app import diagnosis, readiness, state, status
-from appswitch.app.logs import Line
+from appswitch.app.logs import LogLine
 from appswitch.app.plan import Plan
 from appswitch.app.process_tree import STOP_TIMEOUT
 from appswitch.app.runner import server
 from appswitch.app.session import Session, connect_or_lock
-from appswitch.app.state import Record, StateDir
+from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import stop
 from appswitch.cli.app.output import Printer
@@ -49,10 +49,10 @@ class Start:
         self.has_joined = self.is_quiet = False
         self.session: Session
 
-    def open(self, on_lines: Callable[[str, list[Line]], None], *, follow: Sequence[str] | None = ()) -> Session:
+    def open(self, on_lines: Callable[[str, list[LogLine]], None], *, follow: Sequence[str] | None = ()) -> Session:
         """Send the request to the copy's runner, or to a new one. `follow`: whose output to get; None for all."""
 
-        def show(key: str, lines: list[Line]) -> None:
+        def show(key: str, lines: list[LogLine]) -> None:
             if not self.is_quiet:
                 on_lines(key, lines)
 
@@ -65,7 +65,7 @@ class Start:
                     try:
                         found = server.spawn(self.state, found, self.plan)
                     except OSError as error:
-                        raise self.state.unusable(error) from None
+                        raise self.state.unusable_error(error) from None
             session = self.session = Session(self.state, found, show)
             if self.has_joined and not self._may_join(session):
                 continue
@@ -90,10 +90,10 @@ class Start:
         """Before a new runner starts. Raises SwitchError if the names are taken."""
         plan, record = self.plan, self.state.read()
         if record is None or record.digest != plan.digest:
-            record = Record(plan.name, plan.file)
+            record = CopyRecord(plan.name, plan.file)
         seen = self._observe()
         was_killed = record.is_of_this_boot and not record.ended and any(row.pid for row in record.parts)
-        if was_killed or any(program.managed for program in seen.own(plan.digest)):
+        if was_killed or any(program.managed for program in seen.own_programs(plan.digest)):
             complain(f"the last runner of {plan.name} was killed: stopping the parts that it left", 0)
             stop.stop_leftovers(self.state, record, None, STOP_TIMEOUT)
             seen = self._observe()
@@ -117,7 +117,7 @@ class Start:
         if not self._for_command:
             seen = self._observe()
             self._check(seen, distributed=self._distributed or not session.is_distributed)
-            rows = (diagnosis.of_running(row, self.plan.digest, seen) for row in session.rows)
+            rows = (diagnosis.diagnose_instance(row, self.plan.digest, seen) for row in session.rows)
             if lost := [row.key for row in rows if row.state == status.DISCONNECTED and row.key in self.keys]:
                 complain(f"restarting the parts that have lost their switch: {', '.join(dict.fromkeys(lost))}", 0)
                 self._restart += lost
@@ -127,9 +127,9 @@ class Start:
         return readiness.observe(self.state.run_dir, self.plan.digest, readiness.names_of(self.plan))
 
     def _check(self, seen: readiness.Observation, *, distributed: bool) -> None:
-        if problem := readiness.conflict(self.plan, seen):
+        if problem := readiness.name_conflict(self.plan, seen):
             raise SwitchError(problem)
-        for name, hosts in () if distributed else readiness.elsewhere(self.plan, seen).items():
+        for name, hosts in () if distributed else readiness.names_on_other_hosts(self.plan, seen).items():
             advice = (
                 f"run the command in it with `appswitch run --name {name} -- CMD`"
                 if self._for_command
@@ -138,7 +138,7 @@ class Start:
             raise SwitchError(
                 f"{name} already runs on {', '.join(hosts)}: {advice}, or give this copy another name with --as NAME"
             )
-        others = {program.label: program.pid for program in seen.own(self.plan.digest) if not program.managed}
+        others = {program.label: program.pid for program in seen.own_programs(self.plan.digest) if not program.managed}
         for key in [key for key in self.keys if self.plan.parts[key].label in others]:
             pid = others[self.plan.parts[key].label]
             if key in self._restart:
@@ -168,16 +168,18 @@ class Start:
         seen = None
         with suppress(SwitchError):
             seen = self._observe()
-        rows = [diagnosis.of_running(row, self.plan.digest, seen) for row in session.rows if row.key in self.keys]
+        rows = [
+            diagnosis.diagnose_instance(row, self.plan.digest, seen) for row in session.rows if row.key in self.keys
+        ]
         self.errors.failures(rows)
         late = status.unsettled(rows, self.keys)
         for row in rows:
             if row in late:
                 detail = f"waiting {row.detail}" if row.state == status.WAITING else row.detail or row.state
                 complain(f"{row.name} is not ready after {timeout:g}s: {detail}", 1)
-            elif not row.is_good and not row.has_failed:
+            elif not row.is_ok and not row.has_failed:
                 complain(f"{row.name} is {row.state}" + (f": {row.detail}" if row.detail else ""), 1)
-        return not all(row.is_good for row in rows)
+        return not all(row.is_ok for row in rows)
 
     def release(self) -> None:
         """If the application runs only for this command, stop it and wait for that."""

@@ -10,10 +10,10 @@ from contextlib import closing
 
 from appswitch.app import diagnosis, readiness, status
 from appswitch.app.command import become, run_command
-from appswitch.app.logs import Line
+from appswitch.app.logs import LogLine
 from appswitch.app.plan import APP_VARIABLE, url
 from appswitch.app.process_tree import STOP_TIMEOUT
-from appswitch.app.state import Record, StateDir
+from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import stop
 from appswitch.cli.app.output import Printer
@@ -38,7 +38,7 @@ def up(values: Values, words: list[str]) -> int:
 def restart(values: Values, words: list[str]) -> int:
     timeout, plan = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT), app_copy.load_running(values)
     chosen, run_dir = plan.select(words), app_copy.ensure_switch(values, plan)
-    copy, record = StateDir(run_dir, plan.name, os.environ), Record(plan.name, plan.file)
+    copy, record = StateDir(run_dir, plan.name, os.environ), CopyRecord(plan.name, plan.file)
     if (saved := copy.read()) and saved.digest == plan.digest:
         record = app_copy.current(copy, saved)
     started = {row.key for row in record.parts}
@@ -70,7 +70,7 @@ def run(values: Values, command: list[str]) -> int:
     start = Start(run_dir, plan, plan.select([]), distributed=False, for_command=True)
     if not start.state.has_runner() and any(
         diagnosis.is_part(program) and not program.managed
-        for program in readiness.observe(run_dir, plan.digest).own(plan.digest)
+        for program in readiness.observe(run_dir, plan.digest).own_programs(plan.digest)
     ):
         become(argv, env)  # systemd runs it
     with closing(start.open(lambda _, lines: start.errors.lines(lines))) as session:
@@ -112,7 +112,7 @@ def _in_foreground(start: Start, *, is_all: bool) -> int:
     interrupted: list[float] = []
     keys = None if is_all else start.keys
 
-    def show(_: str, lines: list[Line]) -> None:
+    def show(_: str, lines: list[LogLine]) -> None:
         nonlocal unshown
         printer.write(unshown)
         printer.lines(lines)

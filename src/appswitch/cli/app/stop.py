@@ -7,10 +7,10 @@ from collections.abc import Collection, Sequence
 from contextlib import closing, suppress
 
 from appswitch.app import diagnosis, leftovers, plan, readiness, status
-from appswitch.app.logs import Line
+from appswitch.app.logs import LogLine
 from appswitch.app.process_tree import STOP_TIMEOUT
 from appswitch.app.session import Session, connect_or_lock
-from appswitch.app.state import Record, StateDir
+from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app.output import Printer
 from appswitch.cli.main import complain, warn
@@ -35,13 +35,13 @@ def down(values: Values, words: list[str]) -> int:
     else:  # another folder has the name now
         survivors = stop_leftovers(copy, record, keys, timeout)
     with suppress(SwitchError):
-        for program in readiness.observe(copy.run_dir, record.digest).own(record.digest):
+        for program in readiness.observe(copy.run_dir, record.digest).own_programs(record.digest):
             if not program.managed and keys is None and diagnosis.is_part(program):
                 warn(f"{program.label} keeps running (pid {program.pid}): systemd or `appswitch app exec` started it")
     return report_survivors(survivors)
 
 
-def select(values: Values, record: Record, words: Sequence[str]) -> list[str]:
+def select(values: Values, record: CopyRecord, words: Sequence[str]) -> list[str]:
     """The keys that the words mean, among the parts that were started and those that the file has now."""
     labels = {row.key: row.label for row in record.parts}
     with suppress(SwitchError):
@@ -49,7 +49,7 @@ def select(values: Values, record: Record, words: Sequence[str]) -> list[str]:
     return plan.select(labels, words)
 
 
-def _ask_runner(copy: StateDir, record: Record, keys: list[str] | None, timeout: float) -> list[int] | None:
+def _ask_runner(copy: StateDir, record: CopyRecord, keys: list[str] | None, timeout: float) -> list[int] | None:
     """The processes that could not be ended; None if there is no runner, or it died meanwhile."""
     if (sock := copy.connect()) is None:
         return None
@@ -61,7 +61,7 @@ def _ask_runner(copy: StateDir, record: Record, keys: list[str] | None, timeout:
 
 
 def stop_without_runner(
-    copy: StateDir, keys: Collection[str] | None, timeout: float, fallback: Record | None = None
+    copy: StateDir, keys: Collection[str] | None, timeout: float, fallback: CopyRecord | None = None
 ) -> list[int]:
     """Returns the processes that could not be ended."""
     lock = connect_or_lock(copy)
@@ -84,11 +84,11 @@ def stop_without_runner(
     return survivors
 
 
-def stop_leftovers(copy: StateDir, record: Record, keys: Collection[str] | None, timeout: float) -> list[int]:
+def stop_leftovers(copy: StateDir, record: CopyRecord, keys: Collection[str] | None, timeout: float) -> list[int]:
     printer = Printer((row.name for row in record.parts), 2)
 
     def report(name: str) -> None:
-        printer.lines([Line(time.time(), name, "stopped", is_note=True)])
+        printer.lines([LogLine(time.time(), name, "stopped", is_note=True)])
 
     return leftovers.stop(copy.run_dir, record, keys, timeout, report)
 

@@ -79,7 +79,7 @@ def _earlier_export(plan: Plan, folder: Path) -> set[str]:
     return set(files)
 
 
-def _site(values: Values) -> systemd.Site:
+def _site(values: Values) -> systemd.UnitSettings:
     user, uid = values.one("--user"), os.geteuid()
     if user is not None and not re.fullmatch(r"\w[\w.-]{0,254}", user, re.ASCII):
         raise UsageError(f"--user takes a user's name or number, not {user[:80]!r}")
@@ -97,7 +97,7 @@ def _site(values: Values) -> systemd.Site:
     if user is not None and has_unit:
         with suppress(KeyError):
             group = grp.getgrnam(_GROUP).gr_name
-    return systemd.Site(command, switch, os.environ.get("PATH", os.defpath), is_system, has_unit, user, group)
+    return systemd.UnitSettings(command, switch, os.environ.get("PATH", os.defpath), is_system, has_unit, user, group)
 
 
 def _exported_from(path: Path, name: str) -> str | None:
@@ -166,10 +166,12 @@ def _wait(run_dir: RunDir, plan: Plan, unmet: Callable[[Observation], list[Part]
             seen = readiness.observe(run_dir, plan.digest, readiness.names_of(plan))
         except client.Ended:
             return "the switch"
-        if problem := readiness.conflict(plan, seen):
+        if problem := readiness.name_conflict(plan, seen):
             raise SwitchError(problem)
         parts = unmet(seen)
-        return ", ".join(f"{one.host if one.kind == EXTERNAL else one.key} {readiness.goal(one)}" for one in parts)
+        return ", ".join(
+            f"{one.host if one.kind == EXTERNAL else one.key} {readiness.ready_condition(one)}" for one in parts
+        )
 
     _poll(pending)
 

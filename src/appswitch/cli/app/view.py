@@ -14,7 +14,7 @@ from appswitch.app import diagnosis, logs, readiness
 from appswitch.app.file.document import EXTERNAL
 from appswitch.app.plan import url
 from appswitch.app.session import Session
-from appswitch.app.state import Record, StateDir
+from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import stop
 from appswitch.cli.app.output import Printer
@@ -43,13 +43,17 @@ def ps(values: Values, _: list[str]) -> int:
     return report(values, rows, [name.upper() for name in columns], [[row[name] for name in columns] for row in rows])
 
 
-def _rows(copy: StateDir, saved: Record) -> list[Row]:
+def _rows(copy: StateDir, saved: CopyRecord) -> list[Row]:
     record, seen = app_copy.current(copy, saved), None
     with suppress(SwitchError):
         seen = readiness.observe(copy.run_dir, record.digest, {row.label.partition("/")[0] for row in record.parts})
-        if missing := {each.name for each in seen.own(record.digest) if each.name} - seen.hosts.keys():
+        if missing := {each.name for each in seen.own_programs(record.digest) if each.name} - seen.hosts.keys():
             seen = readiness.observe(copy.run_dir, record.digest, {*seen.hosts, *missing})
-    ports = {one.pid: sorted({each.port for each in seen.of(one)}) for one in seen.own(record.digest)} if seen else {}
+    ports = (
+        {one.pid: sorted({each.port for each in seen.listeners_of(one)}) for one in seen.own_programs(record.digest)}
+        if seen
+        else {}
+    )
     return [
         {
             "app": record.name,
@@ -62,7 +66,7 @@ def _rows(copy: StateDir, saved: Record) -> list[Row]:
             "ports": ports.get(row.pid or 0, []),
             "links": row.urls,
         }
-        for row in diagnosis.of_copy(record, seen, has_runner=copy.has_runner())
+        for row in diagnosis.diagnose_copy(record, seen, has_runner=copy.has_runner())
     ]
 
 
@@ -80,9 +84,9 @@ def show_logs(values: Values, words: list[str]) -> int:
     if sock is None:
         _print_stored(printer, logs.read(copy.logs, keys, tail))
         return 0
-    backlog: list[logs.Line] = []
+    backlog: list[logs.LogLine] = []
 
-    def show(key: str, lines: list[logs.Line]) -> None:
+    def show(key: str, lines: list[logs.LogLine]) -> None:
         if not words or key in ("", *keys):
             backlog.extend(lines)
 
@@ -98,7 +102,7 @@ def show_logs(values: Values, words: list[str]) -> int:
     return 0
 
 
-def _print_stored(printer: Printer, lines: Iterator[logs.Line]) -> None:
+def _print_stored(printer: Printer, lines: Iterator[logs.LogLine]) -> None:
     while batch := list(islice(lines, _LINES_PER_WRITE)):
         printer.lines(batch)
 
