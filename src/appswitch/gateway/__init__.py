@@ -1,6 +1,7 @@
-"""The gateway: a process that carries connections and datagrams between the cluster and the outside.
+"""The gateway: a process that forwards TCP connections and UDP datagrams between the cluster and outside networks.
 
-`gateway` is the process, `context` what its parts share. `ports` opens what programs publish. `ingress` and
-`ingress_datagrams` bring clients in, `egress` and `egress_datagrams` let programs out. `splice` moves the data.
-Each `direction` has its own `limits`.
+`gateway.py` is the process, and `context.py` holds what its parts share. For ingress, `ports.py` opens the ports that
+programs publish, and `ingress.py` and `ingress_datagrams.py` pass their clients to a service's instances. For egress,
+`egress.py` and `egress_datagrams.py` connect to the outside for programs on other hosts. `splice.py` moves TCP data.
+Ingress and egress have separate limits (`direction.py`, `limits.py`), so that neither starves the other.
 """

@@ -1,4 +1,4 @@
-"""What the gateway's ingress and egress listeners have in common."""
+"""Helpers for accepting connections, shared by the gateway's ingress and egress listeners."""
 
 from __future__ import annotations
 
@@ -38,5 +38,6 @@ def _log_exhaustion(error: OSError) -> None:
     log.warning("clients are waiting, because the gateway cannot accept them: %s", error.strerror)
 
 
-def log_rejection(refused: Refused) -> None:
-    log.info("a connection to the gateway was reset: %s", refused)
+def log_rejection(reason: Refused) -> None:
+    """Log that a connection was reset because its header was missing or invalid."""
+    log.info("a connection to the gateway was reset: %s", reason)

@@ -1,4 +1,6 @@
-"""What the parts of a gateway share: the table, the loop, this host's keys, and each direction's connections."""
+"""State shared by all parts of the gateway process: the service table, event loop, cluster keys and open
+connections.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +13,7 @@ from glob import glob
 
 from appswitch.gateway import limits
 from appswitch.gateway.direction import Direction
-from appswitch.gateway.loop import Loop
+from appswitch.gateway.loop import GatewayLoop
 from appswitch.linux import sock_diag
 from appswitch.model.gateway import GatewaySettings
 from appswitch.model.policy.party import Party, outsider
@@ -24,34 +26,38 @@ from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
 
 
-class Context:
+class GatewayContext:
+    """The gateway's shared state. Creating it raises the process's limit of open files to the hard limit."""
+
     def __init__(self, settings: GatewaySettings, table: Table, counters: Counters) -> None:
         self.settings, self.table, self.counters = settings, table, counters
         self.flows = Outcomes(table, counters.add)
-        self.loop = Loop(counters)
+        self.loop = GatewayLoop(counters)
         self.hosts = Hosts()
         self.connections = OpenConnections(sock_diag.open_socket(), set, lambda: glob("state/ends-*"))
-        descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-        resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
+        max_fds = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+        resource.setrlimit(resource.RLIMIT_NOFILE, (max_fds, max_fds))
 
-        def direction(name: str, its: limits.Limits) -> Direction:
+        def direction(name: str, direction_limits: limits.DirectionLimits) -> Direction:
             remedy = "raise --gateway-connections"
-            if its.connections < settings.connections:
-                remedy = f"raise the switch's limit of {descriptors} open files"
-            return Direction(name, its, remedy, self.loop, counters)
+            if direction_limits.connections < settings.connections:
+                remedy = f"raise the switch's limit of {max_fds} open files"
+            return Direction(name, direction_limits, remedy, self.loop, counters)
 
-        inward, outward = limits.divide(settings, descriptors)
-        self.ingress, self.egress = direction("ingress", inward), direction("egress", outward)
+        ingress_limits, egress_limits = limits.divide(settings, max_fds)
+        self.ingress, self.egress = direction("ingress", ingress_limits), direction("egress", egress_limits)
 
     @property
-    def before_rules(self) -> str:
-        """So a denial names the host that said no."""
+    def rule_prefix(self) -> str:
+        """The prefix for the rule of a denial, which tells the user which host denied the connection."""
         return f"gateway {self.hosts.node.host}: "
 
-    def wait(self, sock: _socket.socket, events: int, ready: Callback, timeout: float, expired: Callback) -> Callback:
-        """Watch a socket, with a timeout in seconds. Returns the function that stops both."""
-        self.loop.watch(sock.fileno(), events, lambda _: ready())
-        timer = self.loop.call_later(timeout, expired)
+    def wait(
+        self, sock: _socket.socket, events: int, on_ready: Callback, timeout: float, on_timeout: Callback
+    ) -> Callback:
+        """Call `on_ready` on socket events, or `on_timeout` after `timeout` seconds. Return a function to stop both."""
+        self.loop.watch(sock.fileno(), events, lambda _: on_ready())
+        timer = self.loop.call_later(timeout, on_timeout)
 
         def stop() -> None:
             self.loop.cancel(timer)
@@ -60,20 +66,26 @@ class Context:
         return stop
 
     def still_allows(self, client: bytes, row: Service) -> bool:
-        """Whether an outside client may stay connected. Hosts that know policies judge that themselves."""
+        """Return whether policy still allows an outside client to be connected to the instance `row`.
+
+        The gateway checks this only for older hosts (`groups_only`). A host that supports policies checks it itself.
+        """
         access = self.table.policy.access()
         server = access.party(row)
         return not server.groups_only or access.verdict(outsider(client), server, row.port, row.proto).allowed
 
     def deny(self, client: Party, service: str, destination: bytes, port: int, rule: str) -> str:
-        """Record a denial; its rule with the name of this host."""
-        rule = self.before_rules + rule
+        """Record a denied connection. Return the rule, prefixed with this gateway's name."""
+        rule = self.rule_prefix + rule
         self.flows.denied(client, service, (destination, port), rule)
         return rule
 
 
-def outward_socket(address: str, kind: int, uid: int | None) -> socket.socket:
-    """One that does not block, and is the user's for the host's firewall rules where that can be. OSError."""
+def outbound_socket(address: str, kind: int, uid: int | None) -> socket.socket:
+    """Create a non-blocking socket for connecting to `address`. Raises OSError on failure.
+
+    If possible, the socket is owned by `uid`, so that the host's firewall rules for that user apply.
+    """
     sock = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, kind | socket.SOCK_NONBLOCK)
     if uid:
         with suppress(OSError, OverflowError):

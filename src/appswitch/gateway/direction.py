@@ -1,10 +1,10 @@
-"""The TCP connections of one direction, ingress or egress, and their limit."""
+"""Tracks the TCP connections of one direction of the gateway, ingress or egress, and enforces their limit."""
 
 from __future__ import annotations
 
 import logging
 
-from appswitch.gateway.limits import Limits
+from appswitch.gateway.limits import DirectionLimits
 from appswitch.gateway.splice import Splices
 from appswitch.linux.event_loop import EventLoop
 from appswitch.peer.header_reader import HeaderReader
@@ -14,27 +14,31 @@ log = logging.getLogger("appswitch.gateway")
 
 
 class Direction:
-    """`dialing`: connections that are not spliced yet. `remedy`: how to raise the limit."""
+    """The connections of one direction. `dialing` counts those that are still connecting, and so not yet spliced.
 
-    def __init__(self, name: str, limits: Limits, remedy: str, loop: EventLoop, counters: Counters) -> None:
+    `remedy` is advice on how to raise the limit, which is logged when the limit is reached.
+    """
+
+    def __init__(self, name: str, limits: DirectionLimits, remedy: str, loop: EventLoop, counters: Counters) -> None:
         self._name, self.limits, self._remedy, self._counters = name, limits, remedy, counters
         self.splices = Splices(loop, counters, limits.pipes)
-        #: Connections that wait for a header do not count against the limit, so strangers cannot fill that.
+        #: Connections that wait for a header do not count against the limit, so unauthenticated peers cannot exhaust
+        #: it.
         self.headers = HeaderReader(limits.headers)
         self.dialing = 0
 
     @property
-    def open(self) -> int:
+    def open_count(self) -> int:
         return self.dialing + self.splices.count
 
     @property
     def is_idle(self) -> bool:
-        return not (self.open or self.headers.waiting)
+        return not (self.open_count or self.headers.waiting)
 
-    def has_room(self) -> bool:
-        """For one more connection. One through which nothing has passed makes room."""
+    def make_room(self) -> bool:
+        """Return whether one more connection fits. At the limit, try to evict one that has carried no data yet."""
         limit = self.limits.connections
-        if self.open < limit:
+        if self.open_count < limit:
             return True
         self._counters.add("gateway_full")
         log.warning(

@@ -1,4 +1,9 @@
-"""Connections of programs to the outside (`header.egress`): the gateway's real port, and its own connect()."""
+"""TCP egress: connects to outside destinations on behalf of programs on other hosts.
+
+A program's host connects to this gateway's egress port and sends an authenticated header that names the destination
+(`header.egress`). The gateway checks policy, connects, replies with the result, and splices the two sockets. A client
+is "hurried" if it cannot wait long for that reply.
+"""
 
 from __future__ import annotations
 
@@ -13,9 +18,9 @@ from contextlib import suppress
 from functools import partial
 
 from appswitch.gateway import accepting
-from appswitch.gateway.context import Context, outward_socket
-from appswitch.gateway.destinations import Destinations
-from appswitch.gateway.stored_sockets import Kept
+from appswitch.gateway.context import GatewayContext, outbound_socket
+from appswitch.gateway.egress_policy import EgressPolicy
+from appswitch.gateway.stored_sockets import StoredSockets
 from appswitch.gateway.waiting_client import WaitingClient
 from appswitch.header import egress, proxy2
 from appswitch.header.connection import EPOCH_SIZE, Header, verify
@@ -30,176 +35,193 @@ from appswitch.peer.replay_windows import LastingWindows
 from appswitch.peer.source_check import check_source
 from appswitch.peer.tcp import is_established, is_under_way, reset
 
-#: Seconds for which it is remembered that a destination answered; and of how many.
-LATELY, _REMEMBERED = 10.0, 10_000
-#: Seconds that a hurried client waits even for a destination that has answered lately: so a near one's refusal is told.
-_MOMENT = 0.002
+#: For how many seconds a destination counts as reachable after a successful connect, and how many are cached.
+REACHABLE_TTL, _MAX_REACHABLE = 10.0, 10_000
+#: Seconds before a hurried client is told that a recently reachable destination has accepted. The delay leaves time for
+#: a nearby destination's refusal to be reported instead.
+_EARLY_SUCCESS_DELAY = 0.002
 
 _Address = tuple[str, int]
 
 
 class Egress:
-    """`place`: where other hosts reach it now. `moved` is called when it has changed by itself."""
+    """The gateway's egress listener.
 
-    def __init__(self, context: Context, kept: Kept, destinations: Destinations, moved: Callable[[], None]) -> None:
-        self._context, self._kept, self._destinations, self._moved = context, kept, destinations, moved
-        self.place: Place | None = None
+    `endpoint` is where other hosts currently reach it. `on_windows_full` is called when the anti-replay windows are
+    full; it must call `reconcile`, which then opens a new port with a new epoch.
+    """
+
+    def __init__(
+        self, context: GatewayContext, stored: StoredSockets, policy: EgressPolicy, on_windows_full: Callable[[], None]
+    ) -> None:
+        self._context, self._stored, self._policy, self._on_windows_full = context, stored, policy, on_windows_full
+        self.endpoint: Place | None = None
         self._key = ""
         self._listener: socket.socket | None = None
         self._windows: LastingWindows | None = None
         self._acceptor: Acceptor | None = None
-        #: For hurried clients: until when a destination counts as one that answers.
-        self._answered: dict[_Address, float] = {}
+        #: Maps each destination to the time until which it counts as reachable. Used for hurried clients.
+        self._reachable_until: dict[_Address, float] = {}
 
-    def follow(self) -> None:
-        """Have a real port where this host is now."""
+    def reconcile(self) -> None:
+        """Open or replace the listener to match this host's current address and port range, and update `endpoint`."""
         node = self._context.hosts.node
         key = f"egress {node.local} {node.port_range}"
-        if self.place is not None and listening.enters_tunnel(node, self.place.address[0]):
+        if self.endpoint is not None and listening.enters_tunnel(node, self.endpoint.address[0]):
             self._move_into_tunnel(key)
         if self._listener is not None and self._windows is not None and (key != self._key or self._windows.full):
             self._stop_accepting()
-            self._kept.close(self._key, self._listener)
+            self._stored.close(self._key, self._listener)
             self._listener = None
         if self._listener is None and node.host:
             self._open(key)
-        self.place = None
+        self.endpoint = None
         if self._listener is not None and self._windows is not None and node.address:
-            self.place = Place((node.address, self._listener.getsockname()[1]), self._windows.epoch)
+            self.endpoint = Place((node.address, self._listener.getsockname()[1]), self._windows.epoch)
 
     def _open(self, key: str) -> None:
-        if inherited := self._kept.inherited.pop(key, None):
+        """Take over the previous gateway process's listener and anti-replay windows, or create new ones."""
+        if inherited := self._stored.inherited.pop(key, None):
             self._listener, self._windows = socket.socket(fileno=inherited[0]), LastingWindows(inherited[1])
         elif opened := listening.listen(self._context.hosts.node, socket.AF_INET):
             self._listener, self._windows = opened[0], LastingWindows.begin(os.urandom(EPOCH_SIZE))
-            self._kept.keep(key, [self._listener.fileno(), self._windows.fd])
+            self._stored.store(key, [self._listener.fileno(), self._windows.fd])
         else:
             return
         self._windows.let_go()
-        self._accept(key, self._listener)
+        self._start_accepting(key, self._listener)
 
-    def _accept(self, key: str, listener: socket.socket) -> None:
+    def _start_accepting(self, key: str, listener: socket.socket) -> None:
         self._key, self._listener = key, listener
         listener.listen(accepting.BACKLOG)
         self._acceptor = accepting.new_acceptor(self._context.loop, listener, self._admit)
         self._acceptor.start()
 
     def _move_into_tunnel(self, key: str) -> None:
-        """Both ports take the same headers for a while, so that no connect fails."""
-        old_key, old, acceptor, windows = self._key, self._listener, self._acceptor, self._windows
+        """Move the listener to the tunnel address. The old port stays open for a while, so that no connect fails."""
+        old_key, old_listener, acceptor, windows = self._key, self._listener, self._acceptor, self._windows
         if not (
-            old and acceptor and windows and (opened := listening.listen(self._context.hosts.node, socket.AF_INET))
+            old_listener
+            and acceptor
+            and windows
+            and (opened := listening.listen(self._context.hosts.node, socket.AF_INET))
         ):
             return
 
         def close() -> None:
             acceptor.stop()
-            self._kept.close(old_key, old)
+            self._stored.close(old_key, old_listener)
 
         self._windows = windows.copy()
-        self._kept.keep(key, [opened[0].fileno(), self._windows.fd])
+        self._stored.store(key, [opened[0].fileno(), self._windows.fd])
         self._windows.let_go()
-        self._accept(key, opened[0])
+        self._start_accepting(key, opened[0])
         self._context.loop.call_later(listening.OVERLAP, close)
 
     def _stop_accepting(self) -> None:
         if self._acceptor is not None:
             self._acceptor.stop()
 
-    def leave(self) -> None:
-        """The port stays open for the next gateway."""
+    def hand_over(self) -> None:
+        """Stop accepting. The supervisor's copy keeps the port open for the next gateway process."""
         if self._listener is not None:
             self._stop_accepting()
             self._listener.close()
 
     def _admit(self, sock: _socket.socket, host: str, _port: int) -> None:
+        """Start reading the header of a newly accepted connection."""
         parse = partial(self._parse, host)
         self._context.egress.headers.read(
-            Inbound(self._context, sock, parse, lambda said: self._begin(sock, *said), accepting.log_rejection)
+            Inbound(self._context, sock, parse, lambda parsed: self._connect(sock, *parsed), accepting.log_rejection)
         )
 
     def _parse(self, source: str, data: bytes) -> tuple[int, tuple[Header, bool]]:
+        """Verify a client's header. Return the bytes consumed, the header, and whether the client is hurried."""
         size, ring = proxy2.size(data), self._context.hosts.ring
         if len(data) <= size:
             raise Truncated(size + 1)
-        if ring is None or self.place is None or self._windows is None:
+        if ring is None or self.endpoint is None or self._windows is None:
             raise Stale("this host is not an egress gateway now")
-        said = proxy2.decode(data)
-        header = verify(data, ring, egress.row(self.place, said.server, said.server_port), self._windows)
+        decoded = proxy2.decode(data)
+        header = verify(data, ring, egress.row(self.endpoint, decoded.server, decoded.server_port), self._windows)
         if self._windows.full:
-            self._moved()
+            self._on_windows_full()
         if header.party is None or header.party.outside:
             raise Malformed("a header without a program")
         check_source(self._context.table, source, header.party)
         return size + 1, (header, data[size : size + 1] == egress.HURRIED)
 
-    def _begin(self, client: _socket.socket, header: Header, hurried: bool) -> None:
+    def _connect(self, client: _socket.socket, header: Header, hurried: bool) -> None:
+        """Check policy and the connection limit, then connect to the destination that the header names."""
         assert header.party is not None
         address = unpack(header.server), header.server_port
-        known = hurried and time.monotonic() < self._answered.get(address, 0.0)
-        if not is_established(client):  # it gave up while it was in the queue
+        recently_reachable = hurried and time.monotonic() < self._reachable_until.get(address, 0.0)
+        if not is_established(client):  # the client gave up while it was in the accept queue
             client.close()
-        elif rule := self._destinations.denial(header.party, header.server, header.server_port, TCP):
+        elif rule := self._policy.denial(header.party, header.server, header.server_port, TCP):
             _refuse(client, errno.EACCES, rule)
-        elif not self._context.egress.has_room():
+        elif not self._context.egress.make_room():
             _refuse(client, errno.ENOBUFS)
         else:
             try:
-                server = outward_socket(address[0], socket.SOCK_STREAM, header.party.uid)
+                server = outbound_socket(address[0], socket.SOCK_STREAM, header.party.uid)
             except OSError as error:
                 _refuse(client, error.errno or errno.ENOBUFS)
                 return
-            _Connect(self._context, client, server, partial(self._remember, address)).begin(address, hurried, known)
+            _OutboundConnect(self._context, client, server, partial(self._record_result, address)).start(
+                address, hurried, recently_reachable
+            )
 
-    def _remember(self, address: _Address, code: int) -> None:
-        self._answered.pop(address, None)
-        if len(self._answered) >= _REMEMBERED:
-            self._answered.clear()
+    def _record_result(self, address: _Address, code: int) -> None:
+        """Update the cache of reachable destinations with the errno of a connect, which is 0 for success."""
+        self._reachable_until.pop(address, None)
+        if len(self._reachable_until) >= _MAX_REACHABLE:
+            self._reachable_until.clear()
         if not code:
-            self._answered[address] = time.monotonic() + LATELY
+            self._reachable_until[address] = time.monotonic() + REACHABLE_TTL
 
 
-class _Connect:
-    """One connect() to the outside. `fared` is told its errno, unless the client gives up first."""
+class _OutboundConnect:
+    """One connect() to an outside destination. `on_result` receives its errno, unless the client gives up first."""
 
     def __init__(
-        self, context: Context, client: _socket.socket, server: socket.socket, fared: Callable[[int], None]
+        self, context: GatewayContext, client: _socket.socket, server: socket.socket, on_result: Callable[[int], None]
     ) -> None:
-        self._context, self._client, self._server, self._fared = context, client, server, fared
-        self._timer, self._promised = 0, False
+        self._context, self._client, self._server, self._on_result = context, client, server, on_result
+        self._timer, self._reported_success = 0, False
         self._waiting: WaitingClient | None = None
 
-    def begin(self, address: _Address, hurried: bool, answered_lately: bool) -> None:
+    def start(self, address: _Address, hurried: bool, recently_reachable: bool) -> None:
         loop = self._context.loop
         self._context.egress.dialing += 1
         self._client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         code = self._server.connect_ex(address)
         if code != errno.EINPROGRESS:
-            self._done(code)
+            self._finish(code)
         elif not is_under_way(self._server):
-            self._look(0)
+            self._check_progress(0)
         else:
-            _tell(self._client, egress.HEARD)
-            loop.watch(self._server.fileno(), select.EPOLLOUT, self._look)
+            _reply(self._client, egress.HEARD)
+            loop.watch(self._server.fileno(), select.EPOLLOUT, self._check_progress)
             self._waiting = WaitingClient(loop, self._client, self._abort, may_half_close=False)
-            if answered_lately:
-                self._timer = loop.call_later(_MOMENT, self._promise)
+            if recently_reachable:
+                self._timer = loop.call_later(_EARLY_SUCCESS_DELAY, self._report_success_early)
             elif hurried:
-                self._timer = loop.call_later(egress.HURRIED_WAIT, lambda: self._done(errno.ETIMEDOUT))
+                self._timer = loop.call_later(egress.HURRIED_WAIT, lambda: self._finish(errno.ETIMEDOUT))
 
-    def _promise(self) -> None:
-        """Report success early. The program then has the socket, and its FIN may be a half-close."""
+    def _report_success_early(self) -> None:
+        """Report success early. The program then has the socket, so a FIN from it may be a half-close."""
         assert self._waiting is not None
         loop = self._context.loop
-        self._promised = True
-        _tell(self._client, 0)
+        self._reported_success = True
+        _reply(self._client, 0)
         self._waiting.stop()
         self._waiting = WaitingClient(loop, self._client, self._abort, may_half_close=True)
-        self._timer = loop.call_later(LAST_TIMEOUT, lambda: self._done(errno.ETIMEDOUT))
+        self._timer = loop.call_later(LAST_TIMEOUT, lambda: self._finish(errno.ETIMEDOUT))
 
-    def _look(self, _events: int) -> None:
+    def _check_progress(self, _events: int) -> None:
         if not is_under_way(self._server):
-            self._done(self._server.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
+            self._finish(self._server.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
 
     def _stop_waiting(self) -> None:
         context = self._context
@@ -214,29 +236,32 @@ class _Connect:
         reset(self._server)
         reset(self._client)
 
-    def _done(self, code: int) -> None:
+    def _finish(self, code: int) -> None:
+        """Handle the result of the connect: report the errno `code` to the client, and splice the sockets if it is
+        0.
+        """
         context = self._context
         self._stop_waiting()
-        self._fared(code)
+        self._on_result(code)
         if code:
             context.counters.add("gateway_refused")
             self._server.close()
-            if self._promised:
+            if self._reported_success:
                 reset(self._client)
             else:
                 _refuse(self._client, code)
             return
-        if not self._promised:
-            _tell(self._client, 0)
+        if not self._reported_success:
+            _reply(self._client, 0)
         context.counters.add("gateway_out")
         context.egress.splices.join(self._client, self._server)
 
 
-def _tell(client: _socket.socket, code: int, rule: str = "") -> None:
-    with suppress(OSError):  # it has gone, which the next use of it shows
+def _reply(client: _socket.socket, code: int, rule: str = "") -> None:
+    with suppress(OSError):  # the client is gone; the next use of its socket will notice
         client.send(egress.reply(code, rule), socket.MSG_DONTWAIT)
 
 
 def _refuse(client: _socket.socket, code: int, rule: str = "") -> None:
-    _tell(client, code, rule)
+    _reply(client, code, rule)
     client.close()

@@ -1,4 +1,7 @@
-"""Datagrams and DNS questions of programs to the outside. Each conversation has a connected socket of this host's."""
+"""UDP egress: forwards the datagrams and DNS queries of other hosts' programs to the outside.
+
+It works like a NAT. Each conversation (one pair of addresses and ports) gets a connected UDP socket on this host.
+"""
 
 from __future__ import annotations
 
@@ -10,113 +13,123 @@ from dataclasses import dataclass
 
 from appswitch.dns import message
 from appswitch.dns.forward import Forwarder
-from appswitch.gateway.context import Context, outward_socket
-from appswitch.gateway.destinations import Destinations
+from appswitch.gateway.context import GatewayContext, outbound_socket
+from appswitch.gateway.egress_policy import EgressPolicy
 from appswitch.header.datagram import ANSWER, DENIED, NOBODY, Datagram
 from appswitch.model.address import unpack
 from appswitch.model.gateway import RESOLVER
 from appswitch.model.service import UDP
 from appswitch.relay.host_socket import OtherHost, PeerRelays
 
-#: Seconds of silence that end a conversation (RFC 4787, 4.3); and conversations at most: each takes a port.
-SILENCE, MOST = 300.0, 16_384
-_AT_ONCE = 64
+#: Seconds after which an idle conversation ends (RFC 4787, 4.3), and the limit on conversations: each uses a port.
+IDLE_TIMEOUT, MAX_CONVERSATIONS = 300.0, 16_384
+_READS_PER_EVENT = 64
 
 _Key = tuple[bytes, bytes, int, bytes, int]
 
 
 @dataclass(slots=True)
 class _Conversation:
+    """An outside socket, and the path on which its replies return to the program's relay."""
+
     key: _Key
     sock: socket.socket
-    back: OtherHost
-    used: float = 0.0
+    reply_path: OtherHost
+    last_used: float = 0.0
 
 
 class EgressDatagrams:
-    """`upstreams`: as for `Forwarder`."""
+    """Forwards datagrams between other hosts' relays and the outside. `upstreams` are passed to the DNS `Forwarder`."""
 
     def __init__(
-        self, context: Context, relays: PeerRelays, destinations: Destinations, upstreams: list[str] | None
+        self, context: GatewayContext, relays: PeerRelays, policy: EgressPolicy, upstreams: list[str] | None
     ) -> None:
-        self._context, self._relays, self._destinations = context, relays, destinations
+        self._context, self._relays, self._policy = context, relays, policy
         self._forwarder = Forwarder(context.loop, context.counters, upstreams, limit=context.egress.limits.queries)
-        #: The longest silent first.
-        self._open: OrderedDict[_Key, _Conversation] = OrderedDict()
-        self._silence_timer = 0
+        #: Ordered by last use, the least recently used first.
+        self._conversations: OrderedDict[_Key, _Conversation] = OrderedDict()
+        self._idle_timer = 0
 
-    def arrived(self, found: Datagram, address: tuple[str, int]) -> None:
-        ends = found.destination, found.port, found.source, found.source_port
-        key, back = (found.sender, *ends), OtherHost(address, found.sender, ANSWER, 0, *ends, ())
-        if found.destination == RESOLVER:
-            self._resolve(found, back)
+    def on_datagram(self, datagram: Datagram, address: tuple[str, int]) -> None:
+        """Forward a datagram from the relay at `address`. The first one of a conversation is checked against policy."""
+        endpoints = datagram.destination, datagram.port, datagram.source, datagram.source_port
+        key, reply_path = (datagram.sender, *endpoints), OtherHost(address, datagram.sender, ANSWER, 0, *endpoints, ())
+        if datagram.destination == RESOLVER:
+            self._resolve(datagram, reply_path)
             return
-        talk = self._open.get(key)
-        if talk is None:
-            if found.party is None or self._destinations.denial(found.party, found.destination, found.port, UDP):
-                self._relays.send(back, b"", kind=DENIED)
+        conversation = self._conversations.get(key)
+        if conversation is None:
+            if datagram.party is None or self._policy.denial(datagram.party, datagram.destination, datagram.port, UDP):
+                self._relays.send(reply_path, b"", kind=DENIED)
                 return
-            talk = self._begin(key, back, found.party.uid)
-        if talk is not None:
-            talk.back = back
-            self._used(talk, found.payload)
+            conversation = self._start_conversation(key, reply_path, datagram.party.uid)
+        if conversation is not None:
+            conversation.reply_path = reply_path
+            self._touch(conversation, datagram.payload)
             try:
-                talk.sock.send(found.payload)
+                conversation.sock.send(datagram.payload)
             except OSError as error:
-                self._failed(talk, error)
+                self._on_error(conversation, error)
 
-    def _begin(self, key: _Key, back: OtherHost, uid: int | None) -> _Conversation | None:
-        if len(self._open) >= min(MOST, self._context.egress.limits.connections):
-            self._close(next(iter(self._open)))
-        host = unpack(back.source)
+    def _start_conversation(self, key: _Key, reply_path: OtherHost, uid: int | None) -> _Conversation | None:
+        """Open a conversation's socket, evicting the least recently used one at the limit. Return None on failure."""
+        if len(self._conversations) >= min(MAX_CONVERSATIONS, self._context.egress.limits.connections):
+            self._close(next(iter(self._conversations)))
+        host = unpack(reply_path.source)
         try:
-            with outward_socket(host, socket.SOCK_DGRAM, uid) as sock:
-                sock.connect((host, back.source_port))
-                talk = self._open[key] = _Conversation(key, sock.dup(), back)
+            with outbound_socket(host, socket.SOCK_DGRAM, uid) as sock:
+                sock.connect((host, reply_path.source_port))
+                conversation = self._conversations[key] = _Conversation(key, sock.dup(), reply_path)
         except OSError:
-            self._relays.send(back, b"", kind=NOBODY)
+            self._relays.send(reply_path, b"", kind=NOBODY)
             return None
-        self._context.loop.watch(talk.sock.fileno(), select.EPOLLIN, lambda _: self._ready(talk))
+        self._context.loop.watch(conversation.sock.fileno(), select.EPOLLIN, lambda _: self._on_readable(conversation))
         self._context.counters.add("gateway_out")
-        self._silence_timer = self._silence_timer or self._context.loop.call_later(SILENCE, self._close_silent)
-        return talk
+        self._idle_timer = self._idle_timer or self._context.loop.call_later(IDLE_TIMEOUT, self._close_idle)
+        return conversation
 
-    def _ready(self, talk: _Conversation) -> None:
-        for _ in range(_AT_ONCE):
+    def _on_readable(self, conversation: _Conversation) -> None:
+        for _ in range(_READS_PER_EVENT):
             try:
-                payload = talk.sock.recv(1 << 16)
+                payload = conversation.sock.recv(1 << 16)
             except OSError as error:
-                self._failed(talk, error)
+                self._on_error(conversation, error)
                 return
-            self._used(talk, payload)
-            self._relays.send(talk.back, payload)
+            self._touch(conversation, payload)
+            self._relays.send(conversation.reply_path, payload)
 
-    def _used(self, talk: _Conversation, payload: bytes) -> None:
-        talk.used = time.monotonic()
-        self._open.move_to_end(talk.key)
+    def _touch(self, conversation: _Conversation, payload: bytes) -> None:
+        """Mark the conversation as just used, and count the payload's bytes."""
+        conversation.last_used = time.monotonic()
+        self._conversations.move_to_end(conversation.key)
         self._context.counters.add("gateway_bytes", len(payload))
 
-    def _failed(self, talk: _Conversation, error: OSError) -> None:
+    def _on_error(self, conversation: _Conversation, error: OSError) -> None:
+        """Pass an ICMP "port unreachable" on to the program. Other errors are ignored."""
         if isinstance(error, ConnectionRefusedError):
-            self._relays.send(talk.back, b"", kind=NOBODY)
+            self._relays.send(conversation.reply_path, b"", kind=NOBODY)
 
     def _close(self, key: _Key) -> None:
-        if (talk := self._open.pop(key, None)) is not None:
-            self._context.loop.forget(talk.sock.fileno())
-            talk.sock.close()
+        if (conversation := self._conversations.pop(key, None)) is not None:
+            self._context.loop.forget(conversation.sock.fileno())
+            conversation.sock.close()
 
-    def _close_silent(self) -> None:
-        self._silence_timer = 0
-        while self._open:
-            talk = next(iter(self._open.values()))
-            if (left := talk.used + SILENCE - time.monotonic()) > 0:
-                self._silence_timer = self._context.loop.call_later(left, self._close_silent)
+    def _close_idle(self) -> None:
+        """Close the conversations that have timed out, and set the timer for the next one."""
+        self._idle_timer = 0
+        while self._conversations:
+            conversation = next(iter(self._conversations.values()))
+            if (remaining := conversation.last_used + IDLE_TIMEOUT - time.monotonic()) > 0:
+                self._idle_timer = self._context.loop.call_later(remaining, self._close_idle)
                 return
-            self._close(talk.key)
+            self._close(conversation.key)
 
-    def _resolve(self, found: Datagram, back: OtherHost) -> None:
+    def _resolve(self, datagram: Datagram, reply_path: OtherHost) -> None:
+        """Forward a well-formed DNS query to the upstream resolvers, and send the answer back."""
         try:
-            message.parse_query(found.payload)
+            message.parse_query(datagram.payload)
         except message.Malformed:
             return
-        self._forwarder.submit(found.payload, found.sender, True, lambda answer: self._relays.send(back, answer))
+        self._forwarder.submit(
+            datagram.payload, datagram.sender, True, lambda answer: self._relays.send(reply_path, answer)
+        )

@@ -1,4 +1,8 @@
-"""Connections from outside. An instance on this host gets the socket itself; to one elsewhere it is spliced."""
+"""TCP ingress: passes connections from outside clients to an instance of the published service.
+
+An instance on this host receives the client's socket itself. For an instance on another host, the gateway connects to
+that host, sends a header that identifies the client, and splices the two sockets.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ from functools import partial
 from ipaddress import ip_address, ip_network
 
 from appswitch.gateway import accepting
-from appswitch.gateway.context import Context
+from appswitch.gateway.context import GatewayContext
 from appswitch.gateway.target import Target
 from appswitch.gateway.waiting_client import WaitingClient
 from appswitch.header import balancer
@@ -30,56 +34,65 @@ _INET, _INET6, _STREAM = int(socket.AF_INET), int(socket.AF_INET6), int(socket.S
 
 
 class Ingress:
-    def __init__(self, context: Context) -> None:
+    """Admits the TCP clients of all published ports."""
+
+    def __init__(self, context: GatewayContext) -> None:
         self._context = context
         self._balancers = [ip_network(network) for network in context.settings.balancers]
 
     def admit(self, target: Target, sock: _socket.socket, host: str, port: int) -> None:
+        """Handle a new connection. If it comes from a trusted load balancer, read its PROXY header first."""
         peer = pack(host), port
         if self._balancers and any(ip_address(host) in network for network in self._balancers):
 
             def accept(client: tuple[bytes, int] | None) -> None:
-                self._begin(target, sock, client or peer)
+                self._dial(target, sock, client or peer)
 
             inbound = Inbound(self._context, sock, balancer.read, accept, accepting.log_rejection)
             self._context.ingress.headers.read(inbound)
         else:
-            self._begin(target, sock, peer)
+            self._dial(target, sock, peer)
 
-    def _begin(self, target: Target, sock: _socket.socket, client: tuple[bytes, int]) -> None:
+    def _dial(self, target: Target, sock: _socket.socket, client: tuple[bytes, int]) -> None:
+        """Connect the client to one of the target's instances, or reset it if there is none or the gateway is full."""
         rows = target.order(client[0])
-        if rows and self._context.ingress.has_room():
-            _Connection(self._context, sock, client, rows).dial()
+        if rows and self._context.ingress.make_room():
+            _IngressDialer(self._context, sock, client, rows).dial()
         else:
             tcp.reset(sock)
 
 
-def _record(context: Context, client: bytes, began: int, row: Service, code: int) -> None:
-    context.flows.add(to_instance(unpack(client), row, "ingress").ended(code), began)
+def _record_outcome(context: GatewayContext, client: bytes, started_at: int, row: Service, code: int) -> None:
+    """Record the outcome of an attempt to reach the instance `row`. `code` is its errno, or 0."""
+    context.flows.add(to_instance(unpack(client), row, "ingress").ended(code), started_at)
 
 
-class _Connection(Dialer):
-    """One client on its way to an instance."""
+class _IngressDialer(Dialer):
+    """Connects one outside client to an instance, and fails over to the next instance if that one is unreachable."""
 
-    def __init__(self, context: Context, sock: _socket.socket, client: tuple[bytes, int], rows: list[Service]) -> None:
+    def __init__(
+        self, context: GatewayContext, sock: _socket.socket, client: tuple[bytes, int], rows: list[Service]
+    ) -> None:
         super().__init__(context.hosts, rows, LAST_TIMEOUT)
         self._context, self._sock, self._client = context, sock, client
-        self.recorder = partial(_record, context, client[0], clock.now())
-        #: None if the instance got the client's own socket.
+        self.recorder = partial(_record_outcome, context, client[0], clock.now())
+        #: The connection to the instance's host. None if the instance received the client's own socket.
         self._server: _socket.socket | None = None
         self._header = b""
         self._waiting: WaitingClient | None = None
         self._was_spliced = False
 
     def dial(self) -> None:
+        """Try the next instance."""
         self._enter(self.next())
 
     def _enter(self, state: State) -> None:
+        """Act on the dialer's new state: wait for the connect, reset the client, or splice it to the server."""
         context = self._context
         if state is State.CONNECTING:
             assert self._server is not None
             context.ingress.dialing += 1
-            self._waiting = WaitingClient(context.loop, self._sock, self._give_up, may_half_close=True)
+            self._waiting = WaitingClient(context.loop, self._sock, self._on_client_gone, may_half_close=True)
             timeout = self.deadline - self._clock()
             self._unwatch_server = context.wait(self._server, select.EPOLLOUT, self._resume, timeout, self._resume)
         elif state is State.FAILED:
@@ -104,23 +117,23 @@ class _Connection(Dialer):
         self._stop_waiting()
         self._enter(self.poll())
 
-    def _give_up(self) -> None:
+    def _on_client_gone(self) -> None:
         assert self._server is not None
         self._stop_waiting()
         tcp.reset(self._server)
         self._sock.close()
 
     def _is_eligible(self, row: Service) -> bool:
-        return self._context.still_allows(self._client[0], row)  # a cut must not end in a failover
+        return self._context.still_allows(self._client[0], row)  # a connection cut by policy must not fail over
 
     def _open(self) -> bool:
         row, address = self.row, self._client[0]
-        # No program may get a socket that has the options of a splice.
+        # A socket that has been spliced has changed socket options, so it must not be handed to a program.
         if not (row.remote or self._was_spliced) and self._hand_over(row):
             return True
         if not self._hosts.reaches(row):
             raise ConnectionRefusedError
-        # A host of version 0.1.0 knows no clients from outside: with the service's own tags it lets them in.
+        # A host of version 0.1.0 does not know outside clients. It admits them if they carry the service's own tags.
         target = seen_as(row, address), row.port
         self._header = self._hosts.header(row, self._client, target, row.tags, outsider(address))
         self._server = _socket.socket(_INET6 if ":" in row.real[0] else _INET, _STREAM)
@@ -142,7 +155,11 @@ class _Connection(Dialer):
             self._server = None
 
     def _hand_over(self, row: Service) -> bool:
-        """False when the last instance's queue is full: at its real port a connection may wait for room. OSError."""
+        """Pass the client's socket to an instance on this host, through its Unix listener. Raises OSError on failure.
+
+        Return False if this is the last instance and its queue is full. The caller then connects to the instance's TCP
+        port, where the connection can wait.
+        """
         try:
             carrier = handoff.open_carrier(row.listener)
         except BlockingIOError:

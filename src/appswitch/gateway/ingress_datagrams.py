@@ -1,4 +1,8 @@
-"""Datagrams from outside: the gateway talks with the relay of an instance's host as another relay would."""
+"""UDP ingress: forwards datagrams between outside clients and the instances of a published service.
+
+The gateway exchanges them with the relay (the UDP forwarding process) on the instance's host, as another relay would.
+Each client's instance is pinned in a file, so that the client keeps it when the gateway process is replaced.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from appswitch.gateway.context import Context
+from appswitch.gateway.context import GatewayContext
 from appswitch.gateway.target import Target
 from appswitch.header.datagram import ANSWER, DATA, NOBODY, Datagram
 from appswitch.model.address import pack, unpack
@@ -30,182 +34,199 @@ from appswitch.relay.host_socket import OtherHost, PeerRelays
 from appswitch.relay.pins import Pins, digest
 from appswitch.table.codec import host_id
 
-_AT_ONCE = 64
-#: Seconds for which a refusal is remembered; bytes of a first datagram that is kept for the next instance.
-_REFUSED, _KEPT = 1.0, 1500
-#: A program's answer to this port would be taken for a DNS question.
+_READS_PER_EVENT = 64
+#: Seconds for which a refusal is cached, and the largest first datagram, in bytes, that is saved for a failover.
+_REFUSAL_TTL, _MAX_SAVED_PAYLOAD = 1.0, 1500
+#: Clients never appear with this port, because the relay would treat a program's reply to it as a DNS query.
 _DNS_PORT = 53
-#: The value of a conversation's pin: its instance (`_name`), and the client's port as the server sees it.
+#: The value of a pin: the conversation's instance (`_instance_id`), and the client's port as the server sees it.
 _PIN = struct.Struct("!16sH")
 
 _Client = tuple[socket.socket, Any]
-"""The gateway's socket, and the client's address there."""
-_Ends = tuple[bytes, bytes, int, bytes, int]
-"""The relay's life, the server's address and port, the client's: as an answer has them."""
+"""The published port's socket, and the client's address."""
+_ReplyKey = tuple[bytes, bytes, int, bytes, int]
+"""The fields of a reply: the relay's epoch, the server's address and port, and the client's address and port."""
 
 
 @dataclass(slots=True)
 class _Conversation:
-    """`rows`: its instance, then the others to try; none when it is refused. `first`: kept until an answer comes.
+    """The datagrams between one outside client and its instance.
 
-    `known`: the instances as of which it holds. `pin`: its key in `Pins`. `shown`: the port that the server sees.
+    `rows` holds that instance, then the failover candidates; it is empty if the client was refused. `validated_against`
+    is the list of instances with which `rows` was last checked. `first_payload` is saved for a failover until a reply
+    arrives. `pin` is the key in `Pins`. `visible_port` is the client's port as the server sees it. `hop` addresses the
+    instance's relay.
     """
 
     client: _Client
     rows: list[Service]
-    known: list[Service]
-    began: float
-    first: bytes | None
+    validated_against: list[Service]
+    started_at: float
+    first_payload: bytes | None
     pin: bytes
-    shown: int
-    away: OtherHost | None = None
+    visible_port: int
+    hop: OtherHost | None = None
 
 
 class IngressDatagrams:
-    """When there are too many conversations, the longest silent one is forgotten."""
+    """Serves all published UDP ports. At the limit of conversations, the least recently used one is dropped."""
 
-    def __init__(self, context: Context, relays: PeerRelays) -> None:
+    def __init__(self, context: GatewayContext, relays: PeerRelays) -> None:
         self._context, self._relays = context, relays
         self._by_client: OrderedDict[_Client, _Conversation] = OrderedDict()
-        self._by_ends: dict[_Ends, _Conversation] = {}
+        self._by_reply_key: dict[_ReplyKey, _Conversation] = {}
         self._random = Random()
-        # Room for the conversations of the previous gateway process beside this one's.
+        # Twice the limit, so that the previous gateway process's conversations fit beside this one's.
         self._pins = Pins("state/gateway-pins", 2 * context.settings.connections)
 
     def serve(self, sock: socket.socket, target: Target) -> None:
-        self._context.loop.watch(sock.fileno(), select.EPOLLIN, partial(self._ready, sock, target))
+        """Start forwarding the datagrams that arrive at a published port's socket."""
+        self._context.loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_readable, sock, target))
 
-    def _ready(self, sock: socket.socket, target: Target, _events: int) -> None:
-        for _ in range(_AT_ONCE):
+    def _on_readable(self, sock: socket.socket, target: Target, _events: int) -> None:
+        for _ in range(_READS_PER_EVENT):
             try:
                 payload, address = sock.recvfrom(1 << 16)
             except OSError:
                 return
-            talk = self._by_client.get((sock, address))
-            if talk is not None and not self._holds(talk, target):
-                self._forget(talk)
-                talk = None
-            talk = talk or self._begin((sock, address), target, payload)
-            self._by_client.move_to_end(talk.client)
-            self._send(talk, payload)
+            conversation = self._by_client.get((sock, address))
+            if conversation is not None and not self._revalidate(conversation, target):
+                self._forget(conversation)
+                conversation = None
+            conversation = conversation or self._start_conversation((sock, address), target, payload)
+            self._by_client.move_to_end(conversation.client)
+            self._send(conversation, payload)
 
-    def _holds(self, talk: _Conversation, target: Target) -> bool:
-        """Whether the conversation stays with its instance, which it follows to a restarted relay."""
-        if talk.away is None:
-            return time.monotonic() - talk.began < _REFUSED
-        known = target.instances(talk.away.source)
-        if known is talk.known:
+    def _revalidate(self, conversation: _Conversation, target: Target) -> bool:
+        """Return whether the conversation can keep its instance. If that instance's relay has restarted, follow it."""
+        if conversation.hop is None:
+            return time.monotonic() - conversation.started_at < _REFUSAL_TTL
+        instances = target.instances(conversation.hop.source)
+        if instances is conversation.validated_against:
             return True
-        current = {_name(row): row for row in known}
-        row = current.get(_name(talk.rows[0]))
-        if row is None or not self._may_stay(talk.away.source, row, known):
+        current = {_instance_id(row): row for row in instances}
+        row = current.get(_instance_id(conversation.rows[0]))
+        if row is None or not self._may_stay(conversation.hop.source, row, instances):
             return False
-        others = (current.get(_name(other)) for other in talk.rows[1:])
-        talk.known, talk.rows = known, [row, *(other for other in others if other and other.state in OPEN)]
-        if (row.real, row.epoch) != (talk.away.address, talk.away.life):
-            self._lead(talk)
+        others = (current.get(_instance_id(other)) for other in conversation.rows[1:])
+        conversation.validated_against, conversation.rows = (
+            instances,
+            [row, *(other for other in others if other and other.state in OPEN)],
+        )
+        if (row.real, row.epoch) != (conversation.hop.address, conversation.hop.life):
+            self._route(conversation)
         return True
 
-    def _may_stay(self, client: bytes, row: Service, known: list[Service]) -> bool:
+    def _may_stay(self, client: bytes, row: Service, instances: list[Service]) -> bool:
+        """Return whether the instance `row` is reachable, and the client need not move to another allowed one."""
         access, reaches = self._context.table.policy.access(), self._context.hosts.reaches
         allowed = (
             other
-            for other in known
+            for other in instances
             if reaches(other) and access.verdict(outsider(client), access.party(other), other.port, other.proto).allowed
         )
         return reaches(row) and not must_leave(row, allowed)
 
-    def _resume(self, client: bytes, target: Target, instance: bytes) -> list[Service]:
-        """The instance that the previous gateway process chose, if the client may still have it."""
-        known = target.instances(client)
-        rows = [row for row in known if _name(row) == instance and self._may_stay(client, row, known)]
-        return rows and list(self._context.flows.admit_outsider(client, rows, self._context.before_rules))
+    def _pinned_instance(self, client: bytes, target: Target, instance: bytes) -> list[Service]:
+        """Return the instance that the previous gateway process pinned, in a list, if the client may still use it."""
+        instances = target.instances(client)
+        rows = [row for row in instances if _instance_id(row) == instance and self._may_stay(client, row, instances)]
+        return rows and list(self._context.flows.admit_outsider(client, rows, self._context.rule_prefix))
 
-    def _begin(self, client: _Client, target: Target, payload: bytes) -> _Conversation:
+    def _start_conversation(self, client: _Client, target: Target, payload: bytes) -> _Conversation:
+        """Start a conversation with a new client, and choose its instance. A refused client gets one without rows."""
         context, address = self._context, pack(client[1][0])
         if len(self._by_client) >= context.settings.connections:
             self._forget(next(iter(self._by_client.values())))
         rows: list[Service] = []
-        pin, shown = digest(repr((client[0].getsockname()[:2], client[1][:2])).encode()), client[1][1]
-        # Anybody can write any source into a datagram, and the server would take it for a program's.
+        pin, visible_port = digest(repr((client[0].getsockname()[:2], client[1][:2])).encode()), client[1][1]
+        # Source addresses can be forged, and the server would mistake a local or virtual one for a program's.
         if is_local(address) or context.table.names_of(behind(address)) is not None:
             context.counters.add("spoofed")
         else:
             if (pinned := self._pins.get(pin)) is not None:
-                instance, shown = _PIN.unpack(pinned)
-                rows = self._resume(address, target, instance)
+                instance, visible_port = _PIN.unpack(pinned)
+                rows = self._pinned_instance(address, target, instance)
             rows = rows or [row for row in target.order(address) if context.hosts.reaches(row)]
-        first = payload if len(rows) > 1 and len(payload) <= _KEPT else None
-        talk = _Conversation(client, rows, [], time.monotonic(), first, pin, shown)
-        self._by_client[client] = talk
-        self._lead(talk)
+        first_payload = payload if len(rows) > 1 and len(payload) <= _MAX_SAVED_PAYLOAD else None
+        conversation = _Conversation(client, rows, [], time.monotonic(), first_payload, pin, visible_port)
+        self._by_client[client] = conversation
+        self._route(conversation)
         context.counters.add("gateway_in", bool(rows))
-        return talk
+        return conversation
 
-    def _lead(self, talk: _Conversation) -> None:
-        """To the first of its rows."""
-        if talk.away is not None:
-            del self._by_ends[_ends(talk.away)]
-            self._pins.remove(talk.pin)
-        talk.away = None
-        if not talk.rows:
+    def _route(self, conversation: _Conversation) -> None:
+        """Point the conversation at the first of its rows and pin that instance. Without rows, only detach it."""
+        if conversation.hop is not None:
+            del self._by_reply_key[_reply_key(conversation.hop)]
+            self._pins.remove(conversation.pin)
+        conversation.hop = None
+        if not conversation.rows:
             return
-        row, client = talk.rows[0], pack(talk.client[1][0])
+        row, client = conversation.rows[0], pack(conversation.client[1][0])
         server = seen_as(row, client)
         self._context.flows.add(to_instance(unpack(client), row, "ingress"))
 
-        def is_taken(shown: int) -> bool:
-            other = self._by_ends.get((row.epoch, server, row.port, client, shown))
-            if other is not None and other.client[0].fileno() < 0:  # of a port that was closed
+        def is_taken(visible_port: int) -> bool:
+            other = self._by_reply_key.get((row.epoch, server, row.port, client, visible_port))
+            if other is not None and other.client[0].fileno() < 0:  # its published port has been closed
                 self._forget(other)
                 return False
-            return shown == _DNS_PORT or other is not None
+            return visible_port == _DNS_PORT or other is not None
 
-        shown = talk.shown = free_port(talk.shown, is_taken, self._random)
-        if not is_taken(shown):
-            talk.away = OtherHost(row.real, row.epoch, DATA, row.instance, client, shown, server, row.port, row.tags)
-            talk.away.party = None if self._context.table.policy.access().groups_only(row.host) else outsider(client)
-            self._by_ends[_ends(talk.away)] = talk
-            self._pins.hold(talk.pin, _PIN.pack(_name(row), shown))
+        visible_port = conversation.visible_port = free_port(conversation.visible_port, is_taken, self._random)
+        if not is_taken(visible_port):
+            conversation.hop = OtherHost(
+                row.real, row.epoch, DATA, row.instance, client, visible_port, server, row.port, row.tags
+            )
+            conversation.hop.party = (
+                None if self._context.table.policy.access().groups_only(row.host) else outsider(client)
+            )
+            self._by_reply_key[_reply_key(conversation.hop)] = conversation
+            self._pins.hold(conversation.pin, _PIN.pack(_instance_id(row), visible_port))
 
-    def _send(self, talk: _Conversation, payload: bytes) -> None:
-        if talk.away is not None:
+    def _send(self, conversation: _Conversation, payload: bytes) -> None:
+        if conversation.hop is not None:
             self._context.counters.add("gateway_bytes", len(payload))
-            self._relays.send(talk.away, payload)
+            self._relays.send(conversation.hop, payload)
 
-    def _forget(self, talk: _Conversation) -> None:
-        del self._by_client[talk.client]
-        talk.rows = []
-        self._lead(talk)
+    def _forget(self, conversation: _Conversation) -> None:
+        del self._by_client[conversation.client]
+        conversation.rows = []
+        self._route(conversation)
 
     def cut(self) -> None:
-        """Forget the conversations that are no longer allowed."""
-        for talk in list(self._by_ends.values()):
-            if not self._context.still_allows(pack(talk.client[1][0]), talk.rows[0]):
-                self._forget(talk)
+        """Drop the conversations that policy no longer allows."""
+        for conversation in list(self._by_reply_key.values()):
+            if not self._context.still_allows(pack(conversation.client[1][0]), conversation.rows[0]):
+                self._forget(conversation)
 
-    def answered(self, found: Datagram) -> None:
-        talk = self._by_ends.get((found.sender, found.source, found.source_port, found.destination, found.port))
-        if talk is None:
+    def on_reply(self, datagram: Datagram) -> None:
+        """Handle a relay's reply: forward it to the client, or fail over if the instance's port is closed."""
+        conversation = self._by_reply_key.get(
+            (datagram.sender, datagram.source, datagram.source_port, datagram.destination, datagram.port)
+        )
+        if conversation is None:
             return
-        if found.kind == ANSWER:
-            talk.first = None
-            self._by_client.move_to_end(talk.client)
-            self._context.counters.add("gateway_bytes", len(found.payload))
-            with suppress(OSError):  # no room, or the port is closed: lost
-                talk.client[0].sendto(found.payload, talk.client[1])
-        elif found.kind == NOBODY:
+        if datagram.kind == ANSWER:
+            conversation.first_payload = None
+            self._by_client.move_to_end(conversation.client)
+            self._context.counters.add("gateway_bytes", len(datagram.payload))
+            with suppress(OSError):  # the buffer is full or the port is closed: drop the datagram
+                conversation.client[0].sendto(datagram.payload, conversation.client[1])
+        elif datagram.kind == NOBODY:
             self._context.counters.add("passed_over")
-            talk.rows, talk.known = talk.rows[1:], []
-            self._lead(talk)
-            if talk.first is not None:
-                self._send(talk, talk.first)
+            conversation.rows, conversation.validated_against = conversation.rows[1:], []
+            self._route(conversation)
+            if conversation.first_payload is not None:
+                self._send(conversation, conversation.first_payload)
 
 
-def _name(row: Service) -> bytes:
-    """What identifies an instance across restarts of its host's switch."""
+def _instance_id(row: Service) -> bytes:
+    """Return an identifier of the instance that survives restarts of its host's switch."""
     return host_id(row.host) + row.instance.to_bytes(8)
 
 
-def _ends(away: OtherHost) -> _Ends:
-    return away.life, away.destination, away.port, away.source, away.source_port
+def _reply_key(hop: OtherHost) -> _ReplyKey:
+    """Return the key under which replies from this hop are looked up."""
+    return hop.life, hop.destination, hop.port, hop.source, hop.source_port

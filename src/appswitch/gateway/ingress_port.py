@@ -1,7 +1,7 @@
-"""A published TCP port at one address. It listens only while an instance can take its clients.
+"""A published TCP port at one address of the gateway. It listens only while an instance can take its clients.
 
-Otherwise it stays bound, so that nobody else gets it, and the kernel refuses clients: then load balancers and clients
-with several addresses move on, which they would not after a reset.
+Otherwise it stays bound, so that no other process can take the port, and the kernel refuses clients. Load balancers and
+clients with several addresses try the next address after a refusal, which they would not do after a reset.
 """
 
 from __future__ import annotations
@@ -15,23 +15,26 @@ from functools import partial
 from socket import SO_ACCEPTCONN, SO_REUSEADDR, SOL_SOCKET
 
 from appswitch.gateway.accepting import BACKLOG, new_acceptor
-from appswitch.gateway.context import Context
+from appswitch.gateway.context import GatewayContext
 from appswitch.gateway.target import Target
 from appswitch.linux.timers import Timer
 from appswitch.model.publication import client_families
 
 log = logging.getLogger("appswitch.gateway")
 
-#: Seconds until a port listens again that the previous gateway shut down as it exited.
+#: Seconds before a port listens again after the previous gateway process shut it down on exit.
 _REOPEN_DELAY = 0.1
 
 Admit = Callable[[Target, _socket.socket, str, int], None]
 
 
 class IngressPort:
-    """`sock` is bound. If it comes from an earlier gateway, it may be listening and have clients in its queue."""
+    """Switches the bound socket `sock` between listening and refusing, and passes its clients to `admit`.
 
-    def __init__(self, context: Context, sock: socket.socket, target: Target, admit: Admit) -> None:
+    A socket inherited from an earlier gateway process may already be listening and have clients in its queue.
+    """
+
+    def __init__(self, context: GatewayContext, sock: socket.socket, target: Target, admit: Admit) -> None:
         self._sock, self._target = sock, target
         self._families = client_families(context.settings.balancers, v4=sock.family == socket.AF_INET)
         self._reopen = Timer(context.loop, self.update)
@@ -40,17 +43,17 @@ class IngressPort:
         )
 
     def update(self) -> bool:
-        """Listen or refuse, by the instances that there are now. Returns whether it listens."""
-        sock, wanted = self._sock, any(self._target.is_served(v4=v4) for v4 in self._families)
-        listens = bool(sock.getsockopt(SOL_SOCKET, SO_ACCEPTCONN))
-        if wanted and (listens or self._listen()):
+        """Listen or refuse, depending on the current instances. Return whether the port is listening."""
+        sock, should_listen = self._sock, any(self._target.is_served(v4=v4) for v4 in self._families)
+        is_listening = bool(sock.getsockopt(SOL_SOCKET, SO_ACCEPTCONN))
+        if should_listen and (is_listening or self._listen()):
             self._acceptor.start()
             return True
         self.stop()
-        if listens:
-            with suppress(OSError):  # the previous gateway has just done the same
+        if is_listening:
+            with suppress(OSError):  # the previous gateway process has just shut it down
                 sock.shutdown(socket.SHUT_RDWR)
-        sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 0)  # or another process could take the port
+        sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 0)  # otherwise another process could bind the port
         return False
 
     def stop(self) -> None:
@@ -60,7 +63,7 @@ class IngressPort:
 
     def _listen(self) -> bool:
         try:
-            self._sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1)  # its earlier connections may still be there
+            self._sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1)  # earlier connections may still use the port
             self._sock.listen(BACKLOG)
         except OSError as error:
             address, port = self._sock.getsockname()[:2]

@@ -1,21 +1,24 @@
-"""How a gateway divides descriptors and pipes between its directions, so that neither starves the other. Pure."""
+"""Divides the gateway's file descriptors and pipes between ingress and egress, so neither starves the other. Pure."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
 from appswitch.dns.inquiries import LIMIT as MAX_QUERIES
-from appswitch.gateway.splice import PIPES
+from appswitch.gateway.splice import MAX_PIPES
 from appswitch.model.gateway import GatewaySettings
 from appswitch.peer.header_reader import MAX_WAITING
 
-#: Descriptors for all that is no connection: pipes, ports, the table.
-RESERVED = 2 * PIPES + 256
+#: File descriptors reserved for everything but connections: pipes, published ports and the service table.
+RESERVED_FDS = 2 * MAX_PIPES + 256
 _MIN_PIPES = 4
 
 
-class Limits(NamedTuple):
-    """Of one direction. `headers`: connections that wait for theirs. `queries`: DNS queries in flight."""
+class DirectionLimits(NamedTuple):
+    """The limits of one direction.
+
+    `headers` limits the connections that are waiting for their header, and `queries` the DNS queries in flight.
+    """
 
     connections: int
     pipes: int
@@ -23,16 +26,16 @@ class Limits(NamedTuple):
     queries: int = 0
 
 
-def divide(settings: GatewaySettings, descriptors: int) -> tuple[Limits, Limits]:
-    """The limits of ingress and of egress."""
+def divide(settings: GatewaySettings, max_fds: int) -> tuple[DirectionLimits, DirectionLimits]:
+    """Return the limits of ingress and of egress, for a process that may open `max_fds` file descriptors."""
     roles = 2 if settings.ingress and settings.egress else 1
-    share = (descriptors - RESERVED) // roles
+    share = (max_fds - RESERVED_FDS) // roles
     headers, queries = (max(1, min(limit, share // 8)) for limit in (MAX_WAITING, MAX_QUERIES))
-    inward = (share - (headers if settings.balancers else 0)) // 2
-    outward = (share - headers - queries) // 3  # two for a connection, and one for a UDP conversation
-    # Without the role, egress still splices some connections of this host's programs.
-    pipes = (PIPES // 2 if settings.egress else PIPES - _MIN_PIPES) if settings.ingress else 0
+    max_ingress = (share - (headers if settings.balancers else 0)) // 2
+    max_egress = (share - headers - queries) // 3  # two descriptors per TCP connection, one per UDP conversation
+    # Egress always gets some pipes: even on a host that is no egress gateway, it splices for local programs.
+    pipes = (MAX_PIPES // 2 if settings.egress else MAX_PIPES - _MIN_PIPES) if settings.ingress else 0
     return (
-        Limits(max(1, min(settings.connections, inward)), pipes, headers),
-        Limits(max(1, min(settings.connections, outward)), PIPES - pipes, headers, queries),
+        DirectionLimits(max(1, min(settings.connections, max_ingress)), pipes, headers),
+        DirectionLimits(max(1, min(settings.connections, max_egress)), MAX_PIPES - pipes, headers, queries),
     )

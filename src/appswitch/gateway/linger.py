@@ -1,4 +1,7 @@
-"""Waiting until a peer has acknowledged the last data of a connection. The kernel has no event for that."""
+"""Waits, before a spliced connection is closed, until the peer has acknowledged its last data.
+
+The kernel has no event for this, so the wait polls with exponential backoff.
+"""
 
 from __future__ import annotations
 
@@ -7,15 +10,15 @@ from collections.abc import Callable
 
 from appswitch.linux.timers import Timer, Timers
 
-#: Seconds for which data that preceded a reset waits for a receiver that takes none of it.
+#: Seconds for which data that preceded a reset waits for a receiver that reads none of it.
 LINGER_TIMEOUT = 2.0
 _FIRST_INTERVAL, _MAX_INTERVAL = 0.001, 0.5
 
 
 class Linger:
-    """Calls `done` when nothing is `remaining`, or when that has stopped shrinking and `may_expire` is true.
+    """Polls `remaining`, which returns the undelivered bytes, and calls `done` with whether all were delivered.
 
-    `done` receives whether all was delivered.
+    The wait ends when none remain, or when their number is unchanged for `LINGER_TIMEOUT` and `may_expire` is true.
     """
 
     def __init__(
@@ -23,13 +26,13 @@ class Linger:
     ) -> None:
         self._remaining, self._may_expire, self._done = remaining, may_expire, done
         self._timer = Timer(timers, self.check)
-        self._interval, self._last, self._deadline = _FIRST_INTERVAL, 0, 0.0
+        self._interval, self._last_remaining, self._deadline = _FIRST_INTERVAL, 0, 0.0
 
     def check(self) -> None:
-        """The first call starts the wait."""
+        """Poll once, and either finish or schedule the next poll. The first call starts the wait."""
         remaining, now = self._remaining(), time.monotonic()
-        if remaining != self._last:
-            self._last, self._deadline = remaining, now + LINGER_TIMEOUT
+        if remaining != self._last_remaining:
+            self._last_remaining, self._deadline = remaining, now + LINGER_TIMEOUT
         if not remaining or (now >= self._deadline and self._may_expire()):
             self._done(not remaining)
         else:

@@ -1,4 +1,4 @@
-"""The gateway's event loop. An error in one call does not end the others' connections."""
+"""The gateway's event loop, which survives an exception in a callback so that other connections continue."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ from appswitch.table.counters import Counters
 log = logging.getLogger("appswitch.gateway")
 
 
-class Loop(EventLoop):
+class GatewayLoop(EventLoop):
+    """An event loop that logs and counts exceptions from callbacks instead of raising them."""
+
     def __init__(self, counters: Counters) -> None:
         super().__init__()
         self._counters = counters

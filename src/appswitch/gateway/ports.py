@@ -1,4 +1,4 @@
-"""A gateway's sockets for clients from outside: one for each published port at each of its addresses."""
+"""Opens and closes the gateway's ingress sockets: one for each published port at each of the gateway's addresses."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ import os
 import socket
 from collections.abc import Callable, Mapping, Sequence
 
-from appswitch.gateway.context import Context
+from appswitch.gateway.context import GatewayContext
 from appswitch.gateway.ingress_port import Admit, IngressPort
-from appswitch.gateway.stored_sockets import Kept
+from appswitch.gateway.stored_sockets import StoredSockets
 from appswitch.gateway.target import Target
 from appswitch.linux.addresses import Assigned
 from appswitch.linux.timers import Timer
@@ -19,44 +19,54 @@ from appswitch.model.service import TCP
 
 log = logging.getLogger("appswitch.gateway")
 
-#: Seconds between checks while a port refuses, in case a writer of the table died before it could wake this process.
-_RECHECK = 30.0
+#: Seconds between checks while a port refuses clients, in case a table writer died before it could wake this process.
+_RECHECK_INTERVAL = 30.0
 
 
-def chosen(wanted: Sequence[str], there: Sequence[Assigned]) -> list[str]:
-    """The addresses that `--gateway` means now. A wildcard is each of its family, so UDP answers from there."""
-    found = (
-        each.address
-        for each in there
-        if not each.link_local and {each.interface, each.address, ANY6 if ":" in each.address else ANY4} & set(wanted)
+def select_addresses(selectors: Sequence[str], assigned: Sequence[Assigned]) -> list[str]:
+    """Return the assigned addresses that match the interfaces, addresses and wildcards given to `--gateway`.
+
+    A wildcard expands to each address of its family, so that UDP replies come from the address that the client used.
+    """
+    matches = (
+        entry.address
+        for entry in assigned
+        if not entry.link_local
+        and {entry.interface, entry.address, ANY6 if ":" in entry.address else ANY4} & set(selectors)
     )
-    return list(dict.fromkeys(found))
+    return list(dict.fromkeys(matches))
 
 
 class Ports:
-    """`admit` is given each TCP client, `serve_datagrams` each new UDP socket to watch."""
+    """The open ingress sockets. `admit` receives each TCP client, and `serve_datagrams` each new UDP socket."""
 
     def __init__(
-        self, context: Context, kept: Kept, admit: Admit, serve_datagrams: Callable[[socket.socket, Target], None]
+        self,
+        context: GatewayContext,
+        stored: StoredSockets,
+        admit: Admit,
+        serve_datagrams: Callable[[socket.socket, Target], None],
     ) -> None:
-        self._context, self._kept, self._admit, self._serve_datagrams = context, kept, admit, serve_datagrams
+        self._context, self._stored, self._admit, self._serve_datagrams = context, stored, admit, serve_datagrams
         self._tcp: dict[str, IngressPort] = {}
         self._recheck = Timer(context.loop, self.update)
         self._open: dict[str, tuple[socket.socket, Target]] = {}
         self._problems: dict[str, str] = {}
 
-    def follow(self, held: Mapping[str, Sequence[Publication]], addresses: Sequence[str]) -> dict[str, str]:
-        """Have exactly these ports (`publication.holders`). Returns why some cannot be had."""
-        wanted = {f"{name} {at}": (at, same) for name, same in held.items() for at in addresses}
-        wanted = {key: (at, same) for key, (at, same) in wanted.items() if same[0].port.opens_at(at)}
+    def reconcile(self, holders: Mapping[str, Sequence[Publication]], addresses: Sequence[str]) -> dict[str, str]:
+        """Open exactly the ports in `holders` (see `publication.holders`). Return the error of each that failed."""
+        wanted = {f"{name} {ip}": (ip, publications) for name, publications in holders.items() for ip in addresses}
+        wanted = {
+            key: (ip, publications) for key, (ip, publications) in wanted.items() if publications[0].port.opens_at(ip)
+        }
         for key in self._open.keys() - wanted.keys():
-            self._kept.close(key, self._take_out(key))
+            self._stored.close(key, self._remove(key))
         problems = {}
-        for key, (address, same) in wanted.items():
-            port = same[0].port
+        for key, (address, publications) in wanted.items():
+            port = publications[0].port
             if key not in self._open:
                 try:
-                    self._open[key] = self._socket(key, address, port), Target(self._context)
+                    self._open[key] = self._bind(key, address, port), Target(self._context)
                 except OSError as error:
                     problems[port.name] = f"it cannot be opened at {address} ({os.strerror(error.errno or 0)})"
                     continue
@@ -64,7 +74,7 @@ class Ports:
                     self._tcp[key] = IngressPort(self._context, *self._open[key], self._admit)
                 else:
                     self._serve_datagrams(*self._open[key])
-            self._open[key][1].lead_to(same)
+            self._open[key][1].set_publications(publications)
         for name, problem in problems.items() - self._problems.items():
             log.warning("port %s of the gateway: %s", name, problem)
         self._problems = problems
@@ -72,34 +82,36 @@ class Ports:
         return problems
 
     def update(self) -> None:
-        """Have each TCP port listen or refuse, by the instances that there are now."""
+        """Make each TCP port listen or refuse, depending on the current instances."""
         listening = [port.update() for port in self._tcp.values()]
         if all(listening):
             self._recheck.cancel()
         else:
-            self._recheck.start(_RECHECK)
+            self._recheck.start(_RECHECK_INTERVAL)
 
-    def leave(self) -> None:
-        """They stay open for the next gateway."""
+    def hand_over(self) -> None:
+        """Close this process's sockets. The supervisor's copies keep the ports open for the next gateway process."""
         for key in list(self._open):
-            self._take_out(key).close()
+            self._remove(key).close()
 
-    def _take_out(self, key: str) -> socket.socket:
+    def _remove(self, key: str) -> socket.socket:
+        """Stop serving a port, and return its socket, which is still open."""
         sock, _ = self._open.pop(key)
         if port := self._tcp.pop(key, None):
             port.stop()
         self._context.loop.forget(sock.fileno())
         return sock
 
-    def _socket(self, key: str, address: str, port: Port) -> socket.socket:
+    def _bind(self, key: str, address: str, port: Port) -> socket.socket:
+        """Return the socket inherited from the previous gateway process, or bind a new one. Raises OSError."""
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
-        if inherited := self._kept.inherited.pop(key, None):
+        if inherited := self._stored.inherited.pop(key, None):
             return socket.socket(fileno=inherited[0])
         with socket.socket(family, socket.SOCK_STREAM if port.proto == TCP else socket.SOCK_DGRAM) as unbound:
             if port.proto == TCP:
-                unbound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # connections may be left from before
+                unbound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # earlier connections may still use it
             unbound.bind((address, port.outer))
             sock = unbound.dup()
         sock.setblocking(False)
-        self._kept.keep(key, [sock.fileno()])
+        self._stored.store(key, [sock.fileno()])
         return sock

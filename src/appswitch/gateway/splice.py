@@ -1,9 +1,10 @@
-"""Moving data both ways between two TCP sockets, with their half-closes, resets and urgent bytes.
+"""Forwards data both ways between pairs of TCP sockets, preserving half-closes, resets and urgent bytes.
 
-Data goes through a pipe, without a copy (splice(2)). A direction keeps a pipe only while its reader is slow. When all
-pipes are kept, data is copied, and stays in its socket until it is sent: so slow readers cost no more memory here.
+Data moves through a pipe without being copied (splice(2)). A direction holds a pipe only while its receiver is slow.
+When no pipe is free, data is copied instead, and stays in its socket until it is sent, so slow receivers cost this
+process no further memory.
 
-A pair is closed only when its data is delivered. If one socket fails, the other first gets all that had come from it.
+A pair is closed only once its data is delivered. If one socket fails, the other first gets all that was read from it.
 """
 
 from __future__ import annotations
@@ -24,14 +25,14 @@ from appswitch.linux.event_loop import EventLoop
 from appswitch.peer.tcp import END_AT_CLOSE, RESET_AT_CLOSE, has_failed, unanswered_probes
 from appswitch.table.counters import Counters
 
-#: Pipes at most, and the bytes of each.
-PIPES, PIPE_SIZE = 48, 1 << 20
-#: Seconds of silence until the kernel asks whether a peer still lives.
-KEEPALIVE = 300
-#: The same after its FIN. A peer that has closed, not just half-closed, answers with a reset after tcp_fin_timeout.
-HALF_CLOSED_KEEPALIVE = 65
+#: The maximum number of pipes, and the size of each in bytes.
+MAX_PIPES, PIPE_SIZE = 48, 1 << 20
+#: Idle seconds before the kernel sends keep-alive probes.
+KEEPALIVE_IDLE = 300
+#: The same after the peer's FIN. A peer that has fully closed answers a probe with a reset after tcp_fin_timeout.
+HALF_CLOSED_KEEPALIVE_IDLE = 65
 _READ = EPOLLIN | EPOLLPRI
-_MOVE = os.SPLICE_F_MOVE | os.SPLICE_F_NONBLOCK
+_SPLICE_FLAGS = os.SPLICE_F_MOVE | os.SPLICE_F_NONBLOCK
 _PEEK, _DISCARD, _URGENT = int(socket.MSG_PEEK), int(socket.MSG_TRUNC), int(socket.MSG_OOB)
 _UNWATCHED = -1
 
@@ -39,85 +40,91 @@ Pipe = tuple[int, int]
 
 
 class Splices:
-    """Pairs that share pipes. `count`: how many there are."""
+    """A set of spliced socket pairs that share a pool of pipes. `count` is the number of pairs."""
 
-    def __init__(self, loop: EventLoop, counters: Counters, pipes: int = PIPES) -> None:
+    def __init__(self, loop: EventLoop, counters: Counters, pipes: int = MAX_PIPES) -> None:
         self.loop, self.counters = loop, counters
         self.count = 0
-        self.free: list[Pipe] = []
-        self.unmade = pipes
+        self.free_pipes: list[Pipe] = []
+        self.pipe_allowance = pipes
         self.buffer = memoryview(bytearray(1 << 16))
-        #: Clients' sides of the pairs through which nothing has passed yet, the oldest first; and their `again`.
-        self.silent: dict[_Side, Callable[[], None] | None] = {}
-        #: Clients' sides of the pairs that `cut` checks, and their `allowed`.
+        #: The client side of each pair that has carried no data yet, oldest first, with its `retry` callback.
+        self.unused: dict[_Side, Callable[[], None] | None] = {}
+        #: The client side of each pair that `cut` checks, with its `allowed` callback.
         self.guarded: dict[_Side, Callable[[], bool]] = {}
 
     def join(
         self,
         client: _socket.socket,
         server: _socket.socket,
-        again: Callable[[], None] | None = None,
+        retry: Callable[[], None] | None = None,
         allowed: Callable[[], bool] | None = None,
     ) -> None:
-        """Both are ours from now on. If the server resets before anything has passed, `again` gets the client back."""
-        near, far = _Side(self, client), _Side(self, server)
-        near.other, far.other = far, near
-        self.silent[near] = again
+        """Take ownership of both sockets, and start forwarding between them.
+
+        If the server resets before any data has passed, the client's socket is left open and `retry` is called.
+        `allowed` tells `cut` whether the pair may stay connected.
+        """
+        client_side, server_side = _Side(self, client), _Side(self, server)
+        client_side.other, server_side.other = server_side, client_side
+        self.unused[client_side] = retry
         if allowed is not None:
-            self.guarded[near] = allowed
+            self.guarded[client_side] = allowed
         self.count += 1
 
     def cut(self) -> None:
-        """Reset the pairs that are no longer allowed."""
+        """Reset the pairs that policy no longer allows."""
         for side in [side for side, allowed in self.guarded.items() if not allowed()]:
             side.close()
 
     def evict(self) -> bool:
-        """Reset the oldest pair through which nothing has passed; False when there is none."""
-        oldest = next(iter(self.silent), None)
+        """Reset the oldest pair that has carried no data. Return False if there is none."""
+        oldest = next(iter(self.unused), None)
         if oldest is not None:
             oldest.close()
         return oldest is not None
 
     def new_pipe(self) -> Pipe | None:
-        if not self.unmade:
+        """Create a pipe. Return None if the limit is reached or the kernel refuses."""
+        if not self.pipe_allowance:
             return None
         try:
             pipe = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         except OSError:
             return None
-        with suppress(OSError):  # beyond fs.pipe-max-size: the usual size does, too
+        with suppress(OSError):  # above fs.pipe-max-size; the default size works too
             fcntl.fcntl(pipe[1], fcntl.F_SETPIPE_SZ, PIPE_SIZE)
-        self.unmade -= 1
+        self.pipe_allowance -= 1
         return pipe
 
 
 class _Side:
-    """One socket, and the direction that reads from it.
+    """One socket of a pair, and the state of the stream that is read from it.
 
-    `held`: bytes in `pipe`. `blocked`: the other socket has no room. `ended`: its end was passed on.
-    `linger`: the wait for the pair's last data, if this side has begun one.
+    `buffered` counts the bytes in `pipe`. `blocked` means that the other socket's send buffer is full, `ended` that
+    this stream's FIN was forwarded, and `fresh` that the pair has carried no data yet. `linger` is the wait for the
+    pair's last data, if this side has started one.
     """
 
-    __slots__ = ("all", "blocked", "ended", "events", "fd", "fresh", "held", "linger", "other", "pipe", "sock")
+    __slots__ = ("blocked", "buffered", "ended", "events", "fd", "fresh", "linger", "other", "pipe", "sock", "splices")
     other: _Side
 
     def __init__(self, splices: Splices, sock: _socket.socket) -> None:
         sock.setblocking(False)
-        # Should this process die, its peers must not take a cut stream for a whole one.
+        # If this process dies, peers must get a reset, so that they do not mistake a truncated stream for a whole one.
         sock.setsockopt(SOL_SOCKET, SO_LINGER, RESET_AT_CLOSE)
         sock.setsockopt(SOL_SOCKET, socket.SO_OOBINLINE, 1)
         sock.setsockopt(SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        sock.setsockopt(IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE)
+        sock.setsockopt(IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE)
         sock.setsockopt(IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.all, self.sock, self.fd = splices, sock, sock.fileno()
+        self.splices, self.sock, self.fd = splices, sock, sock.fileno()
         self.pipe: Pipe | None = None
-        self.held, self.blocked, self.ended, self.fresh = 0, False, False, True
+        self.buffered, self.blocked, self.ended, self.fresh = 0, False, False, True
         self.linger: Linger | None = None
         self.events = _READ
-        splices.loop.watch(self.fd, _READ, self._ready)
+        splices.loop.watch(self.fd, _READ, self._on_events)
 
-    def _ready(self, events: int) -> None:
+    def _on_events(self, events: int) -> None:
         other = self.other
         try:
             if events & EPOLLERR and has_failed(self.sock):
@@ -125,51 +132,53 @@ class _Side:
             if events & EPOLLOUT and other.blocked:
                 other._flush()
             if events & ~EPOLLOUT and not (self.blocked or self.ended):
-                self._move(events)
+                self._forward(events)
         except OSError:
-            self._fail()
+            self._on_error()
             return
         if self.ended and other.ended:
             self._finish()
         elif events != EPOLLIN or self.blocked or self.ended:
-            self._watch(hung_up=bool(events & EPOLLHUP))
-            other._watch(hung_up=other.events == _UNWATCHED)
+            self._update_events(hung_up=bool(events & EPOLLHUP))
+            other._update_events(hung_up=other.events == _UNWATCHED)
 
-    def _move(self, events: int) -> None:
-        free = self.all.free
-        pipe = None if events & EPOLLPRI else free.pop() if free else self.all.new_pipe()
+    def _forward(self, events: int) -> None:
+        """Forward what this socket has received: through a pipe, or by copying if none is free or a byte is urgent."""
+        free_pipes = self.splices.free_pipes
+        pipe = None if events & EPOLLPRI else free_pipes.pop() if free_pipes else self.splices.new_pipe()
         try:
             if pipe is not None:
                 try:
-                    self.held = os.splice(self.fd, pipe[1], PIPE_SIZE, flags=_MOVE)
+                    self.buffered = os.splice(self.fd, pipe[1], PIPE_SIZE, flags=_SPLICE_FLAGS)
                 finally:
-                    if not self.held:
-                        free.append(pipe)
-            if self.held:
+                    if not self.buffered:
+                        free_pipes.append(pipe)
+            if self.buffered:
                 self.pipe = pipe
-                self._passed(self.held)
+                self._count_forwarded(self.buffered)
                 self._flush()
-            elif not self._copy():  # splice(2) gives 0 at the end, and may at an urgent byte
+            elif not self._copy():  # splice(2) returns 0 at EOF, and may do so at an urgent byte
                 if has_failed(self.sock) and not tcp_queues.has_received_fin(self.sock):
-                    raise ConnectionResetError  # an earlier call has swallowed the error
-                self._pass_end()
+                    raise ConnectionResetError  # an earlier call has consumed the socket's error
+                self._forward_fin()
         except BlockingIOError:
             pass
 
     def _flush(self) -> None:
+        """Write the pipe's contents to the other socket, and return the pipe to the pool once it is empty."""
         if self.pipe is not None:
             try:
-                self.held -= os.splice(self.pipe[0], self.other.fd, self.held, flags=_MOVE)
+                self.buffered -= os.splice(self.pipe[0], self.other.fd, self.buffered, flags=_SPLICE_FLAGS)
             except BlockingIOError:
                 pass
-            if not self.held:
-                self.all.free.append(self.pipe)
+            if not self.buffered:
+                self.splices.free_pipes.append(self.pipe)
                 self.pipe = None
         self.blocked = self.pipe is not None
 
     def _copy(self) -> bool:
-        """Returns False at the end of the stream."""
-        buffer = self.all.buffer
+        """Forward data without a pipe, consuming only as much as was sent. Return False at the end of the stream."""
+        buffer = self.splices.buffer
         size = self.sock.recv_into(buffer, 0, _PEEK)
         if not size:
             return False
@@ -180,110 +189,116 @@ class _Side:
             self.blocked = True
             return True
         self.sock.recv_into(buffer, sent, _DISCARD)
-        self._passed(sent)
+        self._count_forwarded(sent)
         return True
 
-    def _pass_end(self) -> None:
+    def _forward_fin(self) -> None:
         self.ended = True
         self.other.sock.shutdown(socket.SHUT_WR)
-        # The stream is whole, so the kernel may deliver the rest even if this process dies.
+        # The stream is complete, so the kernel may deliver the rest even if this process dies.
         self.other.sock.setsockopt(SOL_SOCKET, SO_LINGER, END_AT_CLOSE)
         if not self.other.ended:
-            self.sock.setsockopt(IPPROTO_TCP, socket.TCP_KEEPIDLE, HALF_CLOSED_KEEPALIVE)
+            self.sock.setsockopt(IPPROTO_TCP, socket.TCP_KEEPIDLE, HALF_CLOSED_KEEPALIVE_IDLE)
 
-    def _passed(self, size: int) -> None:
-        self.all.counters.add("gateway_bytes", size)
+    def _count_forwarded(self, size: int) -> None:
+        """Count forwarded bytes. After its first bytes, a pair can no longer be evicted or retried."""
+        self.splices.counters.add("gateway_bytes", size)
         if self.fresh:
             self.fresh = self.other.fresh = False
-            self.all.silent.pop(self, None)
-            self.all.silent.pop(self.other, None)
+            self.splices.unused.pop(self, None)
+            self.splices.unused.pop(self.other, None)
 
-    def _watch(self, *, hung_up: bool) -> None:
-        """epoll reports a hang-up whatever is asked: such a socket leaves it while nothing is wanted of it."""
+    def _update_events(self, *, hung_up: bool) -> None:
+        """Update the socket's epoll events. epoll always reports a hang-up, so an idle hung-up socket is removed."""
         wanted = (0 if self.blocked or self.ended else _READ) | (EPOLLOUT if self.other.blocked else 0)
         if hung_up and not wanted:
             wanted = _UNWATCHED
-            self.all.loop.forget(self.fd)
+            self.splices.loop.forget(self.fd)
         elif self.events == _UNWATCHED:
-            self.all.loop.watch(self.fd, wanted, self._ready)
+            self.splices.loop.watch(self.fd, wanted, self._on_events)
         elif wanted != self.events:
-            self.all.loop.change(self.fd, wanted)
+            self.splices.loop.change(self.fd, wanted)
         self.events = wanted
 
     def _finish(self) -> None:
-        """Both streams have ended. Unsent data keeps the pair open: the kernel soon gives up on a closed socket."""
+        """Close the pair after both streams have ended.
+
+        Unsent data keeps the pair open, because the kernel soon gives up delivering the data of a closed socket.
+        """
         socks = self.sock, self.other.sock
         if not any(map(tcp_queues.unsent, socks)):
             self.close(reset=False)
             return
         self._stop_watching()
         self.linger = Linger(
-            self.all.loop,
+            self.splices.loop,
             lambda: sum(tcp_queues.unacknowledged(sock) for sock in socks if not has_failed(sock)),
             lambda: False,
             lambda _: self.close(reset=False),
         )
         self.linger.check()
 
-    def _fail(self) -> None:
-        """A call has failed, on either socket."""
+    def _on_error(self) -> None:
+        """Handle an error on either socket. If exactly one has failed, its data is delivered before the pair closes."""
         match [side for side in (self, self.other) if has_failed(side.sock)]:
             case [failed]:
-                failed._wind_down()
+                failed._drain_and_close()
             case _:
                 self.close()
 
-    def _wind_down(self) -> None:
-        """This socket has failed. Deliver what it has received, then close the pair."""
-        other, whole = self.other, tcp_queues.has_received_fin(self.sock)
-        again = self.all.silent.get(other)
-        if again is not None and not whole and not tcp_queues.unread(self.sock):
+    def _drain_and_close(self) -> None:
+        """Handle the failure of this socket: retry with another server, or deliver what it received and close."""
+        other, received_fin = self.other, tcp_queues.has_received_fin(self.sock)
+        retry = self.splices.unused.get(other)
+        if retry is not None and not received_fin and not tcp_queues.unread(self.sock):
             self.close(keep=other)
-            again()
+            retry()
             return
 
         def is_sending() -> bool:
-            """As on a direct connection, whoever sends to a peer that is gone gets a reset."""
-            return bool(other.held or tcp_queues.unread(other.sock))
+            """Return whether the other peer still sends. If so it gets a reset, as on a direct connection."""
+            return bool(other.buffered or tcp_queues.unread(other.sock))
 
         def done(delivered: bool) -> None:
-            # A reset that only answered our keep-alive is not passed on: some systems discard unread data at one.
-            self.close(reset=is_sending() or not (whole and delivered and unanswered_probes(self.sock)))
+            # A reset that only answered our keep-alive is not forwarded, because some systems then discard unread data.
+            self.close(reset=is_sending() or not (received_fin and delivered and unanswered_probes(self.sock)))
 
         self._stop_watching()
-        self.linger = Linger(self.all.loop, partial(self._deliver, whole), lambda: not whole or is_sending(), done)
+        self.linger = Linger(
+            self.splices.loop, partial(self._deliver, received_fin), lambda: not received_fin or is_sending(), done
+        )
         self.linger.check()
 
-    def _deliver(self, whole: bool) -> int:
-        """Pass on as much as fits. Returns how many bytes the other peer has yet to acknowledge."""
+    def _deliver(self, received_fin: bool) -> int:
+        """Forward as much as fits. Return the number of bytes that the other peer has yet to acknowledge."""
         other, linger = self.other, self.linger
         assert linger is not None
-        self.all.loop.forget(other.fd)
+        self.splices.loop.forget(other.fd)
         try:
             self._flush()
             while not (self.blocked or self.ended):
                 if not self._copy():
-                    if whole:
-                        self._pass_end()
+                    if received_fin:
+                        self._forward_fin()
                     break
         except OSError:
             return 0
         if has_failed(other.sock):
             return 0
         if self.blocked:
-            self.all.loop.watch(other.fd, EPOLLOUT, lambda _: linger.check())
-        return tcp_queues.unread(self.sock) + self.held + tcp_queues.unacknowledged(other.sock)
+            self.splices.loop.watch(other.fd, EPOLLOUT, lambda _: linger.check())
+        return tcp_queues.unread(self.sock) + self.buffered + tcp_queues.unacknowledged(other.sock)
 
     def _stop_watching(self) -> None:
-        self.all.loop.forget(self.fd)
-        self.all.loop.forget(self.other.fd)
+        self.splices.loop.forget(self.fd)
+        self.splices.loop.forget(self.other.fd)
 
     def close(self, keep: _Side | None = None, *, reset: bool = True) -> None:
-        """Close the pair now."""
-        splices = self.all
+        """Close both sockets now, except that of `keep`."""
+        splices = self.splices
         splices.count -= 1
         for side in (self, self.other):
-            splices.silent.pop(side, None)
+            splices.unused.pop(side, None)
             splices.guarded.pop(side, None)
             splices.loop.forget(side.fd)
             if side.linger is not None:
@@ -293,8 +308,8 @@ class _Side:
                 if reset:
                     side.sock.setsockopt(SOL_SOCKET, SO_LINGER, RESET_AT_CLOSE)
                 side.sock.close()
-            if side.pipe is not None:  # what is left in it must not reach the next pair
+            if side.pipe is not None:  # its leftover data must not reach the next pair
                 os.close(side.pipe[0])
                 os.close(side.pipe[1])
-                splices.unmade += 1
+                splices.pipe_allowance += 1
             del side.other

@@ -1,4 +1,7 @@
-"""Sockets of which the supervisor holds copies: clients wait at them while one gateway process follows another."""
+"""Stores copies of the gateway's sockets with the supervisor.
+
+The ports then stay open, and their clients queue, while one gateway process replaces another.
+"""
 
 from __future__ import annotations
 
@@ -10,29 +13,35 @@ from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
 
 
-class Kept:
-    """`inherited`: what the gateway before this one had, and nobody has taken yet."""
+class StoredSockets:
+    """The gateway's handle on the stored sockets, each under a string key.
+
+    `inherited` holds the descriptors of the previous gateway process that this one has not claimed yet.
+    """
 
     def __init__(self, control: socket.socket) -> None:
         self._control = control
         self.inherited: dict[str, list[int]] = {}
 
-    def tell(self, message: Message) -> None:
-        with suppress(OSError):  # the supervisor has died, and this process hears of that
+    def send(self, message: Message) -> None:
+        """Send a message to the supervisor."""
+        with suppress(OSError):  # the supervisor has died; this process is notified separately
             codec.send(self._control, message)
 
-    def keep(self, key: str, fds: list[int]) -> None:
-        self.tell(messages.Keep(key, fds))
+    def store(self, key: str, fds: list[int]) -> None:
+        """Have the supervisor hold copies of these descriptors."""
+        self.send(messages.Keep(key, fds))
 
     def close(self, key: str, sock: socket.socket) -> None:
-        """For all who have copies."""
+        """Shut a socket down for all processes that hold a copy, and have the supervisor drop its copy."""
         with sock, suppress(OSError):
-            if sock.type == socket.SOCK_STREAM:  # copies that are not closed yet must not keep the port reserved
+            if sock.type == socket.SOCK_STREAM:  # copies that are still open must not keep the port reserved
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.shutdown(socket.SHUT_RDWR)
-        self.tell(messages.Forget(key))
+        self.send(messages.Forget(key))
 
     def close_inherited(self) -> None:
+        """Close the inherited sockets that were not claimed."""
         while self.inherited:
             key, (first, *rest) = self.inherited.popitem()
             self.close(key, socket.socket(fileno=first))

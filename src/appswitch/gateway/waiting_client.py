@@ -1,4 +1,4 @@
-"""Noticing that a client gives up while the gateway still connects on its behalf."""
+"""Detects that a client disconnects while the gateway is still connecting on its behalf."""
 
 from __future__ import annotations
 
@@ -13,15 +13,16 @@ from appswitch.peer import tcp
 
 
 class WaitingClient:
-    """Calls `gave_up` after a reset, unless `stop` comes first. Data that preceded the reset gets some more time.
+    """Watches a client's socket, and calls `on_disconnect` after a reset, unless `stop` is called first.
 
-    A FIN counts only without `may_half_close`.
+    A FIN also counts as a disconnect, unless `may_half_close` is true. In that case, unread data that preceded a reset
+    delays the call by `LINGER_TIMEOUT`, so that it can still be delivered.
     """
 
     def __init__(
-        self, loop: EventLoop, sock: _socket.socket, gave_up: Callable[[], None], *, may_half_close: bool
+        self, loop: EventLoop, sock: _socket.socket, on_disconnect: Callable[[], None], *, may_half_close: bool
     ) -> None:
-        self._loop, self._sock, self._gave_up, self._may_half_close = loop, sock, gave_up, may_half_close
+        self._loop, self._sock, self._on_disconnect, self._may_half_close = loop, sock, on_disconnect, may_half_close
         self._timer = 0
         loop.watch(sock.fileno(), 0 if may_half_close else select.EPOLLRDHUP, self._check)
 
@@ -33,6 +34,6 @@ class WaitingClient:
         if tcp.has_failed(self._sock) if self._may_half_close else not tcp.is_established(self._sock):
             self.stop()
             if self._may_half_close and tcp_queues.unread(self._sock):
-                self._timer = self._loop.call_later(LINGER_TIMEOUT, self._gave_up)
+                self._timer = self._loop.call_later(LINGER_TIMEOUT, self._on_disconnect)
             else:
-                self._gave_up()
+                self._on_disconnect()

@@ -180,7 +180,7 @@ class Datagrams:
             self._programs[program.id] = program
             self._under.setdefault(program.identity.vip, []).append(program)
             self._bursts[program.id] = FastPath(
-                program, self._flows.hops(program.id), self._remote, self._stats, self._offload.noted
+                program, self._flows.hops(program.id), self._remote, self._stats, self._offload.on_packet
             )
             self._sandboxes.attach(program)
             self._loopback.attach(program)

@@ -80,7 +80,7 @@ def test_only_silent_conversations_are_closed(monkeypatch):
     datagrams = egress_datagrams.EgressDatagrams(context, None, SimpleNamespace(denial=lambda *_: None), None)
 
     def open_after(silences):
-        now[0] += silences * egress_datagrams.SILENCE
+        now[0] += silences * egress_datagrams.IDLE_TIMEOUT
         timers.run_timers(now[0])
         return len(watched)
 
@@ -91,7 +91,7 @@ def test_only_silent_conversations_are_closed(monkeypatch):
 
         def send(port):
             found = SimpleNamespace(**same, source_port=port, payload=b"?", party=Party("x", here))
-            datagrams.arrived(found, ("127.0.0.1", 1))
+            datagrams.on_datagram(found, ("127.0.0.1", 1))
 
         send(1)
         send(2)

@@ -15,8 +15,8 @@ from appswitch.linux import device, features, libc, netlink
 from appswitch.linux.bpf import loader, tcx
 from appswitch.linux.bpf.maps import HASH, NO_PREALLOC, BpfMap, MapSpec
 from appswitch.relay import packets
-from appswitch.relay.offload import code
-from appswitch.relay.offload.hub import Door, Hub
+from appswitch.relay.offload import bytecode
+from appswitch.relay.offload.hub import Hub, Veth
 from appswitch.relay.offload.shortcuts import map_key
 from support.needs import kernel_has_tcx
 from support.program import DEADLINE
@@ -96,8 +96,8 @@ class Pair:
     """Two places, and a map."""
 
     def __init__(self, kind: str) -> None:
-        self.map = BpfMap.create("test", MapSpec(HASH, code.KEY.size, code.VALUE.size, 4, NO_PREALLOC))
-        self.opened: list[Door] = []
+        self.map = BpfMap.create("test", MapSpec(HASH, bytecode.KEY.size, bytecode.VALUE.size, 4, NO_PREALLOC))
+        self.opened: list[Veth] = []
         self.hub = self.new_hub()
         self.places = (Place("1", kind, "10.1.1.1", "fd00::1"), Place("2", kind, "10.1.1.2", "fd00::2"))
         for place in self.places:
@@ -111,7 +111,7 @@ class Pair:
         count = len(self.opened)
         self.hub.open(place)
         until(lambda: self._poller.ready(0) or len(self.opened) > count)
-        place.end = self.opened[-1].end
+        place.end = self.opened[-1].hub_ifindex
 
     def key(self, version: int) -> bytes:
         family = socket.AF_INET if version == 4 else socket.AF_INET6
@@ -120,7 +120,7 @@ class Pair:
 
     def enter(self, version: int, ago: float = 0.0) -> None:
         last = time.monotonic_ns() - int(ago * 1e9)
-        self.map.put(self.key(version), code.VALUE.pack(self.places[1].end, last, 0))
+        self.map.put(self.key(version), bytecode.VALUE.pack(self.places[1].end, last, 0))
 
     def sockets(self, version: int) -> tuple[socket.socket, socket.socket]:
         sender, receiver = self.places[0].socket(version, 5000), self.places[1].socket(version, 7000)
@@ -165,7 +165,7 @@ def test_what_is_entered_goes_by(kind: str, version: int) -> None:
         sender.send(b"past it")
         assert receiver.recvfrom(100)[:2] == (b"past it", sender.getsockname())
         assert pair.places[0].relayed() == []
-        end, last, count = code.VALUE.unpack(pair.map.take(pair.key(version)) or b"")
+        end, last, count = bytecode.VALUE.unpack(pair.map.take(pair.key(version)) or b"")
         assert (end, count) == (pair.places[1].end, 1)
         assert time.monotonic_ns() - last < 60e9
         sender.send(b"to the relay again")
@@ -229,7 +229,7 @@ def test_the_hub_lets_nothing_else_by(kind: str) -> None:
             raw.bind(("as1", 0))
             for source, wanted in (("10.1.1.9", False), ("10.1.1.2", False), ("10.1.1.1", True)):
                 packet = packets.udp(socket.inet_aton(source), 5000, socket.inet_aton("10.1.1.2"), 7000, b"by hand")
-                raw.send(code.ADDRESS * 2 + b"\x08\x00" + (packet or b""))
+                raw.send(bytecode.MAC_ADDRESS * 2 + b"\x08\x00" + (packet or b""))
                 if wanted:  # the control: what it may say by as0 it may say here
                     assert receiver.recvfrom(100)[1] == ("10.1.1.1", 5000)
         receiver.settimeout(0)
@@ -248,7 +248,7 @@ def test_without_its_door_a_program_talks_by_the_relay(kind: str) -> None:
         pair.enter(4)
         sender.send(b"past the relay")
         receiver.recv(100)
-        os.close(pair.opened[0].open)  # as when the process ends: the kernel does the rest in its time
+        os.close(pair.opened[0].link_fd)  # as when the process ends: the kernel does the rest in its time
         until(lambda: sender.send(b"to the relay") and pair.places[0].relayed())
         # The relay after it may find the doors still there, for the kernel takes its time over the hub.
         old, pair.hub = pair.hub, pair.new_hub()
@@ -271,7 +271,7 @@ def test_a_door_that_is_shut_leaves_nothing(kind: str) -> None:
     def work() -> None:
         opened: list[object] = []
         poller = Poller()
-        ways = BpfMap.create("test", MapSpec(HASH, code.KEY.size, code.VALUE.size, 4, NO_PREALLOC))
+        ways = BpfMap.create("test", MapSpec(HASH, bytecode.KEY.size, bytecode.VALUE.size, 4, NO_PREALLOC))
         hub = Hub(poller, ways, lambda _, door: opened.append(door))
         place = Place("1", kind, "10.1.1.1", "fd00::1")
         before = len(os.listdir("/proc/self/fd"))
@@ -279,7 +279,7 @@ def test_a_door_that_is_shut_leaves_nothing(kind: str) -> None:
             hub.open(place)
             until(lambda turn=turn: poller.ready(0) or len(opened) == turn)
             assert "as1" in Path("/proc/thread-self/net/dev").read_text()
-            hub.shut(opened[-1])
+            hub.remove_veth(opened[-1])
             until(lambda: "as1" not in Path("/proc/thread-self/net/dev").read_text())
         until(lambda: len(os.listdir("/proc/self/fd")) == before + 1)  # the hub itself
 
@@ -305,8 +305,8 @@ def test_a_program_that_does_as_it_likes_is_refused() -> None:
         loader.load("bad", bad, tcx.PROGRAM_TYPE)
     with pytest.raises(OSError, match=r"bad: .*R0 !read_ok"):
         loader.load("bad", bad, tcx.PROGRAM_TYPE, explain=True)
-    table = BpfMap.create("test", MapSpec(HASH, code.KEY.size, code.VALUE.size, 2, NO_PREALLOC))
-    good = loader.load("good", code.crosses(table.fd), tcx.PROGRAM_TYPE)
+    table = BpfMap.create("test", MapSpec(HASH, bytecode.KEY.size, bytecode.VALUE.size, 2, NO_PREALLOC))
+    good = loader.load("good", bytecode.hub_program(table.fd), tcx.PROGRAM_TYPE)
     with pytest.raises(OSError, match="No such device"):
         tcx.attach(good, 0x7FFFFFFF, tcx.INGRESS)
     os.close(good)

@@ -1,8 +1,8 @@
 """Which conversations take the way past the relay: pure."""
 
 from appswitch.relay.conntrack import Flow, Flows
-from appswitch.relay.offload.code import KEY
-from appswitch.relay.offload.shortcuts import Entry, Shortcuts, map_key
+from appswitch.relay.offload.bytecode import KEY
+from appswitch.relay.offload.shortcuts import MapEntry, Shortcuts, map_key
 
 A, B = bytes(range(12)), bytes(range(12, 24))
 
@@ -15,67 +15,67 @@ def conversation(one: str = "1", other: str = "2", key: bytes = A, back: bytes =
 
 def open_both(plan: Shortcuts) -> Flow:
     flow = conversation()
-    assert plan.want(flow) == ["1", "2"]
-    plan.opened("1", 11)
-    plan.opened("2", 22)
+    assert plan.request(flow) == ["1", "2"]
+    plan.set_veth("1", 11)
+    plan.set_veth("2", 22)
     return flow
 
 
 def test_each_direction_waits_for_both_doors_and_for_its_sender() -> None:
     plan, flow = Shortcuts(), conversation()
-    assert plan.want(flow) == ["1", "2"]
-    assert plan.want(conversation(key=b"C" * 12, back=b"D" * 12)) == [], "they are being made"
-    plan.opened("1", 11)
-    assert not plan.waits("1")
-    assert plan.due("1") == []
-    plan.opened("2", 22)
-    assert plan.waits("1")
-    assert plan.waits("2")
-    there = plan.due("1")
-    assert [entry for found, entry in there if found is flow] == [Entry(map_key(11, A), 22)]
+    assert plan.request(flow) == ["1", "2"]
+    assert plan.request(conversation(key=b"C" * 12, back=b"D" * 12)) == [], "they are being made"
+    plan.set_veth("1", 11)
+    assert not plan.has_ready("1")
+    assert plan.take_ready("1") == []
+    plan.set_veth("2", 22)
+    assert plan.has_ready("1")
+    assert plan.has_ready("2")
+    there = plan.take_ready("1")
+    assert [entry for found, entry in there if found is flow] == [MapEntry(map_key(11, A), 22)]
     assert len(there) == 2, "of both conversations"
-    assert not plan.waits("1")
-    assert plan.entries(flow) == [Entry(map_key(11, A), 22)], "the other direction goes by the relay"
-    assert (flow, Entry(map_key(22, B), 11)) in plan.due("2")
-    assert plan.due("2") == []
-    assert plan.end(flow) == [Entry(map_key(11, A), 22), Entry(map_key(22, B), 11)]
-    assert plan.end(flow) == plan.entries(flow) == []
+    assert not plan.has_ready("1")
+    assert plan.entries(flow) == [MapEntry(map_key(11, A), 22)], "the other direction goes by the relay"
+    assert (flow, MapEntry(map_key(22, B), 11)) in plan.take_ready("2")
+    assert plan.take_ready("2") == []
+    assert plan.remove_flow(flow) == [MapEntry(map_key(11, A), 22), MapEntry(map_key(22, B), 11)]
+    assert plan.remove_flow(flow) == plan.entries(flow) == []
 
 
 def test_what_ends_before_it_is_entered_is_never_entered() -> None:
     plan = Shortcuts()
     flow = open_both(plan)
-    assert plan.end(flow) == []
-    assert plan.due("1") == plan.due("2") == []
+    assert plan.remove_flow(flow) == []
+    assert plan.take_ready("1") == plan.take_ready("2") == []
 
 
 def test_a_program_that_ends_takes_its_door_along() -> None:
     plan = Shortcuts()
-    plan.end(open_both(plan))
-    plan.leave("2")
+    plan.remove_flow(open_both(plan))
+    plan.remove_program("2")
     again = conversation()
-    assert plan.want(again) == ["2"]
-    assert not plan.waits("1")
-    plan.opened("2", 33)
-    assert plan.due("1") == [(again, Entry(map_key(11, A), 33))]
+    assert plan.request(again) == ["2"]
+    assert not plan.has_ready("1")
+    plan.set_veth("2", 33)
+    assert plan.take_ready("1") == [(again, MapEntry(map_key(11, A), 33))]
 
 
 def test_a_program_that_can_have_no_door_has_conversations_by_the_relay() -> None:
     plan, flow = Shortcuts(), conversation()
-    plan.want(flow)
-    plan.opened("1", 11)
-    plan.opened("2", None)
-    assert not plan.waits("1")
-    assert plan.due("1") == []
-    assert plan.want(conversation()) == []
-    assert plan.want(conversation(other="3")) == ["3"]
+    plan.request(flow)
+    plan.set_veth("1", 11)
+    plan.set_veth("2", None)
+    assert not plan.has_ready("1")
+    assert plan.take_ready("1") == []
+    assert plan.request(conversation()) == []
+    assert plan.request(conversation(other="3")) == ["3"]
 
 
 def test_a_program_may_talk_to_itself() -> None:
     plan, flow = Shortcuts(), conversation(other="1")
-    assert plan.want(flow) == ["1"]
-    plan.opened("1", 11)
-    assert [entry for _, entry in plan.due("1")] == [Entry(map_key(11, A), 11), Entry(map_key(11, B), 11)]
+    assert plan.request(flow) == ["1"]
+    plan.set_veth("1", 11)
+    assert [entry for _, entry in plan.take_ready("1")] == [MapEntry(map_key(11, A), 11), MapEntry(map_key(11, B), 11)]
 
 
 def test_keys_of_both_versions_differ() -> None:

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from appswitch.gateway.destinations import Destinations
+from appswitch.gateway.egress_policy import EgressPolicy
 from appswitch.model.address import pack
 from appswitch.model.containers.container import Attachment
 from appswitch.model.containers.sandbox import Sandbox
@@ -113,7 +113,7 @@ def test_the_router_follows_the_policy_without_news_from_other_hosts(filled):
 
 def test_a_gateway_that_is_not_entitled_lets_nobody_out(hosts):
     table = hosts[0].table
-    destinations = Destinations(SimpleNamespace(table=table, deny=lambda *denial: denial[-1]), DEFAULT_RANGE)
+    destinations = EgressPolicy(SimpleNamespace(table=table, deny=lambda *denial: denial[-1]), DEFAULT_RANGE)
     enforce(table, owner("gateway = true", "host = 'b'"))
     assert "host a may not be a gateway" in destinations.denial(Party(host="b"), pack("192.0.2.1"), 443, 6)
 

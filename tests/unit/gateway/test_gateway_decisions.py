@@ -12,8 +12,8 @@ from appswitch.cli.settings import sources, startup
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.gateway import limits
-from appswitch.gateway.destinations import Destinations
-from appswitch.gateway.splice import PIPES
+from appswitch.gateway.egress_policy import EgressPolicy
+from appswitch.gateway.splice import MAX_PIPES
 from appswitch.header import balancer, proxy2
 from appswitch.header.refused import Malformed, Missing, Refused, Truncated
 from appswitch.model import publication
@@ -95,8 +95,8 @@ def test_the_limits_of_both_directions_fit_into_the_descriptors(descriptors, con
     inward, outward = limits.divide(wanted, descriptors)
     needed = ingress * (2 * inward.connections + inward.headers)
     needed += egress * (3 * outward.connections + outward.headers + outward.queries)
-    assert needed <= descriptors - limits.RESERVED
-    assert inward.pipes + outward.pipes == PIPES
+    assert needed <= descriptors - limits.RESERVED_FDS
+    assert inward.pipes + outward.pipes == MAX_PIPES
 
 
 @given(st.sampled_from(list(HEADERS)), st.integers(0, 50), st.binary(max_size=3))
@@ -131,8 +131,8 @@ def test_another_hosts_damaged_record_does_not_hide_the_good_ones(at, damage):
 def test_where_an_egress_gateway_does_not_lead(tmp_path, address):
     with closing(Table(str(tmp_path / "table"))) as table:
         table.set_claims(pack("10.1.1.1"), [Claim("web", pack("10.1.1.1"), 0)])
-        destinations = Destinations(SimpleNamespace(table=table, deny=lambda *_: "no"), "100.64.0.0/10")
-        destinations.own = {pack("192.0.2.1")}
+        destinations = EgressPolicy(SimpleNamespace(table=table, deny=lambda *_: "no"), "100.64.0.0/10")
+        destinations.own_addresses = {pack("192.0.2.1")}
         assert destinations.denial(Party(), pack(address), 80, TCP)
         assert not destinations.denial(Party(), pack("192.0.2.2"), 80, TCP)
 

@@ -1,5 +1,6 @@
-"""Root's programs: the kernel carries on conversations that the relay has decided about, by eBPF on their devices.
+"""UDP offload: eBPF forwards established conversations between root's programs on one host, bypassing the relay.
 
-The relay calls `offload`. `shortcuts` chooses the conversations, `code` is the eBPF, and `hub` is the network namespace
-that joins the programs' namespaces. The host's own network is not touched.
+The relay still decides where each conversation goes, and then calls `offload.py`. `shortcuts.py` tracks which
+conversations can be entered into the BPF map, and `code.py` generates the eBPF. `hub.py` manages the network namespace
+that connects the programs' namespaces by veth pairs. The host's own network is not touched.
 """

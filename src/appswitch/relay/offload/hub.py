@@ -1,10 +1,10 @@
-"""The way past the relay: a network namespace of its own, the hub, and a veth pair from there to each program's.
+"""The hub: a private network namespace with a veth pair to each program's namespace, for offloaded datagrams.
 
-    the sender's as0 ─ sends ─> its door ══ its end ─ crosses ─> the receiver's door ─ arrives ─> the receiver's as0
+    sender's as0 ──> sender's as1 ══ its peer in the hub ──> receiver's as1 ──> receiver's as0
 
-Doors lie in the programs' namespaces, ends in the hub; `code` has the three programs. A door takes the kernel
-some 30 ms (synchronize_rcu): it is made by a thread, which is the only one in the hub. All of it goes with the process:
-the hub with the thread, the pairs with the hub, and what is done on as0 with a descriptor.
+`as0` is a program's device and `as1` its veth. Each arrow is an eBPF program of `bytecode.py`. Creating a veth takes
+the kernel about 30 ms (synchronize_rcu), so a thread does it; only that thread is in the hub. Nothing outlives the
+process: the hub ends with the thread, the veths with the hub, and the program on `as0` with its descriptor.
 """
 
 from __future__ import annotations
@@ -26,138 +26,144 @@ from appswitch.linux.bpf.maps import BpfMap
 from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.device import LINK, MTU
 from appswitch.linux.event_loop import EventLoop
-from appswitch.relay.offload import code
+from appswitch.relay.offload import bytecode
 from appswitch.relay.program import Program
 
-_DEVICE, _DOOR = "as0", "as1"
+_DEVICE, _VETH = "as0", "as1"
 _CLONE_NEWNET = 0x40000000
 
 log = logging.getLogger("appswitch.relay")
 
 
-class Door(NamedTuple):
-    """`end`: number of the device in the hub; `open` has what the program sends go through it, until it is closed."""
+class Veth(NamedTuple):
+    """A program's link to the hub. The eBPF program on its `as0` stays attached until `link_fd` is closed."""
 
-    end: int
-    open: int
+    hub_ifindex: int
+    link_fd: int
 
 
 class Hub:
-    """`opened` is given each program with its door, or None when it can have none."""
+    """Creates and deletes veths in a thread. `on_created` gets each program and its veth, or None on failure."""
 
-    def __init__(self, loop: EventLoop, ways: BpfMap, opened: Callable[[Program, Door | None], None]) -> None:
-        """OSError when this process can have no programs of eBPF, or no eventfd."""
-        self._loop, self._ways, self._opened = loop, ways, opened
-        self._crosses = loader.load("crosses", code.crosses(ways.fd), tcx.PROGRAM_TYPE)
+    def __init__(self, loop: EventLoop, bpf_map: BpfMap, on_created: Callable[[Program, Veth | None], None]) -> None:
+        """Raises OSError if this process cannot load eBPF programs or create an eventfd."""
+        self._loop, self._map, self._on_created = loop, bpf_map, on_created
+        self._hub_program = loader.load("crosses", bytecode.hub_program(bpf_map.fd), tcx.PROGRAM_TYPE)
         self._jobs: SimpleQueue[Callable[[], None]] = SimpleQueue()
-        self._done: SimpleQueue[tuple[Program, Door | None]] = SimpleQueue()
-        self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self._here = -1
+        self._results: SimpleQueue[tuple[Program, Veth | None]] = SimpleQueue()
+        self._wake_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._hub_netns = -1
         self._thread: threading.Thread | None = None
-        loop.watch(self._wake, select.EPOLLIN, self._on_done)
+        loop.watch(self._wake_fd, select.EPOLLIN, self._on_results)
 
-    def open(self, program: Program) -> None:
-        """Make a door for it."""
+    def add_veth(self, program: Program) -> None:
+        """Start creating a veth pair between the hub and the program's namespace."""
         try:
             assert program.diag is not None
-            there = fcntl.ioctl(program.diag.socket.fileno(), SIOCGSKNS)
+            netns_fd = fcntl.ioctl(program.diag.socket.fileno(), SIOCGSKNS)
         except OSError as error:
             log.info("all datagrams of %s go through the relay: %s", program.name, error)
-            self._opened(program, None)
+            self._on_created(program, None)
             return
-        self._jobs.put(lambda: self._make(program, bool(LINK[program.kind]), there))
+        self._jobs.put(lambda: self._create(program, bool(LINK[program.kind]), netns_fd))
         if self._thread is None:
-            self._thread = threading.Thread(target=self._work, name="appswitch-hub", daemon=True)
+            self._thread = threading.Thread(target=self._run_thread, name="appswitch-hub", daemon=True)
             self._thread.start()
 
-    def shut(self, door: Door) -> None:
-        """Its program has ended, or is to have it no longer."""
-        os.close(door.open)
-        self._jobs.put(lambda: self._unmake(door))
+    def remove_veth(self, veth: Veth) -> None:
+        """Detach and delete the veth of a program that has ended or no longer needs it."""
+        os.close(veth.link_fd)
+        self._jobs.put(lambda: self._delete(veth))
 
     def close(self) -> None:
-        """Hear no more of doors. The thread ends with the process."""
-        self._loop.forget(self._wake)
+        """Stop reporting new veths. The thread ends with the process."""
+        self._loop.forget(self._wake_fd)
 
-    def _on_done(self, _events: int) -> None:
+    def _on_results(self, _events: int) -> None:
         with suppress(BlockingIOError):
-            os.eventfd_read(self._wake)
-        while not self._done.empty():
-            self._opened(*self._done.get())
+            os.eventfd_read(self._wake_fd)
+        while not self._results.empty():
+            self._on_created(*self._results.get())
 
-    # ---- in the thread ----
+    # ---- The methods below run in the hub's thread. ----
 
-    def _work(self) -> None:
+    def _run_thread(self) -> None:
+        """Move this thread into a new network namespace, the hub, and run jobs forever."""
         try:
             libc.call("unshare", _CLONE_NEWNET)
-            self._here = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
+            self._hub_netns = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         except OSError as error:
             log.info("datagrams go through the relay: %s", error)
         while True:
             self._jobs.get()()
 
-    def _make(self, program: Program, ethernet: bool, there: int) -> None:
-        door = None
+    def _create(self, program: Program, ethernet: bool, netns_fd: int) -> None:
+        """Create a program's veth, close `netns_fd`, and report the result to the event loop."""
+        veth = None
         try:
-            if self._here < 0:
+            if self._hub_netns < 0:
                 raise OSError("there is no namespace for it")
-            door = self._between(program.id, ethernet, there)
+            veth = self._create_pair(program.id, ethernet, netns_fd)
         except OSError as error:
             log.info("all datagrams of %s go through the relay: %s", program.name, error)
         finally:
-            os.close(there)
-            self._done.put((program, door))
-            os.eventfd_write(self._wake, 1)
+            os.close(netns_fd)
+            self._results.put((program, veth))
+            os.eventfd_write(self._wake_fd, 1)
 
-    def _between(self, program: int, ethernet: bool, there: int) -> Door:
+    def _create_pair(self, program: int, ethernet: bool, netns_fd: int) -> Veth:
+        """Create the veth pair and set up both sides. Raises OSError on failure."""
         name = f"e{program}"
-        pair = netlink.veth_message(name, code.ADDRESS, _DOOR, code.ADDRESS, there, MTU)
+        pair = netlink.veth_message(name, bytecode.MAC_ADDRESS, _VETH, bytecode.MAC_ADDRESS, netns_fd, MTU)
         with netlink.Route() as route:
             try:
                 route.ask(pair)
             except FileExistsError:
-                self._clear(there)
+                self._delete_stale_veth(netns_fd)
                 route.ask(pair)
-            end = socket.if_nametoindex(name)
+            hub_ifindex = socket.if_nametoindex(name)
             try:
-                tcx.attach(self._crosses, end, tcx.INGRESS)
-                route.ask(netlink.link_message(end, up=True, arp=False, multicast=False))
-                with self._in(there):
-                    return Door(end, self._within(end, ethernet))
+                tcx.attach(self._hub_program, hub_ifindex, tcx.INGRESS)
+                route.ask(netlink.link_message(hub_ifindex, up=True, arp=False, multicast=False))
+                with self._in_namespace(netns_fd):
+                    return Veth(hub_ifindex, self._set_up_program_side(hub_ifindex, ethernet))
             except OSError:
                 with suppress(OSError):
-                    route.ask(netlink.delete_link_message(end))
+                    route.ask(netlink.delete_link_message(hub_ifindex))
                 raise
 
     @contextmanager
-    def _in(self, there: int) -> Iterator[None]:
-        libc.call("setns", there, _CLONE_NEWNET)
+    def _in_namespace(self, netns_fd: int) -> Iterator[None]:
+        """Run the block in another network namespace, then return to the hub."""
+        libc.call("setns", netns_fd, _CLONE_NEWNET)
         try:
             yield
         finally:
-            libc.call("setns", self._here, _CLONE_NEWNET)
+            libc.call("setns", self._hub_netns, _CLONE_NEWNET)
 
-    def _clear(self, there: int) -> None:
-        """Remove the door to the hub of a relay that died: the kernel may take its time over that."""
-        with self._in(there), netlink.Route() as route, suppress(OSError):
-            route.ask(netlink.delete_link_message(socket.if_nametoindex(_DOOR)))
+    def _delete_stale_veth(self, netns_fd: int) -> None:
+        """Delete a veth left by a relay that died. The kernel can be slow to remove it with that relay's hub."""
+        with self._in_namespace(netns_fd), netlink.Route() as route, suppress(OSError):
+            route.ask(netlink.delete_link_message(socket.if_nametoindex(_VETH)))
 
-    def _within(self, end: int, ethernet: bool) -> int:
-        """Here is the program's namespace."""
-        device, door = socket.if_nametoindex(_DEVICE), socket.if_nametoindex(_DOOR)
-        tcx.load_and_attach("arrives", code.arrives(device), door, tcx.INGRESS)
+    def _set_up_program_side(self, hub_ifindex: int, ethernet: bool) -> int:
+        """Set up the veth and `as0` from inside the program's namespace. Return the descriptor of the BPF link."""
+        device, veth = socket.if_nametoindex(_DEVICE), socket.if_nametoindex(_VETH)
+        tcx.load_and_attach("arrives", bytecode.receiver_program(device), veth, tcx.INGRESS)
         with netlink.Route() as route:
-            with suppress(OSError):  # no IPv6 here
-                route.ask(netlink.no_link_local_message(door))
-            route.ask(netlink.link_message(door, up=True, arp=False, multicast=False))
+            with suppress(OSError):  # IPv6 is disabled
+                route.ask(netlink.no_link_local_message(veth))
+            route.ask(netlink.link_message(veth, up=True, arp=False, multicast=False))
             with suppress(OSError):
-                route.ask(netlink.no_multicast_message(door))
-        sends = loader.load("sends", code.sends(self._ways.fd, end, door, ethernet=ethernet), tcx.PROGRAM_TYPE)
+                route.ask(netlink.no_multicast_message(veth))
+        sender_fd = loader.load(
+            "sends", bytecode.sender_program(self._map.fd, hub_ifindex, veth, ethernet=ethernet), tcx.PROGRAM_TYPE
+        )
         try:
-            return tcx.attach_while_open(sends, device, tcx.EGRESS, "appswitch_door")
+            return tcx.attach_while_open(sender_fd, device, tcx.EGRESS, "appswitch_door")
         finally:
-            os.close(sends)
+            os.close(sender_fd)
 
-    def _unmake(self, door: Door) -> None:
-        with suppress(OSError), netlink.Route() as route:  # it may have gone with its program
-            route.ask(netlink.delete_link_message(door.end))
+    def _delete(self, veth: Veth) -> None:
+        with suppress(OSError), netlink.Route() as route:  # it may have disappeared with the program's namespace
+            route.ask(netlink.delete_link_message(veth.hub_ifindex))

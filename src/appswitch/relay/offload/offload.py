@@ -1,8 +1,8 @@
-"""Conversations of two programs of this host go on in the kernel, past the relay, once they are established.
+"""Moves established UDP conversations between two programs of this host into the kernel, bypassing the relay.
 
-The relay decides as ever, and enters what it has decided into a map that the programs of `code` look up. What
-is not found there comes to the relay: other conversations, fragments, what has options, ICMP errors. Without the means,
-which root alone has, everything does.
+The relay routes a conversation as usual, and then enters it into a BPF map that the programs of `bytecode.py` look up.
+Everything else still reaches the relay: other conversations, fragments, packets with IP options, and ICMP errors.
+Offloading needs root; without it, the relay forwards everything.
 """
 
 from __future__ import annotations
@@ -16,42 +16,45 @@ from appswitch.linux import features
 from appswitch.linux.bpf.maps import HASH, NO_PREALLOC, BpfMap, MapSpec
 from appswitch.linux.event_loop import EventLoop
 from appswitch.relay.conntrack import Flow, Owner
-from appswitch.relay.offload.code import KEY, VALUE
-from appswitch.relay.offload.hub import Door, Hub
-from appswitch.relay.offload.shortcuts import Entry, Shortcuts
+from appswitch.relay.offload.bytecode import KEY, VALUE
+from appswitch.relay.offload.hub import Hub, Veth
+from appswitch.relay.offload.shortcuts import MapEntry, Shortcuts
 from appswitch.relay.program import Program
 
-#: Datagrams after which a conversation is established: a question and its answer are not worth a door.
-ESTABLISHED = 8
-#: Bytes of a packet, above which it is left to the relay: the kernel would not give it an Ethernet header.
-LONGEST = 16000
-#: Seconds for which a sender may go on so that the relay never has nothing left of its datagrams.
-_PATIENCE = 0.25
-#: Entries, two a conversation; some 10 MB when it is full. The others go on by the relay.
-_MOST = 65536
+#: Datagrams after which a conversation is offloaded. A single request and reply is not worth creating a veth.
+OFFLOAD_AFTER = 8
+#: Larger packets, in bytes, stay with the relay, because the kernel would not add an Ethernet header to them.
+MAX_PACKET_SIZE = 16000
+#: The longest wait, in seconds, for a busy sender's queue at the relay to empty before it is offloaded anyway.
+_SETTLE_TIMEOUT = 0.25
+#: The size of the map: two entries per conversation, about 10 MB when full. The relay forwards the rest.
+_MAX_ENTRIES = 65536
 
 log = logging.getLogger("appswitch.relay")
 
 
 class Offload:
-    """Told of conversations that may take the way past the relay (`Flow.due`), and of all that ends."""
+    """Maintains the BPF map and the programs' veths.
+
+    The relay reports each conversation whose countdown `Flow.due` reaches zero, and each one that ends.
+    """
 
     def __init__(self, loop: EventLoop, stats: Stats) -> None:
         self._stats = stats
-        self._plan = Shortcuts()
+        self._shortcuts = Shortcuts()
         self._programs: dict[Owner, Program] = {}
-        self._doors: dict[Owner, Door] = {}
+        self._veths: dict[Owner, Veth] = {}
         self._hub: Hub | None = None
         if os.geteuid() != 0 or features.left_out(features.UDP_OFFLOAD):
             return
         try:
-            self._ways = BpfMap.create("appswitch_udp", MapSpec(HASH, KEY.size, VALUE.size, _MOST, NO_PREALLOC))
-            self._hub = Hub(loop, self._ways, self._opened)
+            self._map = BpfMap.create("appswitch_udp", MapSpec(HASH, KEY.size, VALUE.size, _MAX_ENTRIES, NO_PREALLOC))
+            self._hub = Hub(loop, self._map, self._on_veth_created)
         except OSError as error:
             log.info("all datagrams go through the relay: %s", error)
 
-    def is_for(self, program: Program) -> bool:
-        """Root's programs have namespaces of root's: an ordinary user could show another's as his own."""
+    def is_eligible(self, program: Program) -> bool:
+        """Return whether the program can be offloaded. It must be root's: a user could pass off another's namespace."""
         return (
             self._hub is not None
             and program.identity is not None
@@ -60,91 +63,94 @@ class Offload:
         )
 
     def attach(self, program: Program) -> None:
-        """A program has come."""
+        """Register a new program."""
         self._programs[program.id] = program
 
     def detach(self, program: Program) -> None:
-        """It has ended, and its conversations before it."""
+        """Unregister a program that has ended. Its conversations must have been forgotten first."""
         if self._programs.pop(program.id, None) is not None:
-            self._plan.leave(program.id)
-            door = self._doors.pop(program.id, None)
-            if door is not None and self._hub is not None:
-                self._hub.shut(door)
+            self._shortcuts.remove_program(program.id)
+            veth = self._veths.pop(program.id, None)
+            if veth is not None and self._hub is not None:
+                self._hub.remove_veth(veth)
 
     def close(self) -> None:
-        """What goes past the relay does so until this process ends."""
+        """Stop creating veths. Offloaded conversations continue until this process ends."""
         if self._hub is not None:
             self._hub.close()
 
-    # ---- conversations ----
+    # ---- Conversations ----
 
-    def consider(self, flow: Flow, one: Program, other: Program) -> None:
+    def consider(self, flow: Flow, client: Program, server: Program) -> None:
         """Offload their conversation once it is established, if both programs qualify and pass their health checks."""
-        if self.is_for(one) and self.is_for(other) and not (one.failing or other.failing):
-            flow.due = ESTABLISHED
+        if self.is_eligible(client) and self.is_eligible(server) and not (client.failing or server.failing):
+            flow.due = OFFLOAD_AFTER
 
-    def noted(self, flow: Flow, length: int) -> None:
-        """A packet of this many bytes has come to the relay, after `Flow.due` of them.
+    def on_packet(self, flow: Flow, length: int) -> None:
+        """Handle the packet at which `Flow.due` reached zero: start offloading its conversation, if possible.
 
-        0 for a batch: each of its datagrams is small enough.
+        `length` is the packet's size in bytes, or 0 for a batch, whose datagrams are all small enough.
         """
-        if length > LONGEST:
-            # Others of the conversation would overtake such: all of it goes by the relay for good.
+        if length > MAX_PACKET_SIZE:
+            # Smaller, offloaded packets would overtake this one, so the whole conversation stays with the relay.
             self.forget(flow)
-        elif self._plan.entries(flow):
-            flow.due = 1  # so far the other direction alone goes past the relay
+        elif self._shortcuts.entries(flow):
+            flow.due = 1  # only the other direction is offloaded so far
         elif self._hub is not None and len(flow.keys) == 2:
-            for owner in self._plan.want(flow):
-                self._hub.open(self._programs[owner])
+            for owner in self._shortcuts.request(flow):
+                self._hub.add_veth(self._programs[owner])
             for owner, _ in flow.keys:
-                self._see(owner)
+                self._schedule_settle(owner)
 
     def settle(self, program: Program) -> None:
-        """The relay has nothing left of what this one sent."""
+        """Offload a program's waiting conversations, now that none of its datagrams is queued at the relay."""
         program.settling = 0.0
-        for flow, entry in self._plan.due(program.id):
-            if not self._plan.entries(flow)[1:]:
+        for flow, entry in self._shortcuts.take_ready(program.id):
+            if not self._shortcuts.entries(flow)[1:]:
                 self._stats.add("offloaded")
-            self._enter(flow, entry)
+            self._write_entry(flow, entry)
 
     def last_seen(self, flow: Flow) -> float:
-        """When a datagram of the conversation went past the relay last, on the monotonic clock; else 0."""
-        values = [self._ways.get(entry.key) for entry in self._plan.entries(flow)]
+        """Return the monotonic time at which the kernel last forwarded a datagram of the conversation, or 0."""
+        values = [self._map.get(entry.key) for entry in self._shortcuts.entries(flow)]
         return max((VALUE.unpack(value)[1] / 1e9 for value in values if value is not None), default=0.0)
 
     def forget(self, flow: Flow) -> None:
-        """The conversation is over, or is the relay's."""
+        """Remove a conversation from the map, because it has ended or must return to the relay."""
         flow.due = 0
-        for entry in self._plan.end(flow):
-            value = self._ways.take(entry.key)
+        for entry in self._shortcuts.remove_flow(flow):
+            value = self._map.take(entry.key)
             if value is not None:
                 self._stats.add("datagrams_offloaded", VALUE.unpack(value)[2])
 
-    def _enter(self, flow: Flow, entry: Entry) -> None:
-        if entry not in self._plan.entries(flow):
-            return  # there was no room for another of its
-        old = self._ways.get(entry.key)
+    def _write_entry(self, flow: Flow, entry: MapEntry) -> None:
+        """Write one direction of a conversation into the map, keeping the entry's count if it exists."""
+        if entry not in self._shortcuts.entries(flow):
+            return  # the conversation was forgotten, because another of its entries did not fit
+        old = self._map.get(entry.key)
         count = 0 if old is None else VALUE.unpack(old)[2]
         try:
-            self._ways.put(entry.key, VALUE.pack(entry.end, time.monotonic_ns(), count))
+            self._map.put(entry.key, VALUE.pack(entry.hub_ifindex, time.monotonic_ns(), count))
             flow.due = 1
         except OSError:  # the map is full
             self.forget(flow)
 
-    # ---- doors ----
+    # ---- Veths ----
 
-    def _opened(self, program: Program, door: Door | None) -> None:
+    def _on_veth_created(self, program: Program, veth: Veth | None) -> None:
+        """Record a program's new veth, or its failure if `veth` is None. Delete it if the program has ended."""
         if self._programs.get(program.id) is not program:
-            if door is not None and self._hub is not None:
-                self._hub.shut(door)
+            if veth is not None and self._hub is not None:
+                self._hub.remove_veth(veth)
             return
-        if door is not None:
-            self._doors[program.id] = door
-        self._plan.opened(program.id, None if door is None else door.end)
+        if veth is not None:
+            self._veths[program.id] = veth
+        self._shortcuts.set_veth(program.id, None if veth is None else veth.hub_ifindex)
         for owner in self._programs:
-            self._see(owner)
+            self._schedule_settle(owner)
 
-    def _see(self, owner: Owner) -> None:
+    def _schedule_settle(self, owner: Owner) -> None:
+        """If the program has conversations ready to offload, set the deadline for the relay to call `settle`."""
         program = self._programs[owner]
-        if not program.settling and self._plan.waits(owner):
-            program.settling = time.monotonic() + _PATIENCE
+        if not program.settling and self._shortcuts.has_ready(owner):
+            program.settling = time.monotonic() + _SETTLE_TIMEOUT

@@ -1,7 +1,7 @@
-"""Which conversations take the way past the relay, and by which entries: pure.
+"""Tracks which UDP conversations are offloaded to the kernel, and computes their BPF map entries. Pure.
 
-An entry holds for one direction. It is due when both programs have their doors, and when nothing is left with the relay
-of what the sender sent before, for that would be overtaken.
+An entry covers one direction. It can be written once both programs have a veth to the hub (`hub.py`), and the relay has
+forwarded all of the sender's earlier datagrams, which offloaded ones would otherwise overtake.
 """
 
 from __future__ import annotations
@@ -10,95 +10,106 @@ from collections import defaultdict
 from typing import NamedTuple
 
 from appswitch.relay.conntrack import Flow, Key, Owner
-from appswitch.relay.offload.code import KEY
+from appswitch.relay.offload.bytecode import KEY
 
 
-class Entry(NamedTuple):
-    """A key of the map, and the number of the receiver's end."""
+class MapEntry(NamedTuple):
+    """An entry of the BPF map: its key, and the ifindex of the receiver's veth in the hub."""
 
     key: bytes
-    end: int
+    hub_ifindex: int
 
 
 class _Direction(NamedTuple):
-    """Of a conversation: by which key its datagrams are found, and who gets them."""
+    """One direction of a conversation: the key of its datagrams, and the program that receives them."""
 
     key: Key
     receiver: Owner
 
 
 class Shortcuts:
-    """Programs' doors, and the conversations that wait for them or have entries."""
+    """The programs' veths, and the conversations that are offloaded or waiting to be. An `Owner` is a program's id."""
 
     def __init__(self) -> None:
-        self._ends: dict[Owner, int] = {}
-        #: Programs whose doors are being made, and those that can have none.
-        self._asked: set[Owner] = set()
-        self._refused: set[Owner] = set()
-        #: By the sender.
+        self._hub_ifindexes: dict[Owner, int] = {}
+        #: Programs whose veth is being created, and programs for which that failed.
+        self._creating: set[Owner] = set()
+        self._failed: set[Owner] = set()
+        #: The directions that wait to be offloaded, by sender.
         self._waiting: defaultdict[Owner, dict[Flow, list[_Direction]]] = defaultdict(dict)
-        self._entered: dict[Flow, list[Entry]] = {}
+        self._written: dict[Flow, list[MapEntry]] = {}
 
-    def want(self, flow: Flow) -> list[Owner]:
-        """A conversation of two programs of this host is to take the way: who must have a door made for that."""
-        (one, there), (other, back) = flow.keys
-        if self._refused.intersection((one, other)):
+    def request(self, flow: Flow) -> list[Owner]:
+        """Queue both directions of a conversation for offloading. Return the programs that need a new veth."""
+        (client, forward_key), (server, reply_key) = flow.keys
+        if self._failed.intersection((client, server)):
             return []
-        self._waiting[one].setdefault(flow, []).append(_Direction(there, other))
-        self._waiting[other].setdefault(flow, []).append(_Direction(back, one))
-        missing = [owner for owner in dict.fromkeys((one, other)) if not (owner in self._ends or owner in self._asked)]
-        self._asked.update(missing)
+        self._waiting[client].setdefault(flow, []).append(_Direction(forward_key, server))
+        self._waiting[server].setdefault(flow, []).append(_Direction(reply_key, client))
+        missing = [
+            owner
+            for owner in dict.fromkeys((client, server))
+            if not (owner in self._hub_ifindexes or owner in self._creating)
+        ]
+        self._creating.update(missing)
         return missing
 
-    def opened(self, owner: Owner, end: int | None) -> None:
-        """A program's door is there, or None: it can have none."""
-        self._asked.discard(owner)
-        if end is not None:
-            self._ends[owner] = end
+    def set_veth(self, owner: Owner, hub_ifindex: int | None) -> None:
+        """Record the ifindex of a program's new veth in the hub, or None if it could not be created."""
+        self._creating.discard(owner)
+        if hub_ifindex is not None:
+            self._hub_ifindexes[owner] = hub_ifindex
         else:
-            self._refused.add(owner)
+            self._failed.add(owner)
 
-    def waits(self, owner: Owner) -> bool:
-        """Is something due as soon as the relay has nothing left of this sender's?"""
-        return owner in self._ends and any(
-            each.receiver in self._ends for found in self._waiting.get(owner, {}).values() for each in found
+    def has_ready(self, owner: Owner) -> bool:
+        """Return whether `take_ready` would return any entry for this sender."""
+        return owner in self._hub_ifindexes and any(
+            direction.receiver in self._hub_ifindexes
+            for directions in self._waiting.get(owner, {}).values()
+            for direction in directions
         )
 
-    def due(self, owner: Owner) -> list[tuple[Flow, Entry]]:
-        """Nothing is left of this sender's: the entries that are to be made now, and count as made."""
-        waiting, found = self._waiting.get(owner, {}), []
-        if owner not in self._ends:
+    def take_ready(self, owner: Owner) -> list[tuple[Flow, MapEntry]]:
+        """Return the sender's entries that can be written now, and mark them as written.
+
+        Call this only when none of the sender's datagrams is queued at the relay.
+        """
+        waiting, entries = self._waiting.get(owner, {}), []
+        if owner not in self._hub_ifindexes:
             return []
         for flow, directions in list(waiting.items()):
-            ready = [each for each in directions if each.receiver in self._ends]
-            for each in ready:
-                directions.remove(each)
-                entry = Entry(map_key(self._ends[owner], each.key), self._ends[each.receiver])
-                self._entered.setdefault(flow, []).append(entry)
-                found.append((flow, entry))
+            ready = [direction for direction in directions if direction.receiver in self._hub_ifindexes]
+            for direction in ready:
+                directions.remove(direction)
+                entry = MapEntry(
+                    map_key(self._hub_ifindexes[owner], direction.key), self._hub_ifindexes[direction.receiver]
+                )
+                self._written.setdefault(flow, []).append(entry)
+                entries.append((flow, entry))
             if not directions:
                 del waiting[flow]
-        return found
+        return entries
 
-    def entries(self, flow: Flow) -> list[Entry]:
-        """What the conversation has."""
-        return self._entered.get(flow, [])
+    def entries(self, flow: Flow) -> list[MapEntry]:
+        """Return the entries that have been written for the conversation."""
+        return self._written.get(flow, [])
 
-    def end(self, flow: Flow) -> list[Entry]:
-        """The conversation is over, or goes by the relay from now on: what is to be struck out."""
+    def remove_flow(self, flow: Flow) -> list[MapEntry]:
+        """Forget a conversation that has ended or returns to the relay. Return the entries to delete from the map."""
         for owner, _ in flow.keys:
             if owner in self._waiting:
                 self._waiting[owner].pop(flow, None)
-        return self._entered.pop(flow, [])
+        return self._written.pop(flow, [])
 
-    def leave(self, owner: Owner) -> None:
-        """The program has ended, after its conversations."""
+    def remove_program(self, owner: Owner) -> None:
+        """Forget a program that has ended. Its conversations must have been removed first."""
         self._waiting.pop(owner, None)
-        self._ends.pop(owner, None)
-        self._asked.discard(owner)
-        self._refused.discard(owner)
+        self._hub_ifindexes.pop(owner, None)
+        self._creating.discard(owner)
+        self._failed.discard(owner)
 
 
-def map_key(end: int, key: Key) -> bytes:
-    """The map's key for datagrams with this key that come from the program with this end."""
-    return KEY.pack(end, 4 if len(key) == 12 else 6, key)
+def map_key(hub_ifindex: int, key: Key) -> bytes:
+    """Return the BPF map's key for datagrams with this conntrack key from the program whose veth is `hub_ifindex`."""
+    return KEY.pack(hub_ifindex, 4 if len(key) == 12 else 6, key)

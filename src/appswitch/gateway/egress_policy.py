@@ -1,0 +1,44 @@
+"""Decides which outside destinations an egress gateway connects to for the programs of other hosts.
+
+The program's own host has already applied policy. The gateway applies it again, and also protects its own host.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from appswitch.gateway.context import GatewayContext
+from appswitch.linux.routes import is_routed
+from appswitch.model.identity import behind
+from appswitch.model.policy.party import Party, outsider
+from appswitch.model.routing.egress import OUTSIDE, Virtual, is_local
+
+
+class EgressPolicy:
+    """Checks the destination of each egress connection or UDP conversation.
+
+    The gateway process keeps two attributes current: `own_addresses` holds this host's addresses, and `published` holds
+    the (address, port, protocol) of each ingress port that is open here.
+    """
+
+    def __init__(self, context: GatewayContext, virtual_range: str) -> None:
+        self._context, self._virtual_range = context, Virtual(virtual_range, is_routed)
+        self.own_addresses: Collection[bytes] = ()
+        self.published: Collection[tuple[bytes, int, int]] = ()
+
+    def denial(self, client: Party, destination: bytes, port: int, proto: int) -> str | None:
+        """Return None if the client may reach the destination. Otherwise record the denial and return its rule."""
+        table = self._context.table
+        if refusal := table.policy.owners().gateway_refusal(table.policy.host()):
+            rule = refusal
+        elif is_local(destination) or (
+            destination in self.own_addresses and (destination, port, proto) not in self.published
+        ):
+            rule = "a gateway does not connect to its own host"  # the host's firewall trusts local traffic
+        elif destination in self._virtual_range or table.names_of(behind(destination)) is not None:
+            rule = "a virtual IP is not outside"
+        elif (verdict := table.policy.access().verdict(client, outsider(destination), port, proto)).allowed:
+            return None
+        else:
+            rule = verdict.rule
+        return self._context.deny(client, OUTSIDE, destination, port, rule)
