@@ -17,7 +17,7 @@ from .lab import HERE
 sys.path.insert(0, str(HERE.parent / "tests"))
 
 from appswitch.gossip.effect import MergeState
-from appswitch.gossip.member import Event, Member
+from appswitch.gossip.member import Member, MemberEvent
 from appswitch.gossip.probes import Prober, _Probe
 from appswitch.gossip.settings import LAN, Timings
 from unit.gossip.formed import KEYS, LABEL, formed, shortcuts
@@ -131,12 +131,12 @@ def everybody(size: int, deaths: int, seed: int) -> Figures:
         def seen(
             host: Host,
             member: Member,
-            event: Event,
+            event: MemberEvent,
             victim: Host = victim,
             told: list[float] = told,
             world: World = world,
         ) -> None:
-            if event is Event.FAILED:
+            if event is MemberEvent.FAILED:
                 if member.name == victim.name:
                     told.append(world.now)
                 else:
@@ -185,8 +185,8 @@ def lossy(size: int, loss: float, seconds: float, seed: int) -> Figures:
     hosts = formed(world, size)
     false: dict[tuple[str, int], None] = {}
 
-    def seen(host: Host, member: Member, event: Event) -> None:
-        if event is Event.FAILED:
+    def seen(host: Host, member: Member, event: MemberEvent) -> None:
+        if event is MemberEvent.FAILED:
             false[member.name, member.incarnation] = None
 
     world.witness = seen
@@ -213,8 +213,8 @@ def slow(size: int, lag: float, seconds: float, seed: int, paused: bool = False)
     names = {host.name for host in late}
     false: dict[tuple[str, int], None] = {}
 
-    def seen(host: Host, member: Member, event: Event) -> None:
-        if event is Event.FAILED and member.name not in names:
+    def seen(host: Host, member: Member, event: MemberEvent) -> None:
+        if event is MemberEvent.FAILED and member.name not in names:
             false[member.name, member.incarnation] = None
 
     def lagging(host: Host) -> None:

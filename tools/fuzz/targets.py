@@ -23,10 +23,10 @@ from appswitch.cluster.replica import Replica
 from appswitch.dns import message as dns
 from appswitch.gossip import lzw, serf, stream, sync_messages, tags, wire
 from appswitch.gossip.core import Core
-from appswitch.gossip.digest import Item
+from appswitch.gossip.digest import VersionedItem
 from appswitch.gossip.effect import Stream
-from appswitch.gossip.envelope import LARGEST, Envelope, make_compound, split_compound
-from appswitch.gossip.member import State
+from appswitch.gossip.envelope import MAX_DATAGRAM, Envelope, make_compound, split_compound
+from appswitch.gossip.member import MemberState
 from appswitch.gossip.refused import COUNTERS, Refused
 from appswitch.gossip.seal import KeyRing
 from appswitch.gossip.settings import Limits, NodeSettings
@@ -88,7 +88,7 @@ def gossip_datagram(data: bytes) -> None:
         except Refused as refused:
             _counted(refused)
             continue
-        assert sum(map(len, messages)) <= LARGEST
+        assert sum(map(len, messages)) <= MAX_DATAGRAM
         if len(messages) > 1:
             assert split_compound(make_compound(messages)) == messages
 
@@ -141,7 +141,7 @@ def gossip_exchange(data: bytes) -> None:
         rng=random.Random(1),
         count=lambda name, n: None,
         local_state=lambda join: b"",
-        ledger=ledger,
+        versioned_state=ledger,
         now=0.0,
     )
     core.receive(wire.encode(_alive()), _PEER, 0.0)
@@ -183,7 +183,7 @@ def _begun(stream_: Stream | None) -> int:
 def gossip_lzw(data: bytes) -> None:
     """Compressed octets."""
     try:
-        assert len(lzw.expand(data, LARGEST)) <= LARGEST
+        assert len(lzw.expand(data, MAX_DATAGRAM)) <= MAX_DATAGRAM
     except Refused as refused:
         _counted(refused)
 
@@ -233,7 +233,7 @@ def gossip_member(data: bytes) -> None:
             core.tick(now)
         assert core.local.reachable
         assert len(core.members()) <= limits.members
-        assert len(core._outbox.news) <= limits.queue
+        assert len(core._outbox.broadcasts) <= limits.queue
 
 
 @_target
@@ -411,10 +411,10 @@ def seeds(name: str) -> list[bytes]:
         wire.User(b"payload"),
     ]
     messages = [wire.encode(message) for message in said]
-    push_pull = wire.encode(wire.PushPull((wire.Known(alive, State.ALIVE),), b"user", True))
+    push_pull = wire.encode(wire.PushPull((wire.Known(alive, MemberState.ALIVE),), b"user", True))
     one = Replica("a", 1 << 32)
     news = one.change({b"k": b"v", b"i": rows.info_value(3)}).broadcasts
-    item, known = Item(0, "a", bytes(5)), wire.Known(alive, State.ALIVE)
+    item, known = VersionedItem(0, "a", bytes(5)), wire.Known(alive, MemberState.ALIVE)
     words: list[sync_messages.Said] = [
         sync_messages.Compare(bytes(8), (("", bytes(8)),)),
         sync_messages.Compared((None, (item,), (bytes(8),) * 16)),

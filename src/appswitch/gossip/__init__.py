@@ -1,13 +1,9 @@
-"""Who is in the cluster and who is gone: SWIM with Lifeguard, on memberlist's wire.
+"""Cluster membership and failure detection: SWIM with the Lifeguard extensions, in HashiCorp memberlist's wire format.
 
-`core` decides everything, without I/O, clock or randomness of its own; `node` gives it sockets and a loop. Neither
-knows what the user messages mean that they carry.
+`core` makes every decision, without I/O, clock or randomness of its own. Its parts are `member_states`, `probes`,
+`health`, `broadcasts`, `outbox` and `streams` (TCP exchanges). `node` runs it with asyncio sockets and timers,
+configured by `settings`. The gossip also carries opaque "user messages" and state for its application, the "delegate".
 
-wire, stream     the message types; the same of a TCP connection
-envelope         label, seal, checksum, compression, compound of a datagram, by `seal` and `lzw`
-core             the protocol's state, in parts: `member_states`, `probes`, `health`, `broadcasts`, `outbox`, `streams`
-sync             what two members know is compared, instead of exchanging whole states
-node             asyncio: UDP, TCP, timers
-settings         every knob, and what it does
-serf             Serf's own messages, which travel inside
+`wire` encodes messages. `envelope` frames them for UDP and `stream_framing` for TCP, using `seal` (encryption) and
+`lzw`. `sync` compares digests so that members exchange only what differs. `serf` implements Serf's user messages.
 """

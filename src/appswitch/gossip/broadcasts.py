@@ -1,4 +1,6 @@
-"""News waiting to be sent, each a limited number of times, the freshest and largest first (SWIM, section 4.1)."""
+"""The queue of gossip broadcasts. Each is sent a limited number of times, the least sent and largest first (SWIM,
+4.1).
+"""
 
 from __future__ import annotations
 
@@ -6,117 +8,118 @@ import bisect
 import math
 from dataclasses import dataclass
 
-_Key = tuple[int, int, int]  # times sent, -octets, -number
+_SortKey = tuple[int, int, int]  # (transmissions, -size, -sequence number)
 
 
-def transmit_limit(mult: int, members: int) -> int:
-    """How many times one message is sent in a cluster of so many members."""
-    return mult * math.ceil(math.log10(members + 1))
+def transmit_limit(multiplier: int, members: int) -> int:
+    """Return how many times each broadcast is sent in a cluster of this size."""
+    return multiplier * math.ceil(math.log10(members + 1))
 
 
 @dataclass(slots=True)
-class _News:
+class _Broadcast:
     message: bytes
     about: str | None
-    key: _Key
+    key: _SortKey
 
 
 class Broadcasts:
-    """The queue. News about something replace older news about the same thing."""
+    """The queue. A broadcast with a subject (`about`) replaces an older one with the same subject."""
 
-    def __init__(self, most: int, most_octets: int) -> None:
-        self._most = most
-        self._most_octets = most_octets
-        self._news: dict[int, _News] = {}
+    def __init__(self, max_messages: int, max_bytes: int) -> None:
+        self._max_messages = max_messages
+        self._max_bytes = max_bytes
+        self._by_number: dict[int, _Broadcast] = {}
         self._about: dict[str, int] = {}
-        self._order: list[_Key] = []
+        self._order: list[_SortKey] = []
         self._number = 0
-        self._octets = 0
+        self._size = 0
 
     def __len__(self) -> int:
-        return len(self._news)
+        return len(self._by_number)
 
     @property
     def octets(self) -> int:
-        """What all of it takes."""
-        return self._octets
+        """The total size of the queued messages, in bytes."""
+        return self._size
 
     def holds(self, about: str) -> bool:
-        """Whether news about this still wait to be sent (again)."""
+        """Return whether a broadcast with this subject is still queued."""
         return about in self._about
 
     def add(self, message: bytes, about: str | None = None) -> int:
-        """Queue it; the number of messages that had to go because there are too many."""
+        """Queue a message. Return the number of messages that were dropped because the queue is full."""
         if about is not None:
             self.forget(about)
         self._number += 1
-        news = _News(message, about, (0, -len(message), -self._number))
-        self._news[self._number] = news
-        self._octets += len(message)
-        bisect.insort(self._order, news.key)
+        broadcast = _Broadcast(message, about, (0, -len(message), -self._number))
+        self._by_number[self._number] = broadcast
+        self._size += len(message)
+        bisect.insort(self._order, broadcast.key)
         if about is not None:
             self._about[about] = self._number
         dropped = 0
-        while len(self._news) > self._most or self._octets > self._most_octets:
+        while len(self._by_number) > self._max_messages or self._size > self._max_bytes:
             self._remove(-self._order[-1][2])
             dropped += 1
         return dropped
 
     def forget(self, about: str) -> None:
-        """Drop what is queued about this."""
+        """Drop the queued broadcast with this subject, if any."""
         number = self._about.get(about)
         if number is not None:
             self._remove(number)
 
     def clear(self) -> None:
-        self._news.clear()
+        self._by_number.clear()
         self._about.clear()
         self._order.clear()
-        self._octets = 0
+        self._size = 0
 
     @property
     def has_fresh(self) -> bool:
-        """Whether something was never sent."""
+        """Whether a queued broadcast has never been sent."""
         return bool(self._order) and self._order[0][0] == 0
 
-    def take(self, room: int, overhead: int, limit: int, most: int, *, fresh: bool = False) -> list[bytes]:
-        """At most `most` messages for one datagram: their octets and `overhead` for each fit into `room`.
+    def take(self, space: int, overhead: int, limit: int, max_messages: int, *, fresh: bool = False) -> list[bytes]:
+        """Return up to `max_messages` messages for one datagram. With `overhead` bytes each, they fit into `space`
+        bytes.
 
-        Each is counted as sent once more and leaves the queue when that makes `limit`. `fresh`: none that was sent
-        before.
+        Each counts as sent once more, and leaves the queue after `limit` transmissions. With `fresh`, only messages
+        that were never sent are returned.
         """
-        taken: list[_News] = []
+        taken: list[_Broadcast] = []
         sent = 0
-        while len(taken) < most:
-            place = bisect.bisect_left(self._order, (sent, -(room - overhead), -self._number - 1))
-            if room <= overhead or place == len(self._order):
+        while len(taken) < max_messages:
+            index = bisect.bisect_left(self._order, (sent, -(space - overhead), -self._number - 1))
+            if space <= overhead or index == len(self._order):
                 break
-            key = self._order[place]
+            key = self._order[index]
             if fresh and key[0] > 0:
                 break
             if key[0] > sent:
                 sent = key[0]
-                if -key[1] > room - overhead:
+                if -key[1] > space - overhead:
                     continue  # the largest of the next tier does not fit: look for one that does
-            news = self._news[-key[2]]
-            del self._order[place]
-            taken.append(news)
-            room -= overhead - key[1]
-        for news in taken:
-            times, size, number = news.key
-            if times + 1 >= limit:
+            broadcast = self._by_number[-key[2]]
+            del self._order[index]
+            taken.append(broadcast)
+            space -= overhead - key[1]
+        for broadcast in taken:
+            transmissions, size, number = broadcast.key
+            if transmissions + 1 >= limit:
                 self._drop(-number)
             else:
-                news.key = (times + 1, size, number)
-                bisect.insort(self._order, news.key)
-        return [news.message for news in taken]
+                broadcast.key = (transmissions + 1, size, number)
+                bisect.insort(self._order, broadcast.key)
+        return [broadcast.message for broadcast in taken]
 
     def _remove(self, number: int) -> None:
-        del self._order[bisect.bisect_left(self._order, self._news[number].key)]
+        del self._order[bisect.bisect_left(self._order, self._by_number[number].key)]
         self._drop(number)
 
     def _drop(self, number: int) -> None:
-        news = self._news.pop(number)
-        self._octets -= len(news.message)
-        if news.about is not None:
-            del self._about[news.about]
+        broadcast = self._by_number.pop(number)
+        self._size -= len(broadcast.message)
+        if broadcast.about is not None:
+            del self._about[broadcast.about]

@@ -1,4 +1,4 @@
-"""TCP connections that carry one message each way."""
+"""Socket I/O for the gossip's TCP connections, which usually carry one request and one response."""
 
 from __future__ import annotations
 
@@ -17,25 +17,27 @@ from appswitch.gossip.sockets import family_of
 from appswitch.gossip.stream import Reader
 from appswitch.gossip.wire import Message
 
-_CHUNK = 65536
+_READ_SIZE = 65536
 
 
-class Closed(Exception):
-    """The peer closed the connection where a message was due."""
+class PeerClosed(Exception):
+    """The peer closed the connection before it had sent a complete message."""
 
 
 class Connections:
-    """Reads messages from connections, and bounds what all of them together hold."""
+    """Reads messages from TCP connections, and limits the total bytes buffered for all of them."""
 
-    def __init__(self, reader: Callable[[], Reader], refuse: Callable[[Refused], None], most_octets: int) -> None:
-        """`refuse` is told why a message was refused."""
+    def __init__(self, reader: Callable[[], Reader], refuse: Callable[[Refused], None], max_bytes: int) -> None:
+        """`reader` creates the parser for one connection. `refuse` is called with the error for each rejected
+        message.
+        """
         self._reader = reader
         self._refuse = refuse
-        self._most = most_octets
-        self._held = 0
+        self._max_bytes = max_bytes
+        self._buffered = 0
 
-    async def ask(self, stream: Stream) -> Message:
-        """The answer to what the core wants to say. OSError, TimeoutError, Refused, Closed."""
+    async def request(self, stream: Stream) -> Message:
+        """Send the stream's request and return the response. Raises OSError, TimeoutError, Refused or PeerClosed."""
         async with asyncio.timeout_at(stream.deadline):
             connection = await connect(stream.to)
             try:
@@ -43,23 +45,23 @@ class Connections:
                 message, _ = await self.read(connection)
                 return message
             except ConnectionError:
-                raise Closed from None  # it was there, and would not have us
+                raise PeerClosed from None  # the peer was reachable, but rejected us
             finally:
                 connection.close()
 
     async def read(self, connection: socket.socket) -> tuple[Message, AESGCM | None]:
-        """One message, and the key that it was sealed with. OSError, Refused, Closed."""
+        """Read one message, and return it with the key that decrypted it. Raises OSError, Refused or PeerClosed."""
         loop = asyncio.get_running_loop()
         reader = self._reader()
-        held = 0
+        buffered = 0
         try:
             while True:
-                data = await loop.sock_recv(connection, _CHUNK)
+                data = await loop.sock_recv(connection, _READ_SIZE)
                 if not data:
-                    raise Closed
-                held += len(data)
-                self._held += len(data)
-                if self._held > self._most:
+                    raise PeerClosed
+                buffered += len(data)
+                self._buffered += len(data)
+                if self._buffered > self._max_bytes:
                     raise Refused("busy", "too many streams at a time")
                 message = reader.feed(data)
                 if message is not None:
@@ -68,26 +70,26 @@ class Connections:
             self._refuse(refused)
             raise
         finally:
-            self._held -= held
+            self._buffered -= buffered
 
 
 async def connect(to: Address) -> socket.socket:
-    """A connection to a numeric address or the first of a name's that answers. OSError."""
+    """Connect to a numeric address, or to the first address of a host name that accepts. Raises OSError on failure."""
     loop = asyncio.get_running_loop()
     try:
-        where: list[tuple[int, Any]] = [(family_of(to[0]), to)]
+        candidates: list[tuple[int, Any]] = [(family_of(to[0]), to)]
     except ValueError:
-        found = await loop.getaddrinfo(*to, type=socket.SOCK_STREAM)
-        where = [(family, address) for family, _, _, _, address in found]
+        resolved = await loop.getaddrinfo(*to, type=socket.SOCK_STREAM)
+        candidates = [(family, address) for family, _, _, _, address in resolved]
     error = OSError(errno.EHOSTUNREACH, "no address")
-    for family, address in where:
+    for family, address in candidates:
         connection = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
         try:
             await loop.sock_connect(connection, address)
             return connection
-        except OSError as failed:
+        except OSError as failure:
             connection.close()
-            error = failed
+            error = failure
         except BaseException:
             connection.close()
             raise

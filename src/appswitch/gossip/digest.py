@@ -1,9 +1,9 @@
-"""A tree of digests over versioned items: two that hold nearly the same find what differs by few octets (Merkle, 1987).
+"""A Merkle tree over versioned items, with which two members find their few differences cheaply (Merkle, 1987).
 
-An item's place is a hash of its key, in hexadecimal; a node of the tree is all the items whose places begin alike. The
-asker sends its digest of the root; where digests differ the other answers with those of the node's sixteen children,
-or with the items themselves when they are few; and so on, a level at a time. Digests are salted anew for each
-comparison: two that are equal by chance differ the next time, and nobody can make them equal beforehand.
+An item's path is the hexadecimal hash of its key, and a tree node holds all items whose paths share a prefix. The
+initiator sends its root digest. Where digests differ, the responder returns those of the node's 16 children, or the
+items themselves if they are few; and so on, one level per round trip. Each comparison has a new salt, so an accidental
+collision does not repeat and an attacker cannot prepare one. sync.py uses this.
 """
 
 from __future__ import annotations
@@ -16,112 +16,112 @@ from dataclasses import dataclass
 
 from appswitch.gossip.wire import malformed
 
-#: Octets of a digest, and of a salt.
-DIGEST = SALT = 8
-#: Digits of a place: the tree is no deeper, however many items there are.
+#: The sizes of a digest and of a salt, in bytes.
+DIGEST_SIZE = SALT_SIZE = 8
+#: The hexadecimal digits in a path, and therefore the maximum depth of the tree.
 DEPTH = 8
-#: A node of so many items is told, not divided.
-LEAF = 16
-#: Nodes asked about at a time. Where more differ, whole states are cheaper.
-NODES = 256
+#: A node with at most this many items is answered with its items, not with its children's digests.
+MAX_LEAF_ITEMS = 16
+#: The maximum number of nodes in one request. If more differ, exchanging full states is cheaper.
+MAX_NODES = 256
 _DIGITS = "0123456789abcdef"
 
 
 @dataclass(frozen=True, slots=True)
-class Item:
-    """`realm`: whose name it is; both may have one of the same name. `version` is at most 255 octets."""
+class VersionedItem:
+    """A named, versioned entry. `realm` is the namespace of `name`. `version` has at most 255 bytes."""
 
     realm: int
     name: str
     version: bytes
 
     @property
-    def place(self) -> str:
-        return _place(self.realm, self.name)
+    def path(self) -> str:
+        return _path(self.realm, self.name)
 
     def packed(self) -> bytes:
-        """All of it, so that no two items are packed alike."""
+        """Return an unambiguous encoding of the item, for hashing."""
         name = self.name.encode()
         return bytes([self.realm, len(name)]) + name + bytes([len(self.version)]) + self.version
 
 
 @functools.lru_cache(1 << 16)
-def _place(realm: int, name: str) -> str:
+def _path(realm: int, name: str) -> str:
     return hashlib.blake2b(bytes([realm]) + name.encode(), digest_size=DEPTH // 2).hexdigest()
 
 
-Node = None | tuple[bytes, ...] | tuple[Item, ...]
-"""What is answered about a node: it is equal here; its children's digests; or its items."""
+NodeAnswer = None | tuple[bytes, ...] | tuple[VersionedItem, ...]
+"""The answer about one tree node: None if the digests are equal, else its children's digests or its items."""
 
 
 class Tree:
-    """Some items, each key once."""
+    """A Merkle tree over items with distinct keys. A node is identified by its path prefix."""
 
-    def __init__(self, salt: bytes, items: Iterable[Item]) -> None:
+    def __init__(self, salt: bytes, items: Iterable[VersionedItem]) -> None:
         self._salt = salt
-        found = sorted((item.place, item.packed(), item) for item in items)
-        self._places = [place for place, _, _ in found]
-        self._packed = [packed for _, packed, _ in found]
-        self._items = [item for _, _, item in found]
+        entries = sorted((item.path, item.packed(), item) for item in items)
+        self._paths = [path for path, _, _ in entries]
+        self._packed = [packed for _, packed, _ in entries]
+        self._items = [item for _, _, item in entries]
 
-    def _under(self, prefix: str) -> slice:
-        return slice(bisect_left(self._places, prefix), bisect_left(self._places, prefix + "g"))
+    def _slice_of(self, prefix: str) -> slice:
+        return slice(bisect_left(self._paths, prefix), bisect_left(self._paths, prefix + "g"))
 
-    def items(self, prefix: str) -> tuple[Item, ...]:
-        return tuple(self._items[self._under(prefix)])
+    def items(self, prefix: str) -> tuple[VersionedItem, ...]:
+        return tuple(self._items[self._slice_of(prefix)])
 
     def digest(self, prefix: str) -> bytes:
-        found = b"".join(self._packed[self._under(prefix)])
-        return hashlib.blake2b(found, digest_size=DIGEST, key=self._salt).digest()
+        packed_items = b"".join(self._packed[self._slice_of(prefix)])
+        return hashlib.blake2b(packed_items, digest_size=DIGEST_SIZE, key=self._salt).digest()
 
-    def answer(self, prefix: str, digest: bytes) -> Node:
-        """To one who has this digest of this node."""
+    def answer(self, prefix: str, digest: bytes) -> NodeAnswer:
+        """Return the answer to a peer that has `digest` for the node `prefix`."""
         if digest == self.digest(prefix):
             return None
-        under = self._under(prefix)
-        if len(prefix) == DEPTH or under.stop - under.start <= LEAF:
-            return tuple(self._items[under])
+        span = self._slice_of(prefix)
+        if len(prefix) == DEPTH or span.stop - span.start <= MAX_LEAF_ITEMS:
+            return tuple(self._items[span])
         return tuple(self.digest(prefix + digit) for digit in _DIGITS)
 
 
 class Comparison:
-    """The asker's side: what to ask next, and what was found to differ."""
+    """The initiator's side of a comparison: the nodes to ask about next, and the differences found so far."""
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree
-        self._asked = [""]
-        #: (realm, name) → our version and theirs; None: it is missing there.
+        self._prefixes = [""]
+        #: Maps (realm, name) to our version and the peer's. None means that this side lacks the item.
         self.differing: dict[tuple[int, str], tuple[bytes | None, bytes | None]] = {}
 
     @property
-    def vast(self) -> bool:
-        """More differs than is worth asking about."""
-        return len(self._asked) > NODES
+    def is_too_large(self) -> bool:
+        """Whether so many nodes differ that exchanging full states is cheaper."""
+        return len(self._prefixes) > MAX_NODES
 
     def question(self) -> list[tuple[str, bytes]]:
-        """Nodes and our digests of them; none: everything has been compared."""
-        return [(prefix, self._tree.digest(prefix)) for prefix in self._asked]
+        """Return the nodes to ask about, with our digests. The list is empty when the comparison is complete."""
+        return [(prefix, self._tree.digest(prefix)) for prefix in self._prefixes]
 
-    def answered(self, nodes: Sequence[Node]) -> None:
-        """The answer, node by node. Refused: it is none."""
-        if len(nodes) != len(self._asked):
+    def on_answer(self, nodes: Sequence[NodeAnswer]) -> None:
+        """Process the peer's answer for each node of the last question. Raises Refused if it is malformed."""
+        if len(nodes) != len(self._prefixes):
             raise malformed("an answer about other nodes")
-        further: list[str] = []
-        for prefix, node in zip(self._asked, nodes, strict=True):
+        deeper: list[str] = []
+        for prefix, node in zip(self._prefixes, nodes, strict=True):
             if node and isinstance(node[0], bytes):
                 if len(prefix) == DEPTH:
                     raise malformed("a tree that does not end")
                 children = zip(_DIGITS, node, strict=True)
-                further += [prefix + digit for digit, digest in children if digest != self._tree.digest(prefix + digit)]
+                deeper += [prefix + digit for digit, digest in children if digest != self._tree.digest(prefix + digit)]
             elif node is not None:
-                self._compare(prefix, [item for item in node if isinstance(item, Item)])
-        self._asked = further
+                self._compare(prefix, [item for item in node if isinstance(item, VersionedItem)])
+        self._prefixes = deeper
 
-    def _compare(self, prefix: str, items: Iterable[Item]) -> None:
+    def _compare(self, prefix: str, items: Iterable[VersionedItem]) -> None:
         ours = {(item.realm, item.name): item.version for item in self._tree.items(prefix)}
         theirs: dict[tuple[int, str], bytes] = {}
         for item in items:
-            if not item.place.startswith(prefix) or (item.realm, item.name) in theirs:
+            if not item.path.startswith(prefix) or (item.realm, item.name) in theirs:
                 raise malformed("an item that does not belong there")
             theirs[item.realm, item.name] = item.version
         for key in dict.fromkeys([*ours, *theirs]):

@@ -1,17 +1,20 @@
-"""What the core wants done: values that its shell, or a simulator, carries out in their order."""
+"""The effects that the pure gossip core returns. node.py, or a test's simulator, carries them out in order.
+
+The "delegate" is the application that uses the gossip (`node.Delegate`).
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from appswitch.gossip.member import Event, Member
+from appswitch.gossip.member import Member, MemberEvent
 from appswitch.gossip.settings import Address
 
 
 @dataclass(frozen=True, slots=True)
-class Datagram:
-    """Send this."""
+class SendDatagram:
+    """Send a UDP datagram."""
 
     data: bytes
     to: Address
@@ -19,7 +22,7 @@ class Datagram:
 
 @dataclass(frozen=True, slots=True)
 class Stream:
-    """Connect, send `data`, read one message, tell the core by `stream_done(id, …)`; all before `deadline`."""
+    """Connect by TCP, send `data`, read one message and pass it to `Core.stream_done`, all before `deadline`."""
 
     id: int
     to: Address
@@ -28,33 +31,33 @@ class Stream:
 
 
 @dataclass(frozen=True, slots=True)
-class Changed:
-    """Tell the delegate about a member."""
+class MemberChanged:
+    """Notify the delegate of a membership event."""
 
     member: Member
-    event: Event
+    event: MemberEvent
 
 
 @dataclass(frozen=True, slots=True)
 class UserMessage:
-    """Hand this to the delegate."""
+    """Deliver a user message to the delegate."""
 
     payload: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class MergeState:
-    """Hand a peer's user state to the delegate."""
+    """Deliver a peer's user state to the delegate."""
 
     state: bytes
     join: bool
 
 
 @dataclass(frozen=True, slots=True)
-class Told:
-    """Tell the delegate that a peer has these versions, which are not those here."""
+class PeerVersions:
+    """Notify the delegate that a peer has these versions of its state, which differ from the local ones."""
 
     versions: Mapping[str, bytes]
 
 
-Effect = Datagram | Stream | Changed | UserMessage | MergeState | Told
+Effect = SendDatagram | Stream | MemberChanged | UserMessage | MergeState | PeerVersions

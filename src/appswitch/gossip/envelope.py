@@ -1,6 +1,7 @@
-"""What lies around the messages of a datagram, from outside in: label, sealed box, checksum, compression, compound.
+"""Frames gossip datagrams. From the outside in, the layers are label, encryption, checksum, compression and compound.
 
-memberlist's order exactly. Each layer stands at most once, so that what a hostile datagram can unfold to is bounded.
+The label identifies the cluster, and a compound packs several messages into one. The order is exactly memberlist's.
+Each layer may occur only once, which limits how far a hostile datagram can expand.
 """
 
 from __future__ import annotations
@@ -13,21 +14,21 @@ from appswitch.gossip.refused import Refused
 from appswitch.gossip.seal import OVERHEAD, KeyRing
 from appswitch.gossip.wire import Fields, Kind, malformed, unpack
 
-#: Octets of a datagram that is received, and of what it unfolds to.
-LARGEST = 65536
-#: Octets that a compound adds to all of it, and to each message.
+#: The maximum size of a received datagram in bytes, both before and after decompression.
+MAX_DATAGRAM = 65536
+#: The bytes that a compound adds once, and for each message.
 COMPOUND_HEADER, COMPOUND_PART = 2, 2
-MOST_PARTS = 255
+MAX_PARTS = 255
 _CRC_HEADER = 5
 
 
 def label_header(label: bytes) -> bytes:
-    """What precedes every packet and stream of the cluster; nothing when it has no label."""
+    """Return the prefix of every packet and stream of the cluster. It is empty if the cluster has no label."""
     return bytes([Kind.LABEL, len(label)]) + label if label else b""
 
 
 def make_compound(messages: Sequence[bytes]) -> bytes:
-    """1 to 255 messages as one."""
+    """Combine 1 to 255 messages into one."""
     if len(messages) == 1:
         return messages[0]
     parts = [bytes([Kind.COMPOUND, len(messages)])]
@@ -37,61 +38,61 @@ def make_compound(messages: Sequence[bytes]) -> bytes:
 
 
 def split_compound(message: bytes) -> list[bytes]:
-    """The messages of a compound; another message alone."""
+    """Return the messages of a compound. Any other message is returned as a list of one."""
     if not message or message[0] != Kind.COMPOUND:
         return [message]
     count = message[1] if len(message) > 1 else 0
-    at = COMPOUND_HEADER + COMPOUND_PART * count
-    if len(message) < at:
+    offset = COMPOUND_HEADER + COMPOUND_PART * count
+    if len(message) < offset:
         raise malformed("a compound that is cut off")
     parts: list[bytes] = []
     for index in range(count):
-        head = COMPOUND_HEADER + COMPOUND_PART * index
-        length = int.from_bytes(message[head : head + COMPOUND_PART], "big")
-        if at + length > len(message):
+        length_offset = COMPOUND_HEADER + COMPOUND_PART * index
+        length = int.from_bytes(message[length_offset : length_offset + COMPOUND_PART], "big")
+        if offset + length > len(message):
             raise malformed("a compound that is cut off")
-        parts.append(message[at : at + length])
-        at += length
+        parts.append(message[offset : offset + length])
+        offset += length
     return parts
 
 
 def add_crc(message: bytes) -> bytes:
-    """With the CRC-32 that peers of protocol 5 check."""
+    """Prefix the message with the CRC-32 that peers of protocol version 5 check."""
     return bytes([Kind.CRC]) + zlib.crc32(message).to_bytes(4, "big") + message
 
 
 def expand_fields(fields: Fields, limit: int) -> bytes:
-    """What a compress message holds."""
+    """Return the decompressed contents of a COMPRESS message."""
     if fields.number(b"Algo", 255) != 0:
         raise malformed("an unknown compression")
     return expand(fields.octets(b"Buf", limit), limit)
 
 
 class Envelope:
-    """One cluster's way to wrap datagrams."""
+    """Wraps and unwraps datagrams with one cluster's label and keys."""
 
     def __init__(self, label: str, keys: KeyRing | None, packet: int) -> None:
-        """`packet`: octets that a datagram may have, all told. ValueError for a label over 255 octets."""
+        """`packet` is the maximum size of a whole datagram. Raises ValueError if the label exceeds 255 bytes."""
         self.label = label.encode()
         if len(self.label) > 255:
             raise ValueError("a cluster's label has at most 255 octets")
         self.keys = keys
         self._header = label_header(self.label)
-        around = len(self._header) + (OVERHEAD if keys else _CRC_HEADER)
-        #: Octets that messages in one datagram may have, with the compound's headers.
-        self.room = packet - around
+        overhead = len(self._header) + (OVERHEAD if keys else _CRC_HEADER)
+        #: The bytes available for messages in one datagram, including the compound's headers.
+        self.capacity = packet - overhead
 
     def wrap(self, message: bytes, *, crc: bool = False) -> bytes:
-        """The datagram for a message or compound. `crc`: add a checksum, unless it is sealed anyway."""
+        """Return the datagram for a message or compound. `crc` adds a checksum, unless the datagram is encrypted."""
         if self.keys is not None:
             return self._header + self.keys.seal(message, self.label)
         return self._header + (add_crc(message) if crc else message)
 
     def unwrap(self, datagram: bytes) -> list[bytes]:
-        """The messages of a datagram, none of them a compound. Refused with the reason."""
-        if len(datagram) > LARGEST:
-            raise Refused("oversized", f"a datagram over {LARGEST} octets")
-        message = self._unlabel(datagram)
+        """Return the individual messages of a datagram. Raises Refused if it is invalid."""
+        if len(datagram) > MAX_DATAGRAM:
+            raise Refused("oversized", f"a datagram over {MAX_DATAGRAM} octets")
+        message = self._strip_label(datagram)
         if self.keys is not None:
             message = self.keys.open(message, self.label)
         if message[:1] == b"\x0c":
@@ -99,10 +100,10 @@ class Envelope:
                 raise malformed("the checksum is wrong")
             message = message[_CRC_HEADER:]
         if message[:1] == b"\x09":
-            message = expand_fields(unpack(message[1:]), LARGEST)
+            message = expand_fields(unpack(message[1:]), MAX_DATAGRAM)
         return split_compound(message)
 
-    def _unlabel(self, datagram: bytes) -> bytes:
+    def _strip_label(self, datagram: bytes) -> bytes:
         if not self._header:
             if datagram[:1] == b"\xf4":
                 raise Refused("foreign_cluster", "a packet with a label")

@@ -1,18 +1,18 @@
-"""How well this member itself does (Lifeguard, section IV.A: local health multiplier)."""
+"""Estimates whether this gossip member itself is slow or cut off (Lifeguard, IV.A: the local health multiplier)."""
 
 from __future__ import annotations
 
 
-class Health:
-    """A score from 0, well, to `most - 1`. Answered probes lower it; missed nacks and doubts about us raise it."""
+class LocalHealth:
+    """A score from 0 (healthy) to `limit - 1`. Acked probes lower it; missed nacks and suspicions of us raise it."""
 
-    def __init__(self, most: int) -> None:
-        self._most = most
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
         self.score = 0
 
-    def change(self, by: int) -> None:
-        self.score = max(0, min(self._most - 1, self.score + by))
+    def change(self, delta: int) -> None:
+        self.score = max(0, min(self._limit - 1, self.score + delta))
 
-    def scale(self, time: float) -> float:
-        """A slow member gives the others more time: it may be its own fault that they seem silent."""
-        return time * (self.score + 1)
+    def scale(self, seconds: float) -> float:
+        """Stretch a timeout by the score, because a slow member may itself be the reason why others seem silent."""
+        return seconds * (self.score + 1)

@@ -1,6 +1,6 @@
-"""LZW, least significant bit first, eight-bit literals, codes up to twelve bits: what compressed messages use.
+"""Decompresses memberlist's messages: LZW, least significant bit first, 8-bit literals, codes of up to 12 bits.
 
-The same format as in GIF images (GIF89a specification, appendix F) and in Go's compress/lzw.
+This is the format of GIF images (GIF89a specification, appendix F) and of Go's compress/lzw.
 """
 
 from __future__ import annotations
@@ -8,25 +8,25 @@ from __future__ import annotations
 from appswitch.gossip.refused import Refused
 
 _CLEAR, _END = 256, 257
-_MOST_BITS = 12
+_MAX_CODE_BITS = 12
 
 
 def expand(data: bytes, limit: int) -> bytes:
-    """The original. Refused("malformed"), or Refused("oversized") as soon as it passes `limit` octets."""
+    """Return the decompressed data. Raises Refused if it is malformed, or as soon as it exceeds `limit` bytes."""
     table: list[bytes] = []
     literals = [bytes([octet]) for octet in range(256)] + [b"", b""]
     out: list[bytes] = []
     size = 0
-    width, bits, held = 9, 0, 0
+    width, bits, bit_count = 9, 0, 0
     previous = b""
     for octet in data:
-        bits |= octet << held
-        held += 8
-        if held < width:
+        bits |= octet << bit_count
+        bit_count += 8
+        if bit_count < width:
             continue
         code = bits & ((1 << width) - 1)
         bits >>= width
-        held -= width
+        bit_count -= width
         if code == _CLEAR:
             table, width, previous = literals.copy(), 9, b""
             continue
@@ -44,10 +44,10 @@ def expand(data: bytes, limit: int) -> bytes:
         if size > limit:
             raise Refused("oversized", f"more than {limit} octets after decompression")
         out.append(entry)
-        if previous and len(table) < 1 << _MOST_BITS:
+        if previous and len(table) < 1 << _MAX_CODE_BITS:
             table.append(previous + entry[:1])
         previous = entry
-        # The next code may name the entry that is not complete yet, which will be number len(table).
-        if len(table) >= 1 << width and width < _MOST_BITS:
+        # The next code may refer to the entry that is still incomplete, whose number will be len(table).
+        if len(table) >= 1 << width and width < _MAX_CODE_BITS:
             width += 1
     raise Refused("malformed", "LZW data without an end")

@@ -1,4 +1,7 @@
-"""Members and what is known of them."""
+"""The types that describe a gossip member: its state, address, metadata and incarnation.
+
+The incarnation is a counter that only the member itself raises. It orders the messages about that member.
+"""
 
 from __future__ import annotations
 
@@ -9,14 +12,14 @@ from dataclasses import dataclass
 
 from appswitch.gossip.settings import Address
 
-#: The largest incarnation that is believed: far beyond what refuting reaches, far below where u32 wraps.
+#: The largest accepted incarnation: far more than refutations ever reach, and far below the wrap of a u32.
 MAX_INCARNATION = 1 << 31
 MAX_NAME = 255
 MAX_META = 512
 
 
-class State(enum.IntEnum):
-    """As numbered on the wire."""
+class MemberState(enum.IntEnum):
+    """A member's state, numbered as on the wire."""
 
     ALIVE = 0
     SUSPECT = 1
@@ -24,67 +27,69 @@ class State(enum.IntEnum):
     LEFT = 3
 
 
-class Event(enum.Enum):
-    """What happened to a member."""
+class MemberEvent(enum.Enum):
+    """A membership change that is reported to the application."""
 
     JOINED = "joined"
     LEFT = "left"
     FAILED = "failed"
-    UPDATED = "updated"  # its address or its meta
+    UPDATED = "updated"  # its address or metadata changed
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A member as others see it."""
+    """An immutable snapshot of a member, for users of the gossip."""
 
     name: str
     address: str
     port: int
-    state: State
+    state: MemberState
     incarnation: int
     meta: bytes = b""
 
     @property
     def reachable(self) -> bool:
-        """Alive as far as anybody knows."""
-        return self.state <= State.SUSPECT
+        """Whether the member is alive or only suspected."""
+        return self.state <= MemberState.SUSPECT
 
 
 def pack_address(address: str) -> bytes:
-    """4 or 16 octets."""
+    """Return an IP address as 4 or 16 bytes."""
     return ipaddress.ip_address(address).packed
 
 
 @functools.lru_cache(1 << 14)
 def unpack_address(raw: bytes) -> str:
-    """The canonical text of 4 or 16 octets; IPv4-mapped is IPv4. ValueError otherwise."""
-    found = ipaddress.ip_address(raw)
-    if isinstance(found, ipaddress.IPv6Address) and found.ipv4_mapped is not None:
-        return str(found.ipv4_mapped)
-    return str(found)
+    """Return the canonical text of 4 or 16 bytes, with IPv4-mapped addresses as IPv4. Raises ValueError for other
+    sizes.
+    """
+    parsed = ipaddress.ip_address(raw)
+    if isinstance(parsed, ipaddress.IPv6Address) and parsed.ipv4_mapped is not None:
+        return str(parsed.ipv4_mapped)
+    return str(parsed)
 
 
 @dataclass(slots=True)
-class Record:
-    """The core's own, mutable entry of a member."""
+class MemberRecord:
+    """The core's mutable entry for a member. `versions` are the protocol versions that it supports."""
 
     name: str
-    raw_address: bytes  # as its owner spelled it: others compare octets
+    raw_address: bytes  # exactly as the member sent it, because peers compare the bytes
     address: str
     port: int
     meta: bytes
     versions: bytes
     incarnation: int
-    state: State
-    since: float  # when the state changed
+    state: MemberState
+    since: float  # the time of the last state change
 
     @property
-    def to(self) -> Address:
+    def endpoint(self) -> Address:
         return (self.address, self.port)
 
     @property
     def reachable(self) -> bool:
-        return self.state <= State.SUSPECT
+        return self.state <= MemberState.SUSPECT
 
     def snapshot(self) -> Member:
         return Member(self.name, self.address, self.port, self.state, self.incarnation, self.meta)

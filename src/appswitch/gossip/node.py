@@ -1,4 +1,6 @@
-"""A member of a cluster: the core with sockets, timers and a delegate, in one asyncio loop."""
+"""Runs a gossip member in an asyncio loop: gives the pure core (core.py) its sockets and timers, and calls the
+delegate.
+"""
 
 from __future__ import annotations
 
@@ -11,10 +13,10 @@ import socket
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, Protocol
 
-from appswitch.gossip.connections import Closed, Connections
+from appswitch.gossip.connections import Connections, PeerClosed
 from appswitch.gossip.core import Core
-from appswitch.gossip.effect import Changed, Datagram, Effect, MergeState, Stream, Told, UserMessage
-from appswitch.gossip.member import Event, Member
+from appswitch.gossip.effect import Effect, MemberChanged, MergeState, PeerVersions, SendDatagram, Stream, UserMessage
+from appswitch.gossip.member import Member, MemberEvent
 from appswitch.gossip.queries import Answerer, Queries
 from appswitch.gossip.refused import GossipRefused, NameTaken, Refused, TooLarge
 from appswitch.gossip.settings import Address, NodeSettings
@@ -24,31 +26,31 @@ from appswitch.gossip.wire import Message, Query
 
 log = logging.getLogger("appswitch.gossip")
 
-_DATAGRAM = 65536
-_MOST_DATAGRAMS = 64  # read in one turn of the loop
-_JOINS = 8  # exchanges at a time while joining
-_ACCEPT_PAUSE = 0.5  # seconds without accepting when descriptors run out
-_STRANGER = "did not answer as a member of this cluster: it has another key, or belongs to another cluster"
+_RECEIVE_SIZE = 65536
+_MAX_DATAGRAMS = 64  # read per iteration of the event loop
+_MAX_JOINS = 8  # concurrent exchanges while joining
+_ACCEPT_PAUSE = 0.5  # seconds to stop accepting when descriptors run out
+_NOT_A_MEMBER = "did not answer as a member of this cluster: it has another key, or belongs to another cluster"
 
 
 class Delegate(Protocol):
-    """What the gossip is for. Called in the loop's thread; must not block."""
+    """The application that uses the gossip. Its methods are called in the loop's thread, and must not block."""
 
     def user_message(self, payload: bytes) -> None:
-        """Somebody's broadcast or message: each copy that comes."""
+        """Handle a peer's broadcast or direct message. Duplicates are delivered too."""
 
     def local_state(self, join: bool) -> bytes:
-        """The user state for a push/pull; `join`: the first one between the two."""
+        """Return the user state for a push/pull (full state exchange). `join` is true for the exchange of a join."""
 
     def merge_state(self, state: bytes, join: bool) -> None:
-        """A peer's user state, or a part of it; the members that came with it are known already."""
+        """Merge a peer's user state, or a part of it. The members that came with it have already been merged."""
 
-    def member_changed(self, member: Member, event: Event) -> None:
-        """Another member joined, left, failed or was updated."""
+    def member_changed(self, member: Member, event: MemberEvent) -> None:
+        """Handle the join, leave, failure or update of another member."""
 
 
 class Node:
-    """See the module. Everything but `start` needs `start` to have succeeded."""
+    """A running gossip member. `start` must succeed before any other method is used."""
 
     def __init__(
         self,
@@ -57,11 +59,11 @@ class Node:
         *,
         rng: random.Random,
         counters: Callable[[str, int], None],
-        ledger: Ledger | None = None,
+        versioned_state: Ledger | None = None,
         answerer: Answerer | None = None,
     ) -> None:
-        """`counters(name, n)` is called with names of `refused.COUNTERS`; `ledger`: see `Core`."""
-        self._ledger, self._answerer = ledger, answerer
+        """`counters(name, n)` is called with the names in `refused.COUNTERS`. For `versioned_state`, see `Core`."""
+        self._versioned_state, self._answerer = versioned_state, answerer
         self._settings = settings
         self._delegate = delegate
         self._rng = rng
@@ -69,11 +71,11 @@ class Node:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._serving = 0
-        self._told = asyncio.Event()
+        self._leave_announced = asyncio.Event()
         self._closed = False
 
     async def start(self) -> None:
-        """Bind and begin. OSError when the address or port cannot be had, ValueError for impossible settings."""
+        """Bind the sockets and start. Raises OSError if binding fails, and ValueError if the settings are invalid."""
         self._loop = asyncio.get_running_loop()
         settings = self._settings
         bound = self._bind(settings.bind)
@@ -86,7 +88,7 @@ class Node:
                 rng=self._rng,
                 count=self._count,
                 local_state=self._delegate.local_state,
-                ledger=self._ledger,
+                versioned_state=self._versioned_state,
                 now=self._loop.time(),
             )
         except ValueError:
@@ -96,7 +98,7 @@ class Node:
         self._connections = Connections(core.streams.reader, core.streams.refuse, limits.streams_total)
         self.queries = Queries(self._connections, core.streams.seal)
         self._listen()
-        self._arm()
+        self._schedule_tick()
 
     @property
     def local(self) -> Member:
@@ -105,50 +107,50 @@ class Node:
 
     @property
     def payload_limit(self) -> int:
-        """Octets that one user message may have."""
+        """The maximum size of a user message, in bytes."""
         return self._core.payload_limit
 
     @property
     def health(self) -> int:
-        """0: this member is well; up to 7: it seems to be slow or cut off."""
+        """The local health score: 0 if healthy, up to 7 if this member seems slow or cut off."""
         return self._core.health
 
     def members(self) -> list[Member]:
-        """Everybody: alive, suspect, dead, left; this member included."""
+        """Return all members in any state, including this one."""
         return self._core.members()
 
     def departed(self) -> set[str]:
-        """Members that had left before this one heard of them. `members` does not list these."""
+        """Return the members that had already left when this one first learned of them. `members` omits these."""
         return self._core.departed()
 
     async def join(self, seeds: list[Address]) -> int:
-        """Exchange whole states with each of these; how many answered, 0 when none could be reached.
+        """Exchange full states with each seed, and return how many answered (0 if none was reachable).
 
-        GossipRefused when none took us and one was reached that would not, or when another member has our name.
+        Raises GossipRefused if a seed rejected us and none accepted us, or if another member has our name.
         """
-        bound = asyncio.Semaphore(_JOINS)
-        own = (self.local.address, self.local.port)
+        semaphore = asyncio.Semaphore(_MAX_JOINS)
+        own_address = (self.local.address, self.local.port)
 
-        async def one(seed: Address) -> None:
-            async with bound:
+        async def join_seed(seed: Address) -> None:
+            async with semaphore:
                 incarnation = self.local.incarnation
                 await self._exchange(self._core.streams.push_pull(seed, True, self._loop.time()), joining=True)
                 if self.local.incarnation != incarnation:
-                    # It held us for dead or elsewhere; now that we know better, it should, too, before we return.
+                    # The seed listed us as dead or at another address. Send it our refutation before returning.
                     await self._exchange(self._core.streams.push_pull(seed, True, self._loop.time()))
 
-        wanted = [seed for seed in dict.fromkeys(seeds) if seed != own]
-        results = await asyncio.gather(*(one(seed) for seed in wanted), return_exceptions=True)
+        targets = [seed for seed in dict.fromkeys(seeds) if seed != own_address]
+        results = await asyncio.gather(*(join_seed(seed) for seed in targets), return_exceptions=True)
         answered = 0
         reasons: list[GossipRefused] = []
-        for (host, port), result in zip(wanted, results, strict=True):
+        for (host, port), result in zip(targets, results, strict=True):
             match result:
                 case None:
                     answered += 1
                 case GossipRefused():
                     raise result
-                case Closed() | Refused(reason="wrong_key" | "unsealed" | "foreign_cluster" | "malformed"):
-                    reasons.append(GossipRefused(f"{host}:{port} {_STRANGER}"))
+                case PeerClosed() | Refused(reason="wrong_key" | "unsealed" | "foreign_cluster" | "malformed"):
+                    reasons.append(GossipRefused(f"{host}:{port} {_NOT_A_MEMBER}"))
                 case Refused(reason="full"):
                     reasons.append(TooLarge(str(result)))
                 case Refused():
@@ -162,17 +164,17 @@ class Node:
         return answered
 
     async def leave(self, timeout: float = 5.0) -> None:
-        """Tell the others that we go, for at most `timeout` seconds; then close."""
+        """Announce for at most `timeout` seconds that this member is leaving, then close."""
         self._apply(self._core.leave(self._loop.time()))
         try:
             async with asyncio.timeout(timeout):
-                await self._told.wait()
+                await self._leave_announced.wait()
         except TimeoutError:
             pass
         await self.close()
 
     async def close(self) -> None:
-        """Stop at once; to the others it looks like a death."""
+        """Stop immediately. The other members will see this as a failure."""
         self._closed = True
         if self._timer is not None:
             self._timer.cancel()
@@ -183,83 +185,85 @@ class Node:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def broadcast(self, payload: bytes, *, about: str | None = None, relay: bool = False) -> None:
-        """Tell everybody: a few members at once, the others through them and with the next datagrams.
+        """Broadcast a user message: immediately to a few members, and by gossip to the rest.
 
-        `about`: replaces earlier news about the same thing that still wait. `relay`: passing on what somebody else
-        broadcast, which others pass on too. ValueError when it is larger than `payload_limit`.
+        It replaces a queued one with the same subject, `about`. Set `relay` when forwarding another member's broadcast,
+        which others forward too. Raises ValueError if the payload exceeds `payload_limit`.
         """
         self._apply(self._core.broadcast(payload, self._loop.time(), about=about, relay=relay))
 
     def send(self, member_name: str, payload: bytes) -> None:
-        """One datagram to one member: it may get lost. ValueError when it is larger than `payload_limit`."""
+        """Send one unreliable datagram to one member. Raises ValueError if the payload exceeds `payload_limit`."""
         self._apply(self._core.send(member_name, payload, self._loop.time()))
 
     async def sync(self, member_name: str) -> bool:
-        """Exchange with this member now what either does not know; whether it answered."""
-        return await self._asked(self._core.streams.exchange(member_name, self._loop.time()))
+        """Synchronize state with this member now. Return whether it answered."""
+        return await self._succeeds(self._core.streams.exchange(member_name, self._loop.time()))
 
     async def fetch(self, member_name: str, wanted: Mapping[str, bytes]) -> bool:
-        """Have what this member has of these later than these versions, for `merge_state`; whether it answered."""
-        return await self._asked(self._core.streams.fetch(member_name, wanted, self._loop.time()))
+        """Fetch the state that is newer than the `wanted` versions, for `merge_state`. Return whether the member
+        answered.
+        """
+        return await self._succeeds(self._core.streams.fetch(member_name, wanted, self._loop.time()))
 
-    async def _asked(self, stream: Stream | None) -> bool:
+    async def _succeeds(self, stream: Stream | None) -> bool:
         if stream is None:
             return False
         try:
             await self._exchange(stream)
-        except (OSError, TimeoutError, Refused, Closed):
+        except (OSError, TimeoutError, Refused, PeerClosed):
             return False
         return True
 
     def set_address(self, address: str) -> None:
-        """This member's address changed: listen there, unless on all addresses anyway, and tell the others.
+        """Announce a new address, and rebind to it unless the sockets are bound to the wildcard address.
 
-        ValueError for an address that means nothing to others, OSError when the port is taken there.
+        Raises ValueError if other hosts could not reach the address, and OSError if the port is in use there.
         """
         check_reachable(address)
         bind = self._settings.bind[0]
         if not ipaddress.ip_address(bind).is_unspecified:
             port = self._datagrams.getsockname()[1]
             self._unbind()
-            self._bind((address, port), early=True)
+            self._bind((address, port), freebind=True)
             self._listen()
         self._apply(self._core.set_address((address, self.local.port), self._loop.time()))
 
     @property
-    def is_sought_elsewhere(self) -> bool:
-        """Whether a peer has told that this member is where it is not: `move` tells better."""
-        return self._core.is_sought_elsewhere
+    def has_stale_address(self) -> bool:
+        """Whether a peer lists this member at an outdated address. `move` corrects that."""
+        return self._core.has_stale_address
 
     async def move(self, address: str) -> None:
-        """As `set_address`, among members of memberlist's: they believe another address only of one that has left."""
+        """Like `set_address`, but leave first: memberlist's own members accept a new address only after a leave."""
         check_reachable(address)
-        for alive in (*[True] * self.is_sought_elsewhere, False, False):  # one farewell may get lost
-            self._apply(self._core.go_from_past((address, self.local.port), self._loop.time(), alive=alive))
+        for alive in (*[True] * self.has_stale_address, False, False):  # twice, because one leave message may be lost
+            self._apply(self._core.leave_old_address((address, self.local.port), self._loop.time(), alive=alive))
             await asyncio.sleep(self._settings.timings.gossip_interval / 2)
-        if self.local.address == address:  # else it has moved on meanwhile
+        if self.local.address == address:  # otherwise the address has changed again meanwhile
             self.set_address(address)
 
     def expel(self, name: str) -> None:
-        """See `Roster.expel`."""
+        """Mark another member as having left; see `Roster.expel`."""
         self._apply(self._core.expel(name, self._loop.time()))
 
     def set_meta(self, meta: bytes) -> None:
-        """Tell the others our new meta. ValueError over 512 octets."""
+        """Announce this member's new metadata. Raises ValueError if it exceeds 512 bytes."""
         self._apply(self._core.set_meta(meta, self._loop.time()))
 
     def set_keys(self, keys: Sequence[bytes]) -> None:
-        """Seal with the first of these from now on, and open with all. Only for a member that has keys."""
+        """Encrypt with the first of these keys from now on, and decrypt with any. The member must already have keys."""
         self._core.set_keys(keys)
 
     @property
     def sealed(self) -> int:
-        """How many packets were sealed."""
+        """The number of packets that this member has encrypted."""
         return self._core.sealed
 
     # Sockets
 
-    def _bind(self, address: Address, *, early: bool = False) -> Address:
-        self._datagrams, self._listener = open_pair(address, early=early)
+    def _bind(self, address: Address, *, freebind: bool = False) -> Address:
+        self._datagrams, self._listener = open_pair(address, early=freebind)
         bound: Address = self._datagrams.getsockname()[:2]
         return bound
 
@@ -274,11 +278,11 @@ class Node:
                 sock.close()
 
     def _receive(self) -> None:
-        for _ in range(_MOST_DATAGRAMS):
+        for _ in range(_MAX_DATAGRAMS):
             try:
-                data, source = self._datagrams.recvfrom(_DATAGRAM)
+                data, source = self._datagrams.recvfrom(_RECEIVE_SIZE)
             except OSError:
-                return  # nothing more, or an error that belongs to something sent earlier
+                return  # nothing left to read, or the error of an earlier send
             self._apply(self._core.receive(data, source[:2], self._loop.time()))
 
     def _accept(self) -> None:
@@ -288,7 +292,7 @@ class Node:
             if error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM):
                 self._count("gossip_busy", 1)
                 self._loop.remove_reader(self._listener)
-                self._loop.call_later(_ACCEPT_PAUSE, self._accept_again, self._listener)
+                self._loop.call_later(_ACCEPT_PAUSE, self._resume_accepting, self._listener)
             return
         if self._serving >= self._settings.limits.streams:
             self._count("gossip_busy", 1)
@@ -297,30 +301,30 @@ class Node:
         connection.setblocking(False)
         self._spawn(self._serve(connection))
 
-    def _accept_again(self, listener: socket.socket) -> None:
+    def _resume_accepting(self, listener: socket.socket) -> None:
         if listener.fileno() >= 0:
             self._loop.add_reader(listener, self._accept)
 
-    # Effects and time
+    # Effects and timers
 
     def _apply(self, effects: list[Effect]) -> None:
         if self._closed:
             return
         for effect in effects:
             match effect:
-                case Datagram(data, to):
+                case SendDatagram(data, to):
                     self._send(data, to)
                 case UserMessage(payload):
-                    self._tell(self._delegate.user_message, payload)
-                case Changed(member, event):
-                    self._tell(self._delegate.member_changed, member, event)
+                    self._call_delegate(self._delegate.user_message, payload)
+                case MemberChanged(member, event):
+                    self._call_delegate(self._delegate.member_changed, member, event)
                 case MergeState(state, join):
-                    self._tell(self._delegate.merge_state, state, join)
-                case Told(versions) if self._ledger is not None:
-                    self._tell(self._ledger.told, versions)
+                    self._call_delegate(self._delegate.merge_state, state, join)
+                case PeerVersions(versions) if self._versioned_state is not None:
+                    self._call_delegate(self._versioned_state.told, versions)
                 case Stream():
                     self._spawn(self._try_exchange(effect))
-        self._arm()
+        self._schedule_tick()
 
     def _send(self, data: bytes, to: Address) -> None:
         try:
@@ -330,19 +334,19 @@ class Node:
             self._count("gossip_send_failed", 1)
 
     @staticmethod
-    def _tell(method: Callable[..., None], *arguments: object) -> None:
+    def _call_delegate(method: Callable[..., None], *arguments: object) -> None:
         try:
             method(*arguments)
         except Exception:
             log.exception("the gossip's delegate failed")
 
-    def _arm(self) -> None:
-        if self._core.told:
-            self._told.set()
+    def _schedule_tick(self) -> None:
+        if self._core.has_announced_leave:
+            self._leave_announced.set()
         due = self._core.due()
         if self._timer is not None:
             if self._timer.when() <= due:
-                return  # a tick too early does no harm
+                return  # an early tick is harmless
             self._timer.cancel()
         self._timer = self._loop.call_at(due, self._tick)
 
@@ -355,38 +359,41 @@ class Node:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    # Streams
+    # TCP exchanges
 
     async def _try_exchange(self, stream: Stream) -> None:
         try:
             await self._exchange(stream)
-        except (OSError, TimeoutError, Refused, Closed) as error:
+        except (OSError, TimeoutError, Refused, PeerClosed) as error:
             log.debug("exchange with %s:%d failed: %s", *stream.to, error)
 
     async def _exchange(self, stream: Stream, *, joining: bool = False) -> None:
-        """Carry it out and tell the core. OSError, TimeoutError, Refused, Closed; GossipRefused if joining."""
+        """Perform a TCP exchange and pass the result to the core.
+
+        Raises OSError, TimeoutError, Refused or PeerClosed, and NameTaken if `joining` and another member has our name.
+        """
         message: Message | None = None
         try:
-            found = await self._connections.ask(stream)
-            rival = self._core.streams.rival(found) if joining else None
-            if rival is not None and await self._lives(rival):
+            response = await self._connections.request(stream)
+            rival = self._core.streams.rival(response) if joining else None
+            if rival is not None and await self._is_rival_alive(rival):
                 raise NameTaken(self.local.name, *rival)
-            message = found
+            message = response
         finally:
             self._apply(self._core.stream_done(stream.id, message, self._loop.time()))
 
-    async def _lives(self, rival: Address) -> bool:
-        """Whether somebody else answers there to our name; else it is what is left of our own past."""
+    async def _is_rival_alive(self, rival: Address) -> bool:
+        """Return whether another member answers to our name at this address. If not, it is just our own old address."""
         stream = self._core.streams.ask_rival(rival, self._loop.time() + self._settings.timings.rival_timeout)
         try:
-            return self._core.streams.is_rival(stream, await self._connections.ask(stream))
-        except (OSError, TimeoutError, Refused, Closed):
+            return self._core.streams.is_rival(stream, await self._connections.request(stream))
+        except (OSError, TimeoutError, Refused, PeerClosed):
             return False
         finally:
             self._core.stream_done(stream.id, None, self._loop.time())
 
     async def _serve(self, connection: socket.socket) -> None:
-        """One connection that a peer opened: a message, and its answer if it has one."""
+        """Serve an inbound connection: read one message, and send its response if it has one."""
         self._serving += 1
         try:
             async with asyncio.timeout(self._settings.timings.stream_timeout):
@@ -400,7 +407,7 @@ class Node:
                     await self._loop.sock_sendall(connection, answer)
         except Refused as refused:
             log.debug("a stream was refused: %s", refused)
-        except (OSError, TimeoutError, Closed):
+        except (OSError, TimeoutError, PeerClosed):
             self._count("gossip_stream_failed", 1)
         finally:
             self._serving -= 1

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from appswitch.gossip import wire
-from appswitch.gossip.health import Health
-from appswitch.gossip.member import Record, State
+from appswitch.gossip.health import LocalHealth
+from appswitch.gossip.member import MemberRecord, MemberState
 from appswitch.gossip.member_states import Roster
 from appswitch.gossip.outbox import Outbox
 from appswitch.gossip.settings import Address, NodeSettings
@@ -27,7 +27,7 @@ _NACK = 0.8
 
 @dataclass(slots=True)
 class _Probe:
-    target: Record
+    target: MemberRecord
     incarnation: int
     seq: int
     started: float
@@ -62,7 +62,7 @@ class Prober:
         settings: NodeSettings,
         roster: Roster,
         outbox: Outbox,
-        health: Health,
+        health: LocalHealth,
         rng: random.Random,
         count: Callable[[str, int], None],
         stream_ping: Callable[[Address, Ping, float], None],
@@ -182,22 +182,22 @@ class Prober:
         ping = wire.encode(Ping(probe.seq, target.name))
         if self._tells(target):
             doubt = wire.encode(Suspect(target.incarnation, target.name, self._roster.local.name))
-            self._outbox.post_together([ping, doubt], target.to, target.versions)
+            self._outbox.post_together([ping, doubt], target.endpoint, target.versions)
         else:
-            self._outbox.post(ping, target.to, target.versions)
+            self._outbox.post(ping, target.endpoint, target.versions)
 
     def _repeat(self, probe: _Probe, now: float) -> None:
         target = probe.target
-        self._outbox.post_together([wire.encode(Ping(probe.seq, target.name))], target.to, target.versions)
+        self._outbox.post_together([wire.encode(Ping(probe.seq, target.name))], target.endpoint, target.versions)
         probe.again = now + self._timings.probe_repeat
         if probe.again > probe.started + 2 * self._timings.probe_timeout:
             probe.again = _FOREVER
 
-    def _tells(self, target: Record) -> bool:
+    def _tells(self, target: MemberRecord) -> bool:
         """Whether it is told, with the ping, that it is suspected ("buddy", Lifeguard IV.C)."""
-        return target.state == State.SUSPECT
+        return target.state == MemberState.SUSPECT
 
-    def _choose(self, now: float) -> Record | None:
+    def _choose(self, now: float) -> MemberRecord | None:
         """The next in a round over all, in random order: bounds the time until any death is noticed."""
         for _ in range(2):
             order = self._roster.order
@@ -214,19 +214,20 @@ class Prober:
         probe.asked = True
         target = probe.target
         helpers = self._roster.pick(
-            self._timings.indirect_probes, lambda record: record.state == State.ALIVE and record.name != target.name
+            self._timings.indirect_probes,
+            lambda record: record.state == MemberState.ALIVE and record.name != target.name,
         )
         probe.helpers = len(helpers)
         for helper in helpers:
             nack = helper.versions[1] >= 4
             probe.expected_nacks += nack
             ask = IndirectPing(probe.seq, target.address, target.port, target.name, nack)
-            self._outbox.post(wire.encode(ask), helper.to, helper.versions)
+            self._outbox.post(wire.encode(ask), helper.endpoint, helper.versions)
             if nack:
-                probe.unheard[helper.to] = wire.encode(ask), helper.versions
+                probe.unheard[helper.endpoint] = wire.encode(ask), helper.versions
         probe.ask_again = now + self._timings.probe_repeat
         if target.versions[1] >= 3:
-            self._stream_ping(target.to, Ping(probe.seq, target.name), probe.deadline)
+            self._stream_ping(target.endpoint, Ping(probe.seq, target.name), probe.deadline)
 
     def _ask_again(self, probe: _Probe, now: float) -> None:
         """Their word counts for more than the end of the time: it is not to be lost with one datagram."""

@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from appswitch.gossip import stream, sync_messages, wire
 from appswitch.gossip.effect import MergeState, Stream, UserMessage
-from appswitch.gossip.member import State
+from appswitch.gossip.member import MemberState
 from appswitch.gossip.member_states import Roster
 from appswitch.gossip.outbox import Outbox
 from appswitch.gossip.probes import Prober
@@ -67,9 +67,9 @@ class Streams:
         if record is None:
             return None
         if self._sync is None or not sync_messages.understood(record.meta):
-            return self.push_pull(record.to, False, now)
+            return self.push_pull(record.endpoint, False, now)
         self._count("gossip_compared", 1)
-        return self._ask(self._sync.compare(record.to), now)
+        return self._ask(self._sync.compare(record.endpoint), now)
 
     def fetch(self, name: str, wanted: Mapping[str, bytes], now: float) -> Stream | None:
         """Have from this member the delegate's state of these, at most 256, if it is later than these versions.
@@ -80,8 +80,8 @@ class Streams:
         if record is None:
             return None
         if self._sync is None or not sync_messages.understood(record.meta):
-            return self.push_pull(record.to, False, now)
-        return self._ask(self._sync.fetch(record.to, wanted), now)
+            return self.push_pull(record.endpoint, False, now)
+        return self._ask(self._sync.fetch(record.endpoint, wanted), now)
 
     def _ask(self, asking: Request, now: float) -> Stream:
         if asking.question is None:
@@ -94,7 +94,7 @@ class Streams:
         answer: Message | None = None
         match message:
             case PushPull():
-                self._roster.check(message.members)
+                self._roster.check_versions(message.members)
                 self._count("gossip_whole", 1)
                 user = self._local_state(message.join)
                 self._roster.merge(message.members, now, urgent=message.join)
@@ -122,7 +122,7 @@ class Streams:
             case Ack(answered) if begun == answered:
                 self._prober.stream_ack(answered, now)
             case PushPull() if begun is None:
-                self._roster.check(message.members)
+                self._roster.check_versions(message.members)
                 self._roster.merge(message.members, now)
                 self._merge_state(message)
             case Exchange(said) if isinstance(begun, Request) and self._sync is not None:
@@ -140,7 +140,7 @@ class Streams:
         if isinstance(message, PushPull):
             for known in message.members:
                 where = (known.alive.address, known.alive.port)
-                if known.alive.node == local.name and known.state <= State.SUSPECT and where != local.to:
+                if known.alive.node == local.name and known.state <= MemberState.SUSPECT and where != local.endpoint:
                     return where
         return None
 

@@ -13,8 +13,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from appswitch.gossip.digest import SALT, Comparison, Item, Node, Tree
-from appswitch.gossip.effect import MergeState, Told
+from appswitch.gossip.digest import SALT_SIZE, Comparison, NodeAnswer, Tree, VersionedItem
+from appswitch.gossip.effect import MergeState, PeerVersions
 from appswitch.gossip.member_states import Roster
 from appswitch.gossip.outbox import Outbox
 from appswitch.gossip.settings import Address, Limits
@@ -65,7 +65,7 @@ class Sync:
 
     def compare(self, to: Address) -> Request:
         """Begin to compare all."""
-        salt = self._rng.randbytes(SALT)
+        salt = self._rng.randbytes(SALT_SIZE)
         comparison = Comparison(self._tree(salt))
         return Request(to, Compare(salt, tuple(comparison.question())), comparison)
 
@@ -81,7 +81,7 @@ class Sync:
             case Compare(salt), Compared(nodes) if asking.comparison is not None:
                 return self._compared(asking.to, asking.comparison, salt, nodes)
             case Swap(), Swapped(members):
-                self._roster.check(members)
+                self._roster.check_versions(members)
                 self._roster.merge(members, now)
             case Fetch(), Fetched(state):
                 self._outbox.effects.append(MergeState(state, False))
@@ -89,9 +89,11 @@ class Sync:
                 raise malformed("an answer to something else")
         return None
 
-    def _compared(self, to: Address, comparison: Comparison, salt: bytes, nodes: Sequence[Node]) -> Request | None:
-        comparison.answered(nodes)
-        if comparison.vast:
+    def _compared(
+        self, to: Address, comparison: Comparison, salt: bytes, nodes: Sequence[NodeAnswer]
+    ) -> Request | None:
+        comparison.on_answer(nodes)
+        if comparison.is_too_large:
             return Request(to, None)
         if question := comparison.question():
             return Request(to, Compare(salt, tuple(question)), comparison)
@@ -116,7 +118,7 @@ class Sync:
                 tree = self._tree(salt)
                 return encode(Compared(tuple(tree.answer(prefix, digest) for prefix, digest in nodes)))
             case Swap(members, wanted, versions):
-                self._roster.check(members)
+                self._roster.check_versions(members)
                 self._roster.merge(members, now)
                 self._tell(versions)
                 return encode(Swapped(self._roster.known(wanted)))
@@ -131,16 +133,16 @@ class Sync:
 
     def _tell(self, versions: Mapping[str, bytes]) -> None:
         if versions:
-            self._outbox.effects.append(Told(versions))
+            self._outbox.effects.append(PeerVersions(versions))
 
     def _tree(self, salt: bytes) -> Tree:
         return Tree(salt, [*self._members(), *self._delegates()])
 
-    def _members(self) -> Iterable[Item]:
+    def _members(self) -> Iterable[VersionedItem]:
         for record in self._roster.records.values():
             if record.reachable:
-                yield Item(_MEMBER, record.name, _VERSION.pack(record.incarnation, record.state))
+                yield VersionedItem(_MEMBER, record.name, _VERSION.pack(record.incarnation, record.state))
 
-    def _delegates(self) -> Iterable[Item]:
+    def _delegates(self) -> Iterable[VersionedItem]:
         for name, version in self._ledger.versions().items():
-            yield Item(_DELEGATE, name, version)
+            yield VersionedItem(_DELEGATE, name, version)

@@ -24,7 +24,7 @@ from typing import Any, TypeVar
 import msgpack
 
 from appswitch.gossip import tags, wire
-from appswitch.gossip.digest import DEPTH, DIGEST, NODES, SALT, Item, Node
+from appswitch.gossip.digest import DEPTH, DIGEST_SIZE, MAX_NODES, SALT_SIZE, NodeAnswer, VersionedItem
 from appswitch.gossip.refused import Refused
 from appswitch.gossip.wire import Fields, Known, malformed
 from appswitch.text.packed import scalars
@@ -64,7 +64,7 @@ class Compare:
 
 @dataclass(frozen=True, slots=True)
 class Compared:
-    nodes: tuple[Node, ...]
+    nodes: tuple[NodeAnswer, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,8 +112,10 @@ def _pack(value: Any) -> bytes:
     return bytes(msgpack.packb(value, use_bin_type=False))
 
 
-def _node(node: Node) -> Any:
-    return node and [(item.realm, item.name, item.version) if isinstance(item, Item) else item for item in node]
+def _node(node: NodeAnswer) -> Any:
+    return node and [
+        (item.realm, item.name, item.version) if isinstance(item, VersionedItem) else item for item in node
+    ]
 
 
 def _member(known: Known) -> list[object]:
@@ -156,9 +158,9 @@ class _Reader:
         found: Said
         match kind, fields:
             case (_Kind.COMPARE, 3):
-                found = Compare(self._exactly(SALT), self._nodes())
+                found = Compare(self._exactly(SALT_SIZE), self._nodes())
             case (_Kind.COMPARED, 2):
-                found = Compared(self._list(self._answer, NODES))
+                found = Compared(self._list(self._answer, MAX_NODES))
             case (_Kind.SWAP, 4):
                 members = self._list(self._known, self._most)
                 found = Swap(members, self._list(self._name, self._most), self._versions(self._most))
@@ -211,15 +213,15 @@ class _Reader:
             prefix = self._bytes(DEPTH).decode("ascii")
             if prefix.strip("0123456789abcdef"):
                 raise malformed("no node of a tree")
-            return prefix, self._exactly(DIGEST)
+            return prefix, self._exactly(DIGEST_SIZE)
 
-        nodes = self._list(read, NODES)
+        nodes = self._list(read, MAX_NODES)
         prefixes = [prefix for prefix, _ in nodes]
         if not nodes or prefixes != sorted(set(prefixes)) or len(set(map(len, prefixes))) > 1:
             raise malformed("nodes out of order")  # so no item is told twice
         return nodes
 
-    def _answer(self) -> Node:
+    def _answer(self) -> NodeAnswer:
         if self._data[self._scalars.tell()] == _NIL:
             self._scalars.skip()
             return None
@@ -233,11 +235,11 @@ class _Reader:
             return tuple(self._item() for _ in range(count))
         if count != _CHILDREN:
             raise malformed("not sixteen children")
-        return tuple(self._exactly(DIGEST) for _ in range(count))
+        return tuple(self._exactly(DIGEST_SIZE) for _ in range(count))
 
-    def _item(self) -> Item:
+    def _item(self) -> VersionedItem:
         self._array(3)
-        return Item(self._number(1), self._name(), self._bytes(VERSION))
+        return VersionedItem(self._number(1), self._name(), self._bytes(VERSION))
 
     def _versions(self, most: int) -> dict[str, bytes]:
         def read() -> tuple[str, bytes]:

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgpack
 
-from appswitch.gossip.member import MAX_INCARNATION, MAX_META, MAX_NAME, State, pack_address, unpack_address
+from appswitch.gossip.member import MAX_INCARNATION, MAX_META, MAX_NAME, MemberState, pack_address, unpack_address
 from appswitch.gossip.refused import Refused
 
 
@@ -126,7 +126,7 @@ class Known:
     """One member in a `PushPull`."""
 
     alive: Alive
-    state: State
+    state: MemberState
 
 
 @dataclass(frozen=True, slots=True)
@@ -317,7 +317,7 @@ def read_alive(fields: Fields, name: bytes = b"Node") -> Alive:
 
 
 def read_known(fields: Fields) -> Known:
-    return Known(read_alive(fields, b"Name"), State(fields.number(b"State", State.LEFT)))
+    return Known(read_alive(fields, b"Name"), MemberState(fields.number(b"State", MemberState.LEFT)))
 
 
 def _accusation(kind: type[Suspect] | type[Dead], fields: Fields) -> Message:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from appswitch.gossip import tags
-from appswitch.gossip.member import Member, State
+from appswitch.gossip.member import Member, MemberState
 from appswitch.linux import clock
 from appswitch.model import event
 from appswitch.table import events
@@ -20,7 +20,12 @@ if TYPE_CHECKING:
 VERSION = "appswitch"
 #: Kinds of members: hosts of the cluster, and others that Serf shows.
 SWITCH, SERF = "switch", "serf"
-_STATES = {State.ALIVE: "alive", State.SUSPECT: "suspect", State.DEAD: "failed", State.LEFT: "left"}
+_STATES = {
+    MemberState.ALIVE: "alive",
+    MemberState.SUSPECT: "suspect",
+    MemberState.DEAD: "failed",
+    MemberState.LEFT: "left",
+}
 
 
 def is_switch(record: Mapping[str, Any]) -> bool:

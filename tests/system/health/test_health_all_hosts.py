@@ -12,7 +12,7 @@ import pytest
 from appswitch.cli import key, options
 from appswitch.cluster.ring import Ring
 from appswitch.cluster.ring import name_of as key_name
-from appswitch.gossip.member import State
+from appswitch.gossip.member import MemberState
 from appswitch.switch.router import key_changes
 from support.hosts import Hosts
 from support.modes import ORDINARY
@@ -61,7 +61,7 @@ def test_a_host_that_misses_a_change_of_keys_is_named(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     ring = Ring.founded(bytes(32)).add(b"n" * 32)
-    silent = SimpleNamespace(name="silent", state=State.SUSPECT, reachable=True)
+    silent = SimpleNamespace(name="silent", state=MemberState.SUSPECT, reachable=True)
     changes = key_changes.KeyChanges(
         ring, lambda _: None, {"silent": ring}, lambda: [silent], SimpleNamespace(count_of=len)
     )

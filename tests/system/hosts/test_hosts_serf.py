@@ -12,7 +12,7 @@ import pytest
 from appswitch.cluster import replica
 from appswitch.cluster.serf import PORT
 from appswitch.gossip import stream, tags
-from appswitch.gossip.member import State
+from appswitch.gossip.member import MemberState
 from appswitch.gossip.seal import KeyRing
 from appswitch.gossip.serf import VERSIONS
 from appswitch.gossip.wire import Alive, Dead, Known, PushPull, Suspect, User, encode
@@ -164,7 +164,10 @@ def test_a_large_cluster_is_joined(serf: Serf, hosts: Callable[..., Hosts]) -> N
     agent, count = serf.agent(two), 5000
     # It is told of so many that nobody asks them all whether they live while this lasts.
     many = tuple(
-        Known(Alive(1, f"far-{n}", bytes([10, 99, n >> 8, n & 255]), 7946, tags.pack({"n": str(n)}), VSN), State.ALIVE)
+        Known(
+            Alive(1, f"far-{n}", bytes([10, 99, n >> 8, n & 255]), 7946, tags.pack({"n": str(n)}), VSN),
+            MemberState.ALIVE,
+        )
         for n in range(count)
     )
     with two.namespace.call(lambda: socket.create_connection(agent.where)) as sock:

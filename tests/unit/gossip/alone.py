@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from appswitch.gossip import envelope, wire
 from appswitch.gossip.core import Core
-from appswitch.gossip.effect import Datagram, Effect, Stream
+from appswitch.gossip.effect import Effect, SendDatagram, Stream
 from appswitch.gossip.settings import LAN, NodeSettings, Timings
 from appswitch.gossip.wire import Alive, Message, Ping
 
@@ -32,7 +32,7 @@ class Alone:
         for number in range(peers):
             alive = Alive(1, f"p{number}", bytes([10, 0, 1, number]), PORT, b"", versions)
             self.hear(alive, 0)
-        self.core._outbox.news.clear()
+        self.core._outbox.broadcasts.clear()
         self.said.clear()
 
     def hear(self, message: Message, peer: int) -> None:
@@ -46,7 +46,7 @@ class Alone:
 
     def _take(self, effects: list[Effect]) -> None:
         for effect in effects:
-            if isinstance(effect, Datagram):
+            if isinstance(effect, SendDatagram):
                 datagram = effect.data
                 for part in envelope.Envelope("", None, 1400).unwrap(datagram):
                     self.said.append((self.now, effect.to[0], wire.decode(part)))

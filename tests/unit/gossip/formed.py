@@ -20,7 +20,7 @@ from unittest import mock
 from appswitch.cluster import wire as replica_wire
 from appswitch.cluster.replica import Changes, Replica
 from appswitch.gossip import core, wire
-from appswitch.gossip.member import Record
+from appswitch.gossip.member import MemberRecord
 from appswitch.gossip.member_states import Roster
 from appswitch.gossip.seal import OVERHEAD
 
@@ -32,7 +32,7 @@ LABEL, KEYS = "cluster1", (bytes(32),)
 _BOX = bytes(OVERHEAD)
 #: So many orders of probing are drawn; all begin somewhere in one of them.
 _ORDERS = 64
-_FIELDS = operator.attrgetter(*(field.name for field in dataclasses.fields(Record)))
+_FIELDS = operator.attrgetter(*(field.name for field in dataclasses.fields(MemberRecord)))
 
 
 class Box:
@@ -67,10 +67,10 @@ def shortcuts() -> Iterator[None]:
             gc.enable()
 
 
-class _Members(dict[str, Record]):
+class _Members(dict[str, MemberRecord]):
     """What one host knows of all: of each member the common record, until it is looked up."""
 
-    def __init__(self, common: dict[str, Record], places: dict[str, int], begin: int, roster: Roster) -> None:
+    def __init__(self, common: dict[str, MemberRecord], places: dict[str, int], begin: int, roster: Roster) -> None:
         """`places`: in an order of all; the roster's began at `begin` and leaves out its own."""
         super().__init__(common)
         self._common, self._places, self._begin, self._roster = common, places, begin, roster
@@ -81,13 +81,13 @@ class _Members(dict[str, Record]):
             return default
         return self._own(name, record)
 
-    def __getitem__(self, name: str) -> Record:
+    def __getitem__(self, name: str) -> MemberRecord:
         return self._own(name, super().__getitem__(name))
 
-    def _own(self, name: str, record: Record) -> Record:
+    def _own(self, name: str, record: MemberRecord) -> MemberRecord:
         if record is not self._common.get(name):
             return record
-        own = Record(*_FIELDS(record))
+        own = MemberRecord(*_FIELDS(record))
         super().__setitem__(name, own)
         order, size = self._roster.order, len(self._places)
         place, mine = ((self._places[one] - self._begin) % size for one in (name, self._roster.local.name))
@@ -142,14 +142,16 @@ def formed(
     return hosts
 
 
-def _introduce(host: Host, common: dict[str, Record], order: list[Record], places: dict[str, int], begin: int) -> None:
+def _introduce(
+    host: Host, common: dict[str, MemberRecord], order: list[MemberRecord], places: dict[str, int], begin: int
+) -> None:
     roster = host.core._roster
     roster.order = order[begin:] + order[:begin]
     del roster.order[(places[host.name] - begin) % len(order)]
     members = _Members(common, places, begin, roster)
     dict.__setitem__(members, host.name, roster.local)
     roster.records = members
-    roster._alter_live(len(roster.order))
+    roster._adjust_live_count(len(roster.order))
 
 
 def _tell_rows(hosts: list[Host], rows: Callable[[int], Changes]) -> None:

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from hypothesis import strategies as st
 
 from appswitch.gossip import wire
-from appswitch.gossip.member import MAX_INCARNATION, State
+from appswitch.gossip.member import MAX_INCARNATION, MemberState
 from appswitch.gossip.refused import COUNTERS, Refused
 
 numbers = st.integers(0, 0xFFFFFFFF)
@@ -37,7 +37,7 @@ simple = st.one_of(
 )
 push_pulls = st.builds(
     wire.PushPull,
-    st.lists(st.builds(wire.Known, alives, st.sampled_from(State)), max_size=8).map(tuple),
+    st.lists(st.builds(wire.Known, alives, st.sampled_from(MemberState)), max_size=8).map(tuple),
     st.binary(max_size=5000),
     st.booleans(),
 )

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import replace
 from typing import TypeVar
 
-from appswitch.gossip.member import Event, Member, State
+from appswitch.gossip.member import Member, MemberEvent, MemberState
 from appswitch.gossip.node import Node
 from appswitch.gossip.settings import LOCAL, NodeSettings
 
@@ -23,7 +23,7 @@ class Notes:
         self.state = b""
         self.messages: list[bytes] = []
         self.merged: list[tuple[bytes, bool]] = []
-        self.events: list[tuple[str, Event]] = []
+        self.events: list[tuple[str, MemberEvent]] = []
         self.counts: Counter[str] = Counter()
         self.held: dict[str, bytes] = {}
         self.heard: list[dict[str, bytes]] = []
@@ -51,7 +51,7 @@ class Notes:
     def told(self, versions: Mapping[str, bytes]) -> None:
         self.heard.append(dict(versions))
 
-    def member_changed(self, member: Member, event: Event) -> None:
+    def member_changed(self, member: Member, event: MemberEvent) -> None:
         self.events.append((member.name, event))
 
     def count(self, name: str, n: int) -> None:
@@ -64,13 +64,13 @@ class Peer(Node):
     def __init__(self, settings: NodeSettings) -> None:
         self.notes = Notes()
         notes = self.notes
-        super().__init__(settings, notes, rng=random.Random(settings.name), counters=notes.count, ledger=notes)
+        super().__init__(settings, notes, rng=random.Random(settings.name), counters=notes.count, versioned_state=notes)
 
     @property
     def where(self) -> tuple[str, int]:
         return (self.local.address, self.local.port)
 
-    def states(self) -> dict[str, State]:
+    def states(self) -> dict[str, MemberState]:
         return {member.name: member.state for member in self.members()}
 
 
@@ -107,4 +107,4 @@ async def until(look: Callable[[], object], what: str, *seen: Peer) -> None:
 
 
 def alive(peer: Node) -> set[str]:
-    return {member.name for member in peer.members() if member.state == State.ALIVE}
+    return {member.name for member in peer.members() if member.state == MemberState.ALIVE}

@@ -16,8 +16,8 @@ from dataclasses import dataclass, field, replace
 
 from appswitch.gossip import sync_messages, tags
 from appswitch.gossip.core import Core
-from appswitch.gossip.effect import Changed, Datagram, Effect, MergeState, Stream, Told, UserMessage
-from appswitch.gossip.member import Event, Member, State
+from appswitch.gossip.effect import Effect, MemberChanged, MergeState, PeerVersions, SendDatagram, Stream, UserMessage
+from appswitch.gossip.member import Member, MemberEvent, MemberState
 from appswitch.gossip.refused import Refused
 from appswitch.gossip.settings import LAN, Address, NodeSettings, Timings
 from appswitch.gossip.wire import Message
@@ -69,7 +69,7 @@ class Delegate:
     def told(self, versions: Mapping[str, bytes]) -> None:
         """Somebody has these."""
 
-    def changed(self, member: Member, event: Event) -> None:
+    def changed(self, member: Member, event: MemberEvent) -> None:
         """A member came or went."""
 
 
@@ -94,7 +94,7 @@ class Host:
     inbox_octets: int = 0
     messages: list[tuple[float, bytes]] = field(default_factory=list)
     merged: list[bytes] = field(default_factory=list)
-    events: list[tuple[float, str, Event]] = field(default_factory=list)
+    events: list[tuple[float, str, MemberEvent]] = field(default_factory=list)
     sent: int = 0
     sent_octets: int = 0  # with all headers, in datagrams and streams
     stream_octets: int = 0  # of these in streams
@@ -104,11 +104,11 @@ class Host:
     def name(self) -> str:
         return self.settings.name
 
-    def states(self) -> dict[str, State]:
+    def states(self) -> dict[str, MemberState]:
         return {member.name: member.state for member in self.core.members()}
 
     def alive(self) -> set[str]:
-        return {name for name, state in self.states().items() if state == State.ALIVE}
+        return {name for name, state in self.states().items() if state == MemberState.ALIVE}
 
 
 class World:
@@ -122,7 +122,7 @@ class World:
         self.rng = random.Random(seed)
         self.hosts: dict[str, Host] = {}
         #: Told of each change that any member sees, without being kept: (host, member, event).
-        self.witness: Callable[[Host, Member, Event], None] | None = None
+        self.witness: Callable[[Host, Member, MemberEvent], None] | None = None
         self.keep_events = True
         self._by_address: dict[Address, Host] = {}
         self._events: list[tuple[float, int, Callable[..., None], tuple[object, ...]]] = []
@@ -165,7 +165,7 @@ class World:
             rng=random.Random(self.rng.random()),
             count=count,
             local_state=lambda join: host.delegate.state(join) or host.state,
-            ledger=host.delegate,
+            versioned_state=host.delegate,
             now=self.clock(host),
         )
         if known:
@@ -298,7 +298,7 @@ class World:
     def do(self, host: Host, effects: list[Effect]) -> None:
         """Carry out what a member wants."""
         for effect in effects:
-            if type(effect) is Datagram:
+            if type(effect) is SendDatagram:
                 self._datagram(host, effect.data, effect.to)
                 continue
             match effect:
@@ -310,14 +310,14 @@ class World:
                     host.delegate.message(payload)
                     if host.on_message is not None:
                         host.on_message(payload)
-                case Changed(member, event):
+                case MemberChanged(member, event):
                     if self.keep_events:
                         host.events.append((self.now, member.name, event))
                     if self.witness is not None:
                         self.witness(host, member, event)
                     self._note(event.value, host, self.hosts[member.name].number if member.name in self.hosts else 0)
                     host.delegate.changed(member, event)
-                case Told(versions):
+                case PeerVersions(versions):
                     host.delegate.told(versions)
                 case MergeState(state, _):
                     if self.keep_events:

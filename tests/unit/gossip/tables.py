@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 
 from appswitch.cluster.repair import Repair
 from appswitch.cluster.replica import Changes, Effects, Replica, Rows, first_epoch
-from appswitch.gossip.member import Event, Member
+from appswitch.gossip.member import Member, MemberEvent
 
 from .simulator import Delegate, Host, World
 
@@ -60,11 +60,11 @@ class Tables(Delegate):
         self._take(self.replica.told(versions), relay=False)
         self._follow()
 
-    def changed(self, member: Member, event: Event) -> None:
-        if event is Event.JOINED:
+    def changed(self, member: Member, event: MemberEvent) -> None:
+        if event is MemberEvent.JOINED:
             self._take(self.replica.alive(member.name), relay=False)
             self._repair.joined(member.name, self.world.now)
-        elif event in (Event.LEFT, Event.FAILED):
+        elif event in (MemberEvent.LEFT, MemberEvent.FAILED):
             self._take(self.replica.gone(member.name), relay=False)
             self._repair.gone(member.name)
         self._follow()

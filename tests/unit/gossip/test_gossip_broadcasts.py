@@ -11,7 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from appswitch.gossip.broadcasts import Broadcasts, transmit_limit
 from appswitch.gossip.core import push_pull_scale
-from appswitch.gossip.health import Health
+from appswitch.gossip.health import LocalHealth
 from appswitch.gossip.settings import LAN
 from appswitch.gossip.suspicion_timeout import Suspicion
 
@@ -129,7 +129,7 @@ def test_the_suspicion_only_ever_gets_shorter_down_to_its_least(members: int, mu
 
 @given(st.lists(st.integers(-3, 3), max_size=30))
 def test_the_health_score_stays_in_its_range(changes: list[int]) -> None:
-    health = Health(8)
+    health = LocalHealth(8)
     for change in changes:
         health.change(change)
         assert 0 <= health.score <= 7

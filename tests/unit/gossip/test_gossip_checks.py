@@ -43,7 +43,7 @@ def test_what_is_shorter_than_a_seal_is_not_opened() -> None:
 
 def test_a_message_that_fills_the_room_fills_the_packet() -> None:
     for envelope in (PLAIN, Envelope("label", KeyRing([bytes(32)]), 1400)):
-        assert len(envelope.wrap(bytes(envelope.room), crc=True)) == 1400
+        assert len(envelope.wrap(bytes(envelope.capacity), crc=True)) == 1400
 
 
 def test_a_flag_is_no_number() -> None:

@@ -5,14 +5,14 @@ from dataclasses import replace
 import pytest
 
 from appswitch.gossip import wire
-from appswitch.gossip.member import Event, State
+from appswitch.gossip.member import MemberEvent, MemberState
 from appswitch.gossip.settings import LAN
 
 from .simulator import PORT, Host, World
 
 
 def failed(hosts: list[Host]) -> list[tuple[float, str]]:
-    return [(when, name) for host in hosts for when, name, event in host.events if event == Event.FAILED]
+    return [(when, name) for host in hosts for when, name, event in host.events if event == MemberEvent.FAILED]
 
 
 @pytest.mark.parametrize("size", [3, 10, 50])
@@ -21,9 +21,9 @@ def test_members_join_through_one_and_all_know_all(size: int) -> None:
     hosts = world.cluster(size)
     wanted = sorted(host.settings.name for host in hosts)
     for host in hosts:
-        joined = sorted(name for _, name, event in host.events if event == Event.JOINED)
+        joined = sorted(name for _, name, event in host.events if event == MemberEvent.JOINED)
         assert sorted([*joined, host.settings.name]) == wanted
-        assert {event for _, _, event in host.events} == {Event.JOINED}
+        assert {event for _, _, event in host.events} == {MemberEvent.JOINED}
 
 
 def test_all_may_join_at_once_and_through_whomever() -> None:
@@ -42,7 +42,7 @@ def test_a_death_is_noticed_by_all(size: int, limit: float) -> None:
     world.run(3)
     world.stop("n1")
     rest = [host for host in hosts if host.up]
-    world.until(lambda: all(host.states()["n1"] == State.DEAD for host in rest), "n1 to be dead for all", limit)
+    world.until(lambda: all(host.states()["n1"] == MemberState.DEAD for host in rest), "n1 to be dead for all", limit)
     assert {name for _, name in failed(rest)} == {"n1"}
     assert len(failed(rest)) == size - 1
     world.run(30)
@@ -133,14 +133,14 @@ def test_one_that_leaves_has_left() -> None:
     hosts = world.cluster(10)
     leaver = hosts[4]
     world.do(leaver, leaver.core.leave(world.now))
-    world.until(lambda: leaver.core.told, "the farewell to be said", 3)
+    world.until(lambda: leaver.core.has_announced_leave, "the farewell to be said", 3)
     world.stop("n4")
     rest = [host for host in hosts if host.up]
-    world.until(lambda: all(host.states()["n4"] == State.LEFT for host in rest), "all to know", 2)
+    world.until(lambda: all(host.states()["n4"] == MemberState.LEFT for host in rest), "all to know", 2)
     world.run(60)
     assert failed(rest) == []
-    assert all(host.states()["n4"] == State.LEFT for host in rest)
-    assert all((name, event) != ("n4", Event.FAILED) for host in rest for _, name, event in host.events)
+    assert all(host.states()["n4"] == MemberState.LEFT for host in rest)
+    assert all((name, event) != ("n4", MemberEvent.FAILED) for host in rest for _, name, event in host.events)
 
 
 @pytest.mark.parametrize("wait", [0.5, 60.0])
@@ -174,7 +174,7 @@ def test_an_address_changes_while_everything_runs() -> None:
     assert took < 0.1
     world.run(60)
     assert failed(hosts) == []
-    assert all(("n2", Event.UPDATED) in [(name, event) for _, name, event in host.events] for host in others)
+    assert all(("n2", MemberEvent.UPDATED) in [(name, event) for _, name, event in host.events] for host in others)
 
 
 def test_new_meta_is_known_to_all() -> None:
@@ -240,7 +240,7 @@ def accuse(world: World, hosts: list[Host]) -> None:
     """n1 says that it had no answer from n4."""
     message = wire.encode(wire.Suspect(1, "n4", "n1"))
     world.do(hosts[0], hosts[0].core.receive(message, (hosts[1].address, PORT), world.now))
-    assert hosts[0].states()["n4"] == State.SUSPECT
+    assert hosts[0].states()["n4"] == MemberState.SUSPECT
 
 
 def test_two_of_one_name_do_not_shout_each_other_down() -> None:
@@ -281,7 +281,7 @@ def test_a_farewell_that_comes_late_still_counts() -> None:
     world.do(hosts[2], hosts[2].core.leave(world.now))
     world.run(1)
     world.stop("n2")
-    world.until(lambda: hosts[0].states()["n2"] == State.DEAD, "n2 to be dead for n0")
+    world.until(lambda: hosts[0].states()["n2"] == MemberState.DEAD, "n2 to be dead for n0")
     world.part()
-    world.until(lambda: hosts[0].states()["n2"] == State.LEFT, "n0 to know that it left", 120)
-    assert [event for _, name, event in hosts[0].events if name == "n2"] == [Event.JOINED, Event.FAILED]
+    world.until(lambda: hosts[0].states()["n2"] == MemberState.LEFT, "n0 to know that it left", 120)
+    assert [event for _, name, event in hosts[0].events if name == "n2"] == [MemberEvent.JOINED, MemberEvent.FAILED]

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from appswitch.gossip.member import Event, Record
+from appswitch.gossip.member import MemberEvent, MemberRecord
 from appswitch.gossip.settings import LAN, Timings
 from appswitch.gossip.wire import Suspect
 
@@ -31,7 +31,7 @@ def no_rounds(host: Host) -> None:
     """Whom to probe is drawn anew each time."""
     roster, rng = host.core._roster, random.Random(host.number)
 
-    def choose(now: float) -> Record | None:
+    def choose(now: float) -> MemberRecord | None:
         return rng.choice(list(roster.others()))
 
     host.core._prober._choose = choose  # type: ignore[method-assign]
@@ -50,7 +50,7 @@ def standing(size: int, timings: Timings, without: Callable[[Host], None], **net
 
 def false_verdicts(world: World) -> int:
     return sum(
-        event is Event.FAILED and world.hosts[name].up
+        event is MemberEvent.FAILED and world.hosts[name].up
         for host in world.hosts.values()
         for _, name, event in host.events
     )
@@ -105,7 +105,9 @@ def slow_members_call_nobody_dead(timings: Timings, without: Callable[[Host], No
     lag()
     world.run(60)
     false = sum(
-        event is Event.FAILED and name not in names for host in world.hosts.values() for _, name, event in host.events
+        event is MemberEvent.FAILED and name not in names
+        for host in world.hosts.values()
+        for _, name, event in host.events
     )
     return false == 0
 
@@ -122,7 +124,7 @@ def who_is_suspected_hears_of_it_from_whoever_asks(timings: Timings, without: Ca
     world = standing(3, timings, without)
     accuser, accused = world.hosts["n0"], world.hosts["n1"]
     for host in world.hosts.values():
-        host.core._outbox.news.take = lambda *_, **__: []  # type: ignore[method-assign]
+        host.core._outbox.broadcasts.take = lambda *_, **__: []  # type: ignore[method-assign]
     accuser.core._roster.suspect(Suspect(1, "n1", "n0"), world.clock(accuser))
     world.run(3.9)
     return accused.counts["gossip_refuted"] > 0
@@ -139,7 +141,7 @@ def rows_that_got_lost_are_repaired(timings: Timings, without: Callable[[Host], 
     world.network.no_datagrams = lambda source, to: source == author
     tables(hosts[2]).change({b"k": b"v"})
     for host in hosts:
-        host.core._outbox.news.clear()
+        host.core._outbox.broadcasts.clear()
     world.network.no_datagrams = None
     world.run(90)
     return equal(hosts)

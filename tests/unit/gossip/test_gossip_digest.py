@@ -7,13 +7,22 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from appswitch.gossip import sync_messages
-from appswitch.gossip.digest import DEPTH, LEAF, NODES, SALT, Comparison, Item, Node, Tree
+from appswitch.gossip.digest import (
+    DEPTH,
+    MAX_LEAF_ITEMS,
+    MAX_NODES,
+    SALT_SIZE,
+    Comparison,
+    NodeAnswer,
+    Tree,
+    VersionedItem,
+)
 from appswitch.gossip.refused import Refused
 from appswitch.gossip.sync_messages import Compare, Compared
 
 from .messages import names, refusal
 
-NONCE = bytes(range(SALT))
+NONCE = bytes(range(SALT_SIZE))
 keys = st.tuples(st.integers(0, 1), names)
 versions = st.binary(max_size=4)
 sets = st.dictionaries(keys, versions, max_size=60)
@@ -22,20 +31,20 @@ Known = dict[tuple[int, str], bytes]
 
 
 def tree(known: Known) -> Tree:
-    return Tree(NONCE, [Item(realm, name, version) for (realm, name), version in known.items()])
+    return Tree(NONCE, [VersionedItem(realm, name, version) for (realm, name), version in known.items()])
 
 
 def compared(ours: Known, theirs: Known) -> tuple[Comparison, int, int]:
     """The comparison when it has ended, the questions asked, and the octets of all that was said."""
     comparison, other, questions, octets = Comparison(tree(ours)), tree(theirs), 0, 0
-    while not comparison.vast and (question := comparison.question()):
+    while not comparison.is_too_large and (question := comparison.question()):
         asked = sync_messages.encode(Compare(NONCE, tuple(question)))
         heard = sync_messages.decode(asked, 1 << 15, 0)
         assert isinstance(heard, Compare)
         answer = sync_messages.encode(Compared(tuple(other.answer(*node) for node in heard.nodes)))
         said = sync_messages.decode(answer, 1 << 15, 0)
         assert isinstance(said, Compared)
-        comparison.answered(said.nodes)
+        comparison.on_answer(said.nodes)
         questions, octets = questions + 1, octets + len(asked) + len(answer)
     return comparison, questions, octets
 
@@ -86,14 +95,14 @@ def test_no_difference_costs_one_short_question(count: int) -> None:
 def test_when_most_differs_no_more_is_asked() -> None:
     theirs = dict.fromkeys(many(20000), b"other")
     comparison, questions, octets = compared(many(20_000), theirs)
-    assert comparison.vast
+    assert comparison.is_too_large
     assert questions == 3
     assert octets < 50_000
 
 
 def test_a_digest_is_of_no_use_with_another_salt() -> None:
-    items = [Item(0, "a", b"1")]
-    assert Tree(bytes(SALT), items).digest("") != Tree(NONCE, items).digest("")
+    items = [VersionedItem(0, "a", b"1")]
+    assert Tree(bytes(SALT_SIZE), items).digest("") != Tree(NONCE, items).digest("")
 
 
 @pytest.mark.parametrize(
@@ -105,22 +114,22 @@ def test_a_digest_is_of_no_use_with_another_salt() -> None:
     ],
 )
 def test_different_items_have_different_digests(one: tuple[int, str, bytes], other: tuple[int, str, bytes]) -> None:
-    assert Tree(NONCE, [Item(*one)]).digest("") != Tree(NONCE, [Item(*other)]).digest("")
+    assert Tree(NONCE, [VersionedItem(*one)]).digest("") != Tree(NONCE, [VersionedItem(*other)]).digest("")
 
 
 def test_places_that_clash_are_told_together(monkeypatch: pytest.MonkeyPatch) -> None:
     """Somebody may choose many names of one place: the tree ends all the same."""
     monkeypatch.setattr("appswitch.gossip.digest._place", lambda realm, name: "abcdef01")
-    ours, theirs = many(3 * LEAF), many(3 * LEAF) | {(0, "host3"): b"other"}
+    ours, theirs = many(3 * MAX_LEAF_ITEMS), many(3 * MAX_LEAF_ITEMS) | {(0, "host3"): b"other"}
     comparison, questions, _ = compared(ours, theirs)
     assert comparison.differing == differences(ours, theirs)
     assert questions == DEPTH + 1
 
 
-nodes: st.SearchStrategy[Node] = st.one_of(
+nodes: st.SearchStrategy[NodeAnswer] = st.one_of(
     st.none(),
     st.lists(st.binary(min_size=8, max_size=8), min_size=16, max_size=16).map(tuple),
-    st.lists(st.builds(Item, st.integers(0, 1), names, versions), max_size=3).map(tuple),
+    st.lists(st.builds(VersionedItem, st.integers(0, 1), names, versions), max_size=3).map(tuple),
 )
 
 
@@ -129,27 +138,27 @@ nodes: st.SearchStrategy[Node] = st.one_of(
 def test_whatever_is_answered_the_questions_end(ours: Known, data: st.DataObject) -> None:
     comparison = Comparison(tree(ours))
     for _ in range(DEPTH + 2):
-        if comparison.vast or not (question := comparison.question()):
+        if comparison.is_too_large or not (question := comparison.question()):
             return
         answers = data.draw(st.lists(nodes, min_size=0, max_size=3))
         answers = [answers[number % len(answers)] if answers else None for number in range(len(question))]
         if data.draw(st.integers(0, 9)) == 0:
             answers.append(None)
-        if refusal(comparison.answered, answers) == "malformed":
+        if refusal(comparison.on_answer, answers) == "malformed":
             return
-        assert len(comparison.differing) <= len(ours) + 3 * NODES * (DEPTH + 1)
+        assert len(comparison.differing) <= len(ours) + 3 * MAX_NODES * (DEPTH + 1)
     raise AssertionError("it goes on")
 
 
 def test_an_item_stands_once_and_in_its_place() -> None:
     ours = many(100)
-    item = Item(0, "x", b"")
-    for lie in ([item, item], [Item(0, "host1", b""), Item(0, "host1", b"1")]):
+    item = VersionedItem(0, "x", b"")
+    for lie in ([item, item], [VersionedItem(0, "host1", b""), VersionedItem(0, "host1", b"1")]):
         with pytest.raises(Refused):
-            Comparison(tree(ours)).answered([tuple(lie)])
+            Comparison(tree(ours)).on_answer([tuple(lie)])
     comparison = Comparison(tree(ours))
-    comparison.answered([tuple(bytes(8) for _ in range(16))])
+    comparison.on_answer([tuple(bytes(8) for _ in range(16))])
     asked = comparison.question()
     assert len(asked) == 16
     with pytest.raises(Refused):
-        comparison.answered([(item,)] * 16)
+        comparison.on_answer([(item,)] * 16)

@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 
 from appswitch.gossip import sync_messages, tags, wire
 from appswitch.gossip.core import Core
-from appswitch.gossip.digest import DEPTH, NODES, SALT, Item
-from appswitch.gossip.effect import Effect, MergeState, Stream, Told
-from appswitch.gossip.member import State
+from appswitch.gossip.digest import DEPTH, MAX_NODES, SALT_SIZE, VersionedItem
+from appswitch.gossip.effect import Effect, MergeState, PeerVersions, Stream
+from appswitch.gossip.member import MemberState
 from appswitch.gossip.refused import COUNTERS, Refused
 from appswitch.gossip.settings import NodeSettings
 from appswitch.gossip.sync_messages import FETCH, Compare, Compared, Fetch, Fetched, Said, Swap, Swapped
@@ -29,11 +29,11 @@ from .simulator import META, PORT, Host, World
 from .tables import Tables, equal, tables
 
 MOST, OCTETS = 1000, 1 << 16
-SALTED = bytes(SALT)
+SALTED = bytes(SALT_SIZE)
 versions = st.dictionaries(messages.names, st.binary(max_size=sync_messages.VERSION), max_size=5)
-knowns = st.lists(st.builds(Known, messages.alives, st.sampled_from(State)), max_size=4).map(tuple)
+knowns = st.lists(st.builds(Known, messages.alives, st.sampled_from(MemberState)), max_size=4).map(tuple)
 digests = st.binary(min_size=8, max_size=8)
-items = st.builds(Item, st.integers(0, 1), messages.names, st.binary(max_size=sync_messages.VERSION))
+items = st.builds(VersionedItem, st.integers(0, 1), messages.names, st.binary(max_size=sync_messages.VERSION))
 
 
 def nodes_of(depth: int) -> st.SearchStrategy[tuple[tuple[str, bytes], ...]]:
@@ -42,7 +42,7 @@ def nodes_of(depth: int) -> st.SearchStrategy[tuple[tuple[str, bytes], ...]]:
 
 
 said = st.one_of(
-    st.builds(Compare, st.binary(min_size=SALT, max_size=SALT), st.integers(0, DEPTH).flatmap(nodes_of)),
+    st.builds(Compare, st.binary(min_size=SALT_SIZE, max_size=SALT_SIZE), st.integers(0, DEPTH).flatmap(nodes_of)),
     st.builds(
         Compared,
         st.lists(
@@ -95,10 +95,10 @@ def packed(*fields: object) -> bytes:
         packed(1, SALTED, [["A", SALTED]]),
         packed(1, SALTED, [["0" * (DEPTH + 1), SALTED]]),
         packed(1, SALTED, [["é", SALTED]]),
-        packed(1, SALTED, [[f"{number:04x}", SALTED] for number in range(NODES + 1)]),
+        packed(1, SALTED, [[f"{number:04x}", SALTED] for number in range(MAX_NODES + 1)]),
         packed(2, [[SALTED] * 15]),
         packed(2, [[SALTED] * 15 + [b""]]),
-        packed(2, [None] * (NODES + 1)),
+        packed(2, [None] * (MAX_NODES + 1)),
         packed(2, [[[2, "a", b""]]]),
         packed(2, [[[0, "", b""]]]),
         packed(2, [[[0, "a\n", b""]]]),
@@ -161,7 +161,7 @@ class Member:
             rng=random.Random(number),
             count=self._count,
             local_state=lambda join: b"whole",
-            ledger=self.rows,
+            versioned_state=self.rows,
             now=0.0,
         )
 
@@ -169,20 +169,20 @@ class Member:
         assert name in COUNTERS
         self.counts[name] += n
 
-    def knows(self, *others: tuple[str, int, State, int], meta: bytes = META) -> None:
+    def knows(self, *others: tuple[str, int, MemberState, int], meta: bytes = META) -> None:
         """Members by name, number, state and incarnation."""
         for name, number, state, incarnation in others:
             where = bytes([10, 0, number >> 8, number & 255])
             alive = wire.Alive(incarnation, name, where, PORT, meta, bytes([1, 5, 2, 1, 1, 1]))
             roster = self.core._roster
             roster.alive(alive, 0.0)
-            if state == State.SUSPECT:
+            if state == MemberState.SUSPECT:
                 roster.suspect(wire.Suspect(incarnation, name, "x"), 0.0)
-            elif state != State.ALIVE:
-                roster.dead(wire.Dead(incarnation, name, name if state == State.LEFT else "x"), 0.0)
+            elif state != MemberState.ALIVE:
+                roster.dead(wire.Dead(incarnation, name, name if state == MemberState.LEFT else "x"), 0.0)
         self.core._outbox.take()
 
-    def reached(self) -> dict[str, tuple[int, State]]:
+    def reached(self) -> dict[str, tuple[int, MemberState]]:
         return {one.name: (one.incarnation, one.state) for one in self.core.members() if one.reachable}
 
 
@@ -213,7 +213,7 @@ def carry_out(asker: Member, other: Member, stream: Stream | None) -> list[Effec
 def take(member: Member, effects: list[Effect]) -> None:
     for effect in effects:
         match effect:
-            case Told(told):
+            case PeerVersions(told):
                 member.rows.told(told)
             case MergeState(state, _):
                 member.merged.append(state)
@@ -221,21 +221,21 @@ def take(member: Member, effects: list[Effect]) -> None:
 
 def pair(ours: Mapping[str, bytes] | None = None, theirs: Mapping[str, bytes] | None = None) -> tuple[Member, Member]:
     a, b = Member("a", 1, held=ours), Member("b", 2, held=theirs)
-    a.knows(("b", 2, State.ALIVE, 1))
-    b.knows(("a", 1, State.ALIVE, 1))
+    a.knows(("b", 2, MemberState.ALIVE, 1))
+    b.knows(("a", 1, MemberState.ALIVE, 1))
     return a, b
 
 
 views = st.dictionaries(
     st.sampled_from([f"m{number}" for number in range(40)]),
-    st.tuples(st.sampled_from(State), st.integers(1, 3)),
+    st.tuples(st.sampled_from(MemberState), st.integers(1, 3)),
 )
 
 
 @settings(deadline=None)
 @given(views, views)
 def test_members_are_as_after_an_exchange_of_whole_states(
-    ours: dict[str, tuple[State, int]], theirs: dict[str, tuple[State, int]]
+    ours: dict[str, tuple[MemberState, int]], theirs: dict[str, tuple[MemberState, int]]
 ) -> None:
     found = []
     for whole in (False, True):
@@ -271,7 +271,7 @@ def test_a_state_is_fetched_if_it_is_later() -> None:
 
 def test_two_that_know_the_same_say_so_in_few_octets() -> None:
     a, b = pair()
-    many = [(f"h{number}", number, State.ALIVE, 1) for number in range(10, 3000)]
+    many = [(f"h{number}", number, MemberState.ALIVE, 1) for number in range(10, 3000)]
     for member in (a, b):
         member.knows(*many)
     carry_out(a, b, a.core.streams.exchange("b", 1.0))
@@ -281,12 +281,14 @@ def test_two_that_know_the_same_say_so_in_few_octets() -> None:
 
 def test_whole_states_are_exchanged_when_most_differs() -> None:
     a, b = pair()
-    b.knows(*((f"h{number}", number, State.ALIVE, 1) for number in range(10, 3000)))
+    b.knows(*((f"h{number}", number, MemberState.ALIVE, 1) for number in range(10, 3000)))
     carry_out(a, b, a.core.streams.exchange("b", 1.0))
     assert a.reached() == b.reached()
     assert b.said.count(PushPull) <= 1
     c = Member("c", 3)
-    c.knows(("b", 2, State.ALIVE, 1), *((f"g{number}", number, State.ALIVE, 1) for number in range(10, 3000)))
+    c.knows(
+        ("b", 2, MemberState.ALIVE, 1), *((f"g{number}", number, MemberState.ALIVE, 1) for number in range(10, 3000))
+    )
     carry_out(c, b, c.core.streams.exchange("b", 1.0))
     assert b.said[-1] is PushPull
     assert c.merged == [b"whole"]
@@ -299,7 +301,7 @@ def test_whole_states_are_exchanged_when_most_differs() -> None:
 )
 def test_whoever_does_not_say_that_it_understands_is_told_whole_states(meta: bytes) -> None:
     a = Member("a", 1)
-    a.knows(("b", 2, State.ALIVE, 1), meta=meta)
+    a.knows(("b", 2, MemberState.ALIVE, 1), meta=meta)
     for stream in (a.core.streams.exchange("b", 1.0), a.core.streams.fetch("b", {"x": b""}, 1.0)):
         assert stream is not None
         assert isinstance(a.core.streams.reader().feed(stream.data), PushPull)
@@ -359,7 +361,7 @@ def test_a_member_may_ask_and_answer_whatever_it_likes(words: list[Said | bytes]
 def test_a_member_of_other_versions_is_refused() -> None:
     a, b = pair()
     foreign = wire.Alive(1, "c", bytes(4), 1, b"", bytes([1, 5, 2, 9, 9, 9]))
-    for word in (Swap((Known(foreign, State.ALIVE),), (), {}),):
+    for word in (Swap((Known(foreign, MemberState.ALIVE),), (), {}),):
         with pytest.raises(Refused, match="speaks versions"):
             a.core.serve(Exchange(sync_messages.encode(word)), 1.0)
     assert a.counts["gossip_incompatible"] == 1
@@ -383,11 +385,11 @@ def missed_member(digests: bool) -> World:
     world.run(5)
     forgetful = hosts[4].core._roster
     forgetful.order.remove(forgetful.records.pop("n1"))
-    forgetful._alter_live(-1)
+    forgetful._adjust_live_count(-1)
     tables(hosts[4]).replica.forget("n1")
     tables(hosts[4]).table = {}
     for host in hosts:
-        host.core._outbox.news.clear()
+        host.core._outbox.broadcasts.clear()
         if not digests:
             without_digests(host)
     return world

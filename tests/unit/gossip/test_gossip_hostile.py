@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from appswitch.gossip import wire
 from appswitch.gossip.core import Core
-from appswitch.gossip.effect import Changed, Datagram
+from appswitch.gossip.effect import MemberChanged, SendDatagram
 from appswitch.gossip.envelope import Envelope, make_compound
-from appswitch.gossip.member import Event
+from appswitch.gossip.member import MemberEvent
 from appswitch.gossip.refused import COUNTERS
 from appswitch.gossip.settings import LAN, Limits, NodeSettings
 from appswitch.gossip.wire import Message
@@ -43,7 +43,7 @@ def test_garbage_changes_nothing(garbage: list[bytes], keys: tuple[bytes, ...], 
             effects = ours.receive(octets, STRANGER, 1.0)
             if keys:
                 assert effects == []
-            assert not any(isinstance(effect, Changed) for effect in effects)
+            assert not any(isinstance(effect, MemberChanged) for effect in effects)
     assert [member.name for member in ours.members()] == ["n"]
     if keys:
         assert sum(counts.values()) == 2 * counts["gossip_received"], "each was refused, and for one reason"
@@ -73,7 +73,7 @@ def test_a_member_may_say_whatever_it_likes(said: list[list[Message] | wire.Push
             assert ours.due() > now, "what was due is done"
         now = end
         assert len(ours.members()) <= 6
-        assert len(ours._outbox.news) <= 10
+        assert len(ours._outbox.broadcasts) <= 10
         assert len(ours._prober._relays) <= 3
         assert ours.local.reachable, "nobody but ourselves says that we are gone"
 
@@ -105,7 +105,7 @@ def test_strangers_do_not_disturb_a_cluster() -> None:
         world.do(host, host.core.receive(bytes(data), STRANGER, world.now))
         world.run(0.01)
     assert [host.states() for host in hosts] == before
-    assert all(event == Event.JOINED for host in hosts for _, _, event in host.events)
+    assert all(event == MemberEvent.JOINED for host in hosts for _, _, event in host.events)
     refused = Counter[str]()
     for host in hosts:
         refused.update(host.counts)
@@ -138,7 +138,7 @@ def test_old_datagrams_played_again_kill_nobody() -> None:
     world.run(60)
     assert world.agree(everybody)
     for host, old in zip(everybody, seen, strict=True):
-        assert not [event for _, _, event in host.events[old:] if event == Event.FAILED]
+        assert not [event for _, _, event in host.events[old:] if event == MemberEvent.FAILED]
 
 
 def test_a_full_roster_forgets_the_longest_dead_first() -> None:
@@ -167,7 +167,7 @@ def test_probes_for_others_are_bounded() -> None:
         ours.receive(wire.encode(wire.IndirectPing(seq, "10.0.0.9", PORT, "x", True)), STRANGER, 0.0)
     assert counts["gossip_busy"] == 3
     effects = ours.tick(LAN.probe_timeout + 0.01)
-    nacks = [effect.data for effect in effects if isinstance(effect, Datagram) and effect.to == STRANGER]
+    nacks = [effect.data for effect in effects if isinstance(effect, SendDatagram) and effect.to == STRANGER]
     assert nacks == [wire.encode(wire.Nack(seq)) for seq in range(5)]
 
 
@@ -178,7 +178,7 @@ def test_a_ping_for_another_name_is_not_answered() -> None:
     assert ours.receive(wire.encode(wire.Ping(1, "m")), STRANGER, 0.0) == []
     assert counts["gossip_misdirected"] == 1
     [answer] = ours.receive(wire.encode(wire.Ping(1, "n")), STRANGER, 0.0)
-    assert answer == Datagram(wire.encode(wire.Ack(1)), STRANGER)
+    assert answer == SendDatagram(wire.encode(wire.Ack(1)), STRANGER)
     octets, _ = ours.serve(wire.Ping(1, "m"), 0.0)
     assert octets is None
 
@@ -189,12 +189,12 @@ def test_a_suspect_is_told_with_the_ping() -> None:
     alive = wire.Alive(1, "a", bytes([10, 0, 0, 2]), PORT, b"", bytes([1, 5, 2, 1, 1, 1]))
     ours.receive(wire.encode(alive), STRANGER, 0.0)
     ours.receive(wire.encode(wire.Suspect(1, "a", "b")), STRANGER, 0.0)
-    ours._outbox.news.clear()
+    ours._outbox.broadcasts.clear()
     now = 0.0
     for _ in range(10):
         now = ours.due()
         for effect in ours.tick(now):
-            if isinstance(effect, Datagram):
+            if isinstance(effect, SendDatagram):
                 [ping, doubt] = [wire.decode(part) for part in Envelope("", None, 1400).unwrap(effect.data)]
                 assert isinstance(ping, wire.Ping)
                 assert doubt == wire.Suspect(1, "a", "n")
@@ -207,7 +207,7 @@ def test_news_go_to_the_dead_for_a_while() -> None:
     alive = wire.Alive(1, "a", bytes([10, 0, 0, 2]), PORT, b"", bytes([1, 5, 2, 1, 1, 1]))
     ours.receive(wire.encode(alive), STRANGER, 0.0)
     ours.receive(wire.encode(wire.Dead(1, "a", "b")), STRANGER, 0.0)
-    heard = [effect for effect in ours.tick(0.3) if isinstance(effect, Datagram) and effect.to[0] == "10.0.0.2"]
+    heard = [effect for effect in ours.tick(0.3) if isinstance(effect, SendDatagram) and effect.to[0] == "10.0.0.2"]
     assert wire.encode(wire.Dead(1, "a", "b")) in heard[0].data
     later = LAN.gossip_to_the_dead + 1
     ours.tick(later)
@@ -216,7 +216,7 @@ def test_news_go_to_the_dead_for_a_while() -> None:
         effect
         for seconds in range(5)
         for effect in ours.tick(later + seconds)
-        if isinstance(effect, Datagram) and effect.to[0] == "10.0.0.2"
+        if isinstance(effect, SendDatagram) and effect.to[0] == "10.0.0.2"
     ]
 
 

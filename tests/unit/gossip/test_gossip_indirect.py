@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.gossip.member import Event, State
+from appswitch.gossip.member import MemberEvent, MemberState
 from support import modes
 from support.hosts import Namespace
 
@@ -65,7 +65,7 @@ def test_indirect_probes_of_both_kinds(namespace: Namespace, tmp_path: Path) -> 
 
             await until(many_and_none_failed, "many probes to be cut, and none to fail", a)
             for peer in (a, helper):
-                assert Event.FAILED not in {event for _, event in peer.notes.events}, peer.notes.events
+                assert MemberEvent.FAILED not in {event for _, event in peer.notes.events}, peer.notes.events
             assert not a.notes.counts["gossip_udp_lost"], "no probe went by TCP"
             for agent in agents:
                 await agent.until_sees(dict.fromkeys(everybody, "alive"))
@@ -73,7 +73,7 @@ def test_indirect_probes_of_both_kinds(namespace: Namespace, tmp_path: Path) -> 
             # With the helpers out of reach, too, it is over.
             others = (OURS, OUR_HELPER, THEIR_HELPER)
             namespace.drop(*cut(ports, *((SERFS, other) for other in others), *((other, SERFS) for other in others)))
-            await until(lambda: a.states()["one"] == State.DEAD, "one to be dead", a)
+            await until(lambda: a.states()["one"] == MemberState.DEAD, "one to be dead", a)
             await two.until_sees({"one": "failed", "a": "alive", "helper": "alive"})
 
     with stopping([]) as agents:

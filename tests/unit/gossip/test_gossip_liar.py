@@ -7,7 +7,7 @@ import pytest
 from appswitch.gossip import wire
 from appswitch.gossip.digest import Tree
 from appswitch.gossip.envelope import Envelope, make_compound
-from appswitch.gossip.member import Event
+from appswitch.gossip.member import MemberEvent
 from appswitch.gossip.seal import KeyRing
 from appswitch.gossip.settings import Limits
 from appswitch.gossip.wire import Message
@@ -69,7 +69,7 @@ def test_a_liar_is_outlived(seed: int) -> None:
     seen_before = [len(host.events) for host in hosts]
     world.run(60)
     for host, before in zip(hosts, seen_before, strict=True):
-        assert not [name for _, name, event in host.events[before:] if event == Event.FAILED and name in names]
+        assert not [name for _, name, event in host.events[before:] if event == MemberEvent.FAILED and name in names]
 
 
 @pytest.mark.parametrize("lie", ["equal", "different"])
@@ -101,7 +101,7 @@ def test_a_liar_about_digests_hides_nothing_and_costs_little(lie: str, monkeypat
     world.network.no_datagrams = lambda source, to: source == author.address
     tables(author).change({b"k": b"v"})
     for host in hosts:
-        host.core._outbox.news.clear()
+        host.core._outbox.broadcasts.clear()
     world.network.no_datagrams = None
     before = [host.stream_octets for host in hosts]
     world.until(lambda: equal(hosts) and len(answers) > 3, "rows and lies", 600)

@@ -86,7 +86,7 @@ def test_thousands_of_changes_at_once_arrive_and_the_queue_empties() -> None:
     for number in range(3000):
         world.do(hosts[0], hosts[0].core.broadcast(b"%0100d" % number, world.now))
     world.until(lambda: all(len(set(host.messages)) >= 3000 for host in hosts[1:]), "all of it", 5)
-    world.until(lambda: not len(hosts[0].core._outbox.news), "the queue to empty", 300)
+    world.until(lambda: not len(hosts[0].core._outbox.broadcasts), "the queue to empty", 300)
 
 
 def test_news_replace_older_news_about_the_same() -> None:
@@ -108,7 +108,7 @@ def test_alone_nothing_is_kept() -> None:
     for number in range(100):
         world.do(host, host.core.broadcast(b"change %d" % number, world.now))
     world.run(1)
-    assert len(host.core._outbox.news) == 0
+    assert len(host.core._outbox.broadcasts) == 0
 
 
 def test_user_state_goes_both_ways_before_it_is_merged() -> None:

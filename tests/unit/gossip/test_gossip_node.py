@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from appswitch.gossip.member import Event, State
+from appswitch.gossip.member import MemberEvent, MemberState
 from appswitch.gossip.refused import COUNTERS, GossipRefused
 from appswitch.gossip.settings import LOCAL, Limits
 from appswitch.switch.router import joining
@@ -33,7 +33,7 @@ def test_after_joining_both_sides_know_all() -> None:
             assert await c.join([a.where, b.where]) == 2
             assert alive(c) == {"a", "b", "c"}
             await until(lambda: alive(a) == alive(b) == {"a", "b", "c"}, "a and b to know c")
-            assert ("c", Event.JOINED) in a.notes.events
+            assert ("c", MemberEvent.JOINED) in a.notes.events
 
     run(scene())
 
@@ -65,11 +65,11 @@ def test_a_dead_member_is_noticed_and_one_that_leaves_at_once() -> None:
             await c.join([a.where])
             await until(lambda: len(alive(b)) == 3, "b to know c")
             await c.close()
-            await until(lambda: a.states()["c"] == b.states()["c"] == State.DEAD, "c to be declared dead")
-            assert ("c", Event.FAILED) in a.notes.events
+            await until(lambda: a.states()["c"] == b.states()["c"] == MemberState.DEAD, "c to be declared dead")
+            assert ("c", MemberEvent.FAILED) in a.notes.events
             await b.leave()
-            await until(lambda: a.states()["b"] == State.LEFT, "b to have left")
-            assert ("b", Event.LEFT) in a.notes.events
+            await until(lambda: a.states()["b"] == MemberState.LEFT, "b to have left")
+            assert ("b", MemberEvent.LEFT) in a.notes.events
 
     run(scene())
 
@@ -127,7 +127,7 @@ def test_a_new_address_is_known_without_rejoining() -> None:
             await b.join([a.where])
             b.set_address("127.0.0.3")
             await until(lambda: any(m.address == "127.0.0.3" for m in a.members()), "the new address")
-            assert ("b", Event.UPDATED) in a.notes.events
+            assert ("b", MemberEvent.UPDATED) in a.notes.events
             a.broadcast(b"to the new address")
             await until(lambda: b.notes.messages, "a broadcast there")
             assert await a.sync("b")
@@ -178,7 +178,9 @@ def test_a_member_comes_back_under_its_name_elsewhere() -> None:
             await b.join([a.where])
             await b.close()
             assert await again.join([a.where]) == 1
-            await until(lambda: "127.0.0.2" in {m.address for m in a.members() if m.state == State.ALIVE}, "b again")
+            await until(
+                lambda: "127.0.0.2" in {m.address for m in a.members() if m.state == MemberState.ALIVE}, "b again"
+            )
             assert again.local.incarnation == 2
 
     run(scene())
@@ -192,7 +194,7 @@ def test_both_sides_know_all_after_coming_back() -> None:
         async with started(settings("a", timings=PATIENT), settings("b", timings=PATIENT), b2) as [a, b, again]:
             await b.join([a.where])
             await b.leave()
-            await until(lambda: a.states()["b"] == State.LEFT, "b to have left")
+            await until(lambda: a.states()["b"] == MemberState.LEFT, "b to have left")
             again._send = lambda data, to: None  # type: ignore[method-assign]
             await again.join([a.where])
             assert alive(a) == alive(again) == {"a", "b"}

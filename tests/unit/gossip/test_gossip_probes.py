@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from appswitch.gossip.member import State
+from appswitch.gossip.member import MemberState
 from appswitch.gossip.settings import LAN, LOCAL, Timings
 from appswitch.gossip.wire import Ack, Alive, Dead, IndirectPing, Nack, Ping, Suspect
 from unit.gossip.alone import NEW, OLD, Alone
@@ -29,9 +29,9 @@ def test_the_steps_of_a_probe_that_has_no_answer() -> None:
     pings = [when - began for when, to, _ in alone.of(Ping) if to == target.address]
     assert pings[:10] == pytest.approx([number * LAN.probe_repeat for number in range(10)])
     assert pings[-1] <= 2 * LAN.probe_timeout
-    assert alone.core.member(ping.node).state == State.ALIVE  # type: ignore[union-attr]
+    assert alone.core.member(ping.node).state == MemberState.ALIVE  # type: ignore[union-attr]
     alone.run(began + LAN.probe_interval)
-    assert alone.core.member(ping.node).state == State.SUSPECT  # type: ignore[union-attr]
+    assert alone.core.member(ping.node).state == MemberState.SUSPECT  # type: ignore[union-attr]
     assert alone.core.health == 3, "three helpers did not say that they had no answer"
 
 
@@ -47,7 +47,7 @@ def test_an_answer_ends_it_and_a_late_one_too() -> None:
         assert len({message.seq for _, _, message in alone.of(Ping)}) == 1, "the next waits for the next period"  # type: ignore[union-attr]
         alone.run(began + LAN.probe_interval + 0.001)
         assert len({message.seq for _, _, message in alone.of(Ping)}) == 2  # type: ignore[union-attr]
-        assert all(member.state == State.ALIVE for member in alone.core.members())
+        assert all(member.state == MemberState.ALIVE for member in alone.core.members())
 
 
 def test_when_all_helpers_hear_nothing_it_ends() -> None:
@@ -56,11 +56,11 @@ def test_when_all_helpers_hear_nothing_it_ends() -> None:
     alone.run(began + 0.45)
     for helper in range(3):
         for _ in range(2):  # the network doubles it: it is one helper's word all the same
-            assert alone.core.member(ping.node).state == State.ALIVE  # type: ignore[union-attr]
+            assert alone.core.member(ping.node).state == MemberState.ALIVE  # type: ignore[union-attr]
             alone.hear(Nack(ping.seq), helper)
             if helper == 2:
                 break
-    assert alone.core.member(ping.node).state == State.SUSPECT  # type: ignore[union-attr]
+    assert alone.core.member(ping.node).state == MemberState.SUSPECT  # type: ignore[union-attr]
     assert alone.core.health == 0, "those who were asked have answered: it is not our fault"
     assert [message for _, _, message in alone.of(Suspect)] == [Suspect(1, ping.node, "me")] * 3
 
@@ -105,9 +105,9 @@ def test_one_that_doubts_itself_waits_to_the_end() -> None:
     for helper in range(3):
         alone.hear(Nack(ping.seq), helper)
     alone.run(began + 3 * LAN.probe_interval - 0.01)
-    assert alone.core.member(ping.node).state == State.ALIVE  # type: ignore[union-attr]
+    assert alone.core.member(ping.node).state == MemberState.ALIVE  # type: ignore[union-attr]
     alone.run(began + 3 * LAN.probe_interval)
-    assert alone.core.member(ping.node).state == State.SUSPECT  # type: ignore[union-attr]
+    assert alone.core.member(ping.node).state == MemberState.SUSPECT  # type: ignore[union-attr]
     assert alone.core.health == 2
 
 
@@ -117,7 +117,7 @@ def test_old_peers_are_asked_neither_by_tcp_nor_for_nacks() -> None:
     alone.run(began + LAN.probe_interval)
     assert alone.streams == []
     assert not any(message.nack for _, _, message in alone.of(IndirectPing))  # type: ignore[union-attr]
-    assert alone.core.member(ping.node).state == State.SUSPECT  # type: ignore[union-attr]
+    assert alone.core.member(ping.node).state == MemberState.SUSPECT  # type: ignore[union-attr]
     assert alone.core.health == 1
 
 
@@ -129,9 +129,9 @@ def test_a_helper_that_is_late_still_gives_those_whom_it_asks_their_time() -> No
     alone._take(alone.core.tick(alone.now))
     assert len(alone.of(IndirectPing)) == 3
     alone.run(alone.now + 0.7)
-    assert alone.core.member(ping.node).state == State.ALIVE  # type: ignore[union-attr]
+    assert alone.core.member(ping.node).state == MemberState.ALIVE  # type: ignore[union-attr]
     alone.run(alone.now + 0.1)
-    assert alone.core.member(ping.node).state == State.SUSPECT  # type: ignore[union-attr]
+    assert alone.core.member(ping.node).state == MemberState.SUSPECT  # type: ignore[union-attr]
 
 
 @pytest.mark.parametrize("timings", [LAN, LOCAL])
@@ -211,17 +211,17 @@ def test_the_dead_still_hear_news_for_a_while() -> None:
 @pytest.mark.parametrize(
     ("state", "wait", "reclaim", "taken"),
     [
-        (State.LEFT, 0.0, 0.0, True),
-        (State.DEAD, 1000.0, 0.0, False),
-        (State.DEAD, 20.0, 30.0, False),
-        (State.DEAD, 40.0, 30.0, True),
-        (State.ALIVE, 40.0, 30.0, False),
+        (MemberState.LEFT, 0.0, 0.0, True),
+        (MemberState.DEAD, 1000.0, 0.0, False),
+        (MemberState.DEAD, 20.0, 30.0, False),
+        (MemberState.DEAD, 40.0, 30.0, True),
+        (MemberState.ALIVE, 40.0, 30.0, False),
     ],
 )
-def test_who_may_take_a_name_for_another_address(state: State, wait: float, reclaim: float, taken: bool) -> None:
+def test_who_may_take_a_name_for_another_address(state: MemberState, wait: float, reclaim: float, taken: bool) -> None:
     alone = Alone(1, replace(LAN, reclaim_dead=reclaim, probe_interval=1e6, forget_dead=1e9))
-    if state != State.ALIVE:
-        alone.hear(Dead(1, "p0", "p0" if state == State.LEFT else "p1"), 0)
+    if state != MemberState.ALIVE:
+        alone.hear(Dead(1, "p0", "p0" if state == MemberState.LEFT else "p1"), 0)
     alone.now += wait
     alone.hear(Alive(1, "p0", bytes([10, 0, 9, 9]), PORT, b"", NEW), 0)
     member = alone.core.member("p0")
@@ -249,9 +249,9 @@ def test_one_suspected_anew_after_it_refuted_has_its_time_anew() -> None:
     alone.hear(Suspect(2, "p0", "p1"), 1)  # its refutation was lost
     assert alone.core._roster.due() == pytest.approx(first + 3.0)
     alone.hear(Alive(2, "p0", bytes([10, 0, 1, 0]), PORT, b"", NEW), 0)
-    assert alone.core.member("p0").state == State.SUSPECT  # type: ignore[union-attr]
+    assert alone.core.member("p0").state == MemberState.SUSPECT  # type: ignore[union-attr]
     alone.hear(Alive(3, "p0", bytes([10, 0, 1, 0]), PORT, b"", NEW), 0)
-    assert alone.core.member("p0").state == State.ALIVE  # type: ignore[union-attr]
+    assert alone.core.member("p0").state == MemberState.ALIVE  # type: ignore[union-attr]
 
 
 def test_news_leave_at_once_after_a_silence_and_then_on_the_tick() -> None:

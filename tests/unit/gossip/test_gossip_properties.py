@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from appswitch.gossip import wire
 from appswitch.gossip.core import Core
-from appswitch.gossip.member import State
+from appswitch.gossip.member import MemberState
 from appswitch.gossip.settings import NodeSettings
 
 from .simulator import PORT, Host, World
@@ -154,10 +154,10 @@ def test_something_that_hangs_on_hashes_would_be_seen() -> None:
 
 # Merges of what is known of members
 
-KINDS: dict[State, Callable[[int], wire.Message]] = {
-    State.ALIVE: lambda incarnation: alive(incarnation),
-    State.SUSPECT: lambda incarnation: wire.Suspect(incarnation, "m", "x"),
-    State.DEAD: lambda incarnation: wire.Dead(incarnation, "m", "x"),
+KINDS: dict[MemberState, Callable[[int], wire.Message]] = {
+    MemberState.ALIVE: lambda incarnation: alive(incarnation),
+    MemberState.SUSPECT: lambda incarnation: wire.Suspect(incarnation, "m", "x"),
+    MemberState.DEAD: lambda incarnation: wire.Dead(incarnation, "m", "x"),
 }
 
 
@@ -165,23 +165,23 @@ def alive(incarnation: int) -> wire.Alive:
     return wire.Alive(incarnation, "m", bytes([10, 0, 0, 9]), PORT, b"", bytes([1, 5, 2, 1, 1, 1]))
 
 
-def told(core: Core, said: list[tuple[int, State]]) -> int:
+def told(core: Core, said: list[tuple[int, MemberState]]) -> int:
     """How many effects follow when all of that is said."""
     source = ("10.0.0.2", PORT)
     return sum(len(core.receive(wire.encode(KINDS[state](incarnation)), source, 1.0)) for incarnation, state in said)
 
 
-def view(core: Core) -> tuple[int, State] | None:
+def view(core: Core) -> tuple[int, MemberState] | None:
     member = core.member("m")
     return (member.incarnation, member.state) if member else None
 
 
 @given(st.lists(st.tuples(st.integers(0, 3), st.sampled_from(list(KINDS))), min_size=1, max_size=8), st.randoms())
 def test_what_is_said_of_a_member_merges_in_any_order_and_as_often_as_one_likes(
-    said: list[tuple[int, State]], shuffled: random.Random
+    said: list[tuple[int, MemberState]], shuffled: random.Random
 ) -> None:
     """Who speaks of an incarnation knows of its beginning: that is among what is said. Gossip repeats itself."""
-    said = [*said, *((incarnation, State.ALIVE) for incarnation, _ in said)]
+    said = [*said, *((incarnation, MemberState.ALIVE) for incarnation, _ in said)]
     made = NodeSettings(name="n", bind=("10.0.0.1", PORT))
     core = Core(
         made, made.bind, rng=random.Random(1), count=lambda name, n: None, local_state=lambda join: b"", now=0.0

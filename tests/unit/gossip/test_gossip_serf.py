@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.gossip import envelope, sync_messages, tags
-from appswitch.gossip.member import Event, State
+from appswitch.gossip.member import MemberEvent, MemberState
 from appswitch.gossip.refused import GossipRefused
 from appswitch.gossip.wire import Suspect, encode
 
@@ -75,17 +75,17 @@ def test_serf_and_we_are_one_cluster(encrypted: bool, tmp_path: Path, agents: li
             heard = c.notes.counts["gossip_received"]
             await until(lambda: c.notes.counts["gossip_received"] > heard + 30, "some rounds")
             for peer in (a, b, c):
-                assert not {event for _, event in peer.notes.events} & {Event.FAILED, Event.LEFT}
+                assert not {event for _, event in peer.notes.events} & {MemberEvent.FAILED, MemberEvent.LEFT}
 
             await a.go()
             await one.until_sees({"a": "left"})
             await asyncio.to_thread(one.command, "leave")
-            await until(lambda: c.states()["one"] == State.LEFT, "one to have left", c)
+            await until(lambda: c.states()["one"] == MemberState.LEFT, "one to have left", c)
 
             await b.close()
             await two.until_sees({"b": "failed"})
             await asyncio.to_thread(two.program.kill)
-            await until(lambda: c.states()["two"] == State.DEAD, "two to be dead", c)
+            await until(lambda: c.states()["two"] == MemberState.DEAD, "two to be dead", c)
             assert not [reason for reason in c.notes.counts if "malformed" in reason or "wrong" in reason]
         assert set(unfolded) == {"compression", "checksum"}
         for agent in agents:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Sequence
 from contextlib import suppress
 
-from appswitch.gossip.member import Member, State
+from appswitch.gossip.member import Member, MemberState
 from appswitch.switch.membership import MAX_PEERS, Peer
 from appswitch.table.records import STANDBY, Records
 
@@ -29,7 +29,7 @@ class AbsentMembers:
         self._absent = [peer for peer in self._absent if peer[0] not in names and peer[1:] not in places]
         reports = [record.value for record in self._records.of_kind(STANDBY) if isinstance(record.value, list)]
         return [
-            Member(*peer, State.DEAD, 0)
+            Member(*peer, MemberState.DEAD, 0)
             for peer in self._absent
             if peer[0] not in departed or any(peer[0] in report for report in reports)
         ]
@@ -46,5 +46,5 @@ class AbsentMembers:
 
 
 def to_save(members: Iterable[Member], own: str, standby: Container[str]) -> list[Peer]:
-    counted = (one for one in members if one.name != own and (one.state != State.LEFT or one.name in standby))
+    counted = (one for one in members if one.name != own and (one.state != MemberState.LEFT or one.name in standby))
     return sorted((one.name, one.address, one.port) for one in counted)[:MAX_PEERS]

@@ -16,7 +16,7 @@ from appswitch.cluster import keys
 from appswitch.cluster.key_usage import KeyUsage
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.ring import KeyRefused, Ring
-from appswitch.gossip.member import State
+from appswitch.gossip.member import MemberState
 from appswitch.gossip.node import Node
 from appswitch.model.event import of_keys
 from appswitch.switch.membership import Membership
@@ -53,7 +53,7 @@ class ClusterKeys:
             usage,
             self.changes,
             sealed=lambda: members.node.sealed,
-            hosts=lambda: sum(member.state != State.LEFT for member in members.node.members()),
+            hosts=lambda: sum(member.state != MemberState.LEFT for member in members.node.members()),
             apart=is_isolated,
             keep=lambda counts: send(messages.WearChanged(counts)),
             tell=lambda key, count: replication.spread(mirror.set_wear(key, count)),

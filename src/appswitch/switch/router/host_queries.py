@@ -12,7 +12,7 @@ from contextlib import closing, suppress
 from appswitch.control import wire
 from appswitch.control.paths import RunDir
 from appswitch.gossip import queries
-from appswitch.gossip.connections import Closed
+from appswitch.gossip.connections import PeerClosed
 from appswitch.gossip.member import Member
 from appswitch.gossip.node import Node
 from appswitch.gossip.refused import Refused
@@ -65,7 +65,7 @@ class HostQueries:
             ):
                 to = member.address, member.port
                 return wire.decode(await self._node.queries.ask(to, question, lambda: greeting.reschedule(None)))
-        except (OSError, Closed, Refused, wire.Malformed):
+        except (OSError, PeerClosed, Refused, wire.Malformed):
             return _unreached("it does not answer: see `appswitch members`")
 
     async def answer(self, question: bytes) -> bytes:

@@ -14,7 +14,7 @@ from typing import Any
 from appswitch.cluster.key_usage import KeyUsage, used_fraction
 from appswitch.cluster.keys import new_secret
 from appswitch.cluster.ring import KeyRefused, Ring, name_of
-from appswitch.gossip.member import Member, State
+from appswitch.gossip.member import Member, MemberState
 
 #: Seconds for all hosts that live to tell that they go by a change.
 SPREAD = 10.0
@@ -104,7 +104,7 @@ class KeyChanges:
 
     def rows(self) -> list[dict[str, Any]]:
         """Each key: its name, whether it is the primary, how worn, how many hosts have it, and which of them do not."""
-        hosts = sum(member.state != State.LEFT for member in self._members())
+        hosts = sum(member.state != MemberState.LEFT for member in self._members())
         rows = []
         for name in self.ring.names:
             missing = self._without(partial(Ring.has, name=name))
@@ -125,9 +125,9 @@ class KeyChanges:
         return [
             member
             for member in self._members()
-            if (member.reachable if alive else member.state != State.LEFT)
+            if (member.reachable if alive else member.state != MemberState.LEFT)
             and not ((ring := self._rings.get(member.name)) is not None and right(ring))
         ]
 
 
-_STATES = {State.ALIVE: "alive", State.SUSPECT: "suspect", State.DEAD: "failed"}
+_STATES = {MemberState.ALIVE: "alive", MemberState.SUSPECT: "suspect", MemberState.DEAD: "failed"}

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from appswitch.channel import messages
 from appswitch.cluster.mirror import Mirror
-from appswitch.gossip.member import Member, State
+from appswitch.gossip.member import Member, MemberState
 from appswitch.gossip.node import Node
 from appswitch.model import tunnel
 from appswitch.switch.member_list import MemberList
@@ -64,7 +64,9 @@ class Members:
         """Bring the table and the saved addresses up to date. `foreign`: Serf's members."""
         self.listing.write(self.all(), self._mirror, foreign)
         live, known = self.addresses()[:_REMEMBERED], self.node.members()
-        standby = {one.name for one in known if one.state == State.LEFT and self._mirror.last_seen(one.name).standby}
+        standby = {
+            one.name for one in known if one.state == MemberState.LEFT and self._mirror.last_seen(one.name).standby
+        }
         self.absent.report_standby(standby - {self._own})
         peers = absent_members.to_save(known + self._missing(known), self._own, standby)
         if (live and set(live) != set(self._saved_addresses)) or peers != self._saved_peers:

@@ -17,7 +17,7 @@ from appswitch.cluster import replica
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.repair import Repair
 from appswitch.gossip import sync_messages
-from appswitch.gossip.member import Event, Member
+from appswitch.gossip.member import Member, MemberEvent
 from appswitch.gossip.node import Node
 from appswitch.table import poke
 
@@ -43,7 +43,7 @@ class Replication:
         others: Callable[[], list[Member]],
         refuse: Callable[[], None],
         start: Callable[[Coroutine[Any, Any, object]], None],
-        changed: Callable[[Member, Event], None],
+        changed: Callable[[Member, MemberEvent], None],
     ) -> None:
         self._mirror, self._others, self._refuse, self._start, self._changed = mirror, others, refuse, start, changed
         self._writing = self._comparing = self._retrying = False
@@ -165,13 +165,13 @@ class Replication:
             self._malformed(error)
         self._follow()
 
-    def member_changed(self, member: Member, event: Event) -> None:
+    def member_changed(self, member: Member, event: MemberEvent) -> None:
         log.info("member %s (%s) %s", member.name, member.address, event.value)
-        if event is Event.JOINED:
+        if event is MemberEvent.JOINED:
             self._mirror.alive(member.name)
             if sync_messages.understood(member.meta):  # else it has no rows
                 self._repair.joined(member.name, asyncio.get_running_loop().time())
-        elif event in (Event.LEFT, Event.FAILED):
+        elif event in (MemberEvent.LEFT, MemberEvent.FAILED):
             self._mirror.gone(member.name)
             self._repair.gone(member.name)
         self._follow()

@@ -27,7 +27,7 @@ from appswitch.cluster.ring import Ring
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.gossip import queries, sync_messages, tags
-from appswitch.gossip.member import Event, Member, State
+from appswitch.gossip.member import Member, MemberEvent, MemberState
 from appswitch.gossip.node import Node
 from appswitch.gossip.settings import LAN, LOCAL, WAN, NodeSettings
 from appswitch.switch import membership
@@ -157,7 +157,7 @@ class Router:
             self._replication,
             rng=random.Random(),
             counters=self._counters.add,
-            ledger=self._replication,
+            versioned_state=self._replication,
             answerer=host_queries.answer,
         )
         self._gate.begin(has_seeds=any(seed != address for seed in self._joiner.seeds))
@@ -317,7 +317,7 @@ class Router:
             self._supervisor.send(messages.JoinFailed(str(error)))
 
     async def _answer_trust(self, message: messages.TrustRequest) -> None:
-        names = [member.name for member in self._members.all() if member.state != State.LEFT]
+        names = [member.name for member in self._members.all() if member.state != MemberState.LEFT]
         reply: dict[str, Any] = {"ok": False, "error": "the router has failed: see `appswitch logs`"}
         try:
             reply = await self._trust.answer(message.request, names)
@@ -355,8 +355,8 @@ class Router:
 
     # Members
 
-    def _on_member_change(self, member: Member, event: Event) -> None:
-        if event is not Event.UPDATED:
+    def _on_member_change(self, member: Member, event: MemberEvent) -> None:
+        if event is not MemberEvent.UPDATED:
             self._members.listing.changed(member.name)
         self._keys.changes.look_again()
         asyncio.get_running_loop().call_soon(self._write_members)

@@ -16,7 +16,7 @@ from functools import partial
 from appswitch import __version__
 from appswitch.cluster.serf import SerfSettings
 from appswitch.gossip import tags
-from appswitch.gossip.member import Event, Member
+from appswitch.gossip.member import Member, MemberEvent
 from appswitch.gossip.node import Node
 from appswitch.gossip.refused import GossipRefused, Refused
 from appswitch.gossip.serf import VERSIONS, Action, Rekey, Respond, Spread, Talk
@@ -141,7 +141,7 @@ class SerfMember:
         try:
             async with asyncio.timeout(_JOIN):
                 if await self._node.join([seed]):
-                    if self._node.is_sought_elsewhere:
+                    if self._node.has_stale_address:
                         await self._node.move(self._node.local.address)
                     self._reached.add(seed)
                     self._do([self._talk.join()])
@@ -167,12 +167,12 @@ class SerfMember:
     def merge_state(self, state: bytes, join: bool) -> None:
         self._read(partial(self._talk.merge, state))
 
-    def member_changed(self, member: Member, event: Event) -> None:
+    def member_changed(self, member: Member, event: MemberEvent) -> None:
         log.debug("member %s (%s) of Serf's %s", member.name, member.address, event.value)
         self._at = {where: name for where, name in self._at.items() if name != member.name}
         if member.reachable:
             self._at[member.address, member.port] = member.name
-        if event is not Event.UPDATED:
+        if event is not MemberEvent.UPDATED:
             self._changed(member.name)
 
     def _read(self, read: Callable[[], list[Action]]) -> None:
