@@ -15,7 +15,7 @@ from contextlib import suppress
 
 from appswitch.linux import libc, namespace, pidfd, procfs, program_processes, sock_diag, sockaddr
 from appswitch.peer.tcp import has_failed
-from appswitch.switch.queries.view import View, ask_programs
+from appswitch.switch.queries.view import View, for_each_diag_socket
 
 Address = tuple[bytes, int]
 
@@ -60,7 +60,9 @@ def open_cookies(view: View) -> dict[int, Address | None]:
     with sock_diag.open_socket() as netlink:
         cookies: dict[int, Address | None] = dict.fromkeys(sock_diag.unix_cookies(netlink))
         cookies.update(sock_diag.tcp_peers(netlink))
-    ask_programs(view, view.entries, lambda netlink: cookies.update(dict.fromkeys(sock_diag.tcp_cookies(netlink))))
+    for_each_diag_socket(
+        view, view.entries, lambda netlink: cookies.update(dict.fromkeys(sock_diag.tcp_cookies(netlink)))
+    )
     return cookies
 
 

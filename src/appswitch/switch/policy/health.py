@@ -13,12 +13,12 @@ _MAX_HOSTS_LISTED = 3
 
 def summary(table: Table) -> dict[str, Any]:
     """Return the value of the `policy` key of `status`."""
-    own, active_owners = exchange.head_of(table), table.policy.owners()
+    own_head, active_owners = exchange.head_of(table), table.policy.owners()
     return {
-        "id": own.current,
+        "id": own_head.current,
         "synced": not (table.own_name() and exchange.is_syncing(table)),
-        "overruled": list(own.overruled),
-        "error": own.failure and own.failure.text,
+        "overruled": list(own_head.overruled),
+        "error": own_head.failure and own_head.failure.text,
         "member_errors": {host: head.failure.text for host, head in exchange.heads(table).items() if head.failure},
         "without_owners": owners.outdated_members(table) if active_owners else [],
         "gateway_refusal": active_owners.gateway_refusal(table.policy.host()),

@@ -1,4 +1,6 @@
-"""Answers to `status`, `ps`, `services`, `inspect`, `resolve` and others, each made in a process of its own.
+"""Answers the read-only commands: `status`, `ps`, `services`, `inspect`, `resolve`, `flows` and others.
 
-They read the table, counters and what the supervisor handed them (`view`). They change nothing.
+The supervisor runs each query in a separate process. A query reads the service table, the counters, and a snapshot of
+the supervisor's state (`view.View`), and returns a JSON document. `queries` has the main listings, `history` the flows
+and events, and `traffic` the rates. `fan_out` collects results from all hosts of the cluster.
 """

@@ -1,4 +1,7 @@
-"""What `appswitch app` needs to know of one copy of an application."""
+"""Answers the query with which `appswitch app` learns the state of one running copy of an application.
+
+It reports the application's programs on this host, and the services and hosts that have its names in the cluster.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,10 @@ _MAX_NAMES = 2000
 
 
 def application(view: View, table: Table, request: GetApp) -> Row:
-    """This host's programs with one of `names` or with the tag `app.file=FILE`, and these names on all hosts."""
+    """Describe the local programs that have one of the requested names or the tag `app.file=FILE`.
+
+    The result also lists the services with these names on all hosts, and the hosts that claim each name.
+    """
     if len(request.names) > _MAX_NAMES or not all(map(str.isascii, request.names)):
         raise malformed(f"`names` must be at most {_MAX_NAMES} ASCII strings")
     vips = {name: vip for name in request.names if (vip := table.vip_of(name)) is not None}
@@ -29,7 +35,7 @@ def application(view: View, table: Table, request: GetApp) -> Row:
     return {
         "cluster": view.cluster is not None,
         "programs": [
-            _program(table, entry)
+            _program_row(table, entry)
             for entry in view.entries
             if entry.identity.name in vips or (app_tags.FILE, request.file) in entry.identity.tags
         ],
@@ -55,19 +61,19 @@ def application(view: View, table: Table, request: GetApp) -> Row:
     }
 
 
-def _program(table: Table, entry: Entry) -> Row:
-    who, tags, place = entry.identity, dict(entry.identity.tags), 0
+def _program_row(table: Table, entry: Entry) -> Row:
+    identity, tags, network_namespace = entry.identity, dict(entry.identity.tags), 0
     with suppress(OSError):
-        place = namespace.of_socket(entry.diags.queries)
+        network_namespace = namespace.of_socket(entry.diags.queries)
     health = table.marks.of(entry.number).get(CHECK)
     denial = owners.refusal(table, entry)
     return {
         "number": entry.number,
         "pid": entry.pid,
-        "namespace": place,
-        "uid": who.uid,
-        "name": who.name,
-        "label": app_tags.label(who.name, who.tags),
+        "namespace": network_namespace,
+        "uid": identity.uid,
+        "name": identity.name,
+        "label": app_tags.label(identity.name, identity.tags),
         "file": tags.get(app_tags.FILE),
         "managed": app_tags.MANAGED in tags,
         "health": health and health.state,

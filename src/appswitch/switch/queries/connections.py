@@ -1,4 +1,8 @@
-"""The connections that programs have open."""
+"""Lists the open connections of this host's programs, for `ps --connections`, `inspect` and `top`.
+
+Each row is an *end*: one side of a connection, as its program sees it. Workers record ends in the `ends-*` files, and
+the kernel generator in BPF maps. The files may be stale, so sock_diag(7) is asked which of their sockets still exist.
+"""
 
 from __future__ import annotations
 
@@ -9,32 +13,32 @@ from appswitch.kernel import sockets as kernel_sockets
 from appswitch.linux import other_namespace, sock_diag
 from appswitch.model import app_tags
 from appswitch.model.address import show
-from appswitch.switch.queries.view import Row, View, ask_programs
+from appswitch.switch.queries.view import Row, View, for_each_diag_socket
 from appswitch.table.ends import EGRESS, INGRESS, KINDS, OF_HOST, UNIX, End, read_ends
 
 
 def connections(view: View) -> list[Row]:
-    """Every open end of a connection in a program's hands."""
+    """Return a row for each open end, ordered by program."""
     ends = []
     for name in sorted(os.listdir(view.run_dir.state)):
         if name.startswith("ends-"):
             ends += list(read_ends(f"{view.run_dir.state}/{name}"))
-    stored = kernel_sockets.connections(view.run_dir.table)
-    if not (ends or stored):
+    kernel_ends = kernel_sockets.connections(view.run_dir.table)
+    if not (ends or kernel_ends):
         return []
-    names = {entry.number: entry.identity.label for entry in view.entries}
-    rows = live_connections(ends, names, lambda kind: _live(view, kind))
-    rows += [_row(end, names[end.program], transport) for end, transport, _ in stored if end.program in names]
+    labels = {entry.number: entry.identity.label for entry in view.entries}
+    rows = live_connections(ends, labels, lambda kind: _live_cookies(view, kind))
+    rows += [_row(end, labels[end.program], transport) for end, transport, _ in kernel_ends if end.program in labels]
     return sorted(rows, key=lambda row: row["program"])
 
 
-def live_connections(ends: list[End], names: dict[int, str], live: Callable[[int], set[int]]) -> list[Row]:
-    """Rows of the ends whose sockets still exist; `live` gives the cookies of those of a kind."""
-    cookies = {kind: live(kind) for kind in {end.kind for end in ends}}
+def live_connections(ends: list[End], labels: dict[int, str], live_cookies: Callable[[int], set[int]]) -> list[Row]:
+    """Return rows for the ends whose sockets still exist. `live_cookies` returns the existing sockets of a kind."""
+    cookies = {kind: live_cookies(kind) for kind in {end.kind for end in ends}}
     return [
-        _row(end, names[end.program], KINDS[end.kind])
+        _row(end, labels[end.program], KINDS[end.kind])
         for end in sorted(ends, key=lambda end: (end.program, end.local, end.peer))
-        if not end.closed and end.program in names and end.cookie in cookies[end.kind]
+        if not end.closed and end.program in labels and end.cookie in cookies[end.kind]
     ]
 
 
@@ -51,14 +55,15 @@ def _row(end: End, label: str, transport: str) -> Row:
     }
 
 
-def _live(view: View, kind: int) -> set[int]:
-    found: set[int] = set()
+def _live_cookies(view: View, kind: int) -> set[int]:
+    """Return the cookies (SO_COOKIE) of the existing sockets that may belong to an end of this kind."""
+    cookies: set[int] = set()
     for entry in view.entries:
         if entry.container and kind in (INGRESS, EGRESS):
             with other_namespace.of_socket(entry.fds["engine"][0]), sock_diag.open_socket() as netlink:
-                found |= sock_diag.tcp_cookies(netlink)
+                cookies |= sock_diag.tcp_cookies(netlink)
     if kind == UNIX or kind in OF_HOST:
         with sock_diag.open_socket() as netlink:
-            return sock_diag.unix_cookies(netlink) if kind == UNIX else found | sock_diag.tcp_cookies(netlink)
-    ask_programs(view, view.entries, lambda netlink: found.update(sock_diag.tcp_cookies(netlink)))
-    return found
+            return sock_diag.unix_cookies(netlink) if kind == UNIX else cookies | sock_diag.tcp_cookies(netlink)
+    for_each_diag_socket(view, view.entries, lambda netlink: cookies.update(sock_diag.tcp_cookies(netlink)))
+    return cookies

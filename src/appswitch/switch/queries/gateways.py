@@ -1,4 +1,8 @@
-"""What listings tell of gateways."""
+"""Provides the gateway fields of `status`, `members` and `services`.
+
+A gateway is a host that carries traffic between the cluster and the outside. A `Publication` is a program's request
+that gateways open a port for one of its services.
+"""
 
 from __future__ import annotations
 
@@ -16,49 +20,68 @@ from appswitch.table.store import Table
 Row = dict[str, Any]
 
 
-class Gateways:
-    """`own`: this host's member name."""
+class GatewayListing:
+    """A snapshot of the cluster's gateways and publications. `own_host` is this host's name in the cluster."""
 
-    def __init__(self, table: Table, own: str | None) -> None:
-        self._own = own or ""
-        self._gateways = {each.host: each for each in gateways.gateways(table.records, self._own)}
-        published = list(gateways.publications(table.records, self._own))
-        self._held = {host: publication.holders(each, published) for host, each in self._gateways.items()}
-        self._wanted: defaultdict[tuple[str, int, int, int], list[Publication]] = defaultdict(list)
-        for each in published:
-            self._wanted[each.host, each.program, each.port.inner, each.port.proto].append(each)
+    def __init__(self, table: Table, own_host: str | None) -> None:
+        self._own_host = own_host or ""
+        self._gateways = {gateway.host: gateway for gateway in gateways.gateways(table.records, self._own_host)}
+        published = list(gateways.publications(table.records, self._own_host))
+        self._port_holders = {host: publication.holders(gateway, published) for host, gateway in self._gateways.items()}
+        self._publications: defaultdict[tuple[str, int, int, int], list[Publication]] = defaultdict(list)
+        for request in published:
+            self._publications[request.host, request.program, request.port.inner, request.port.proto].append(request)
 
     def roles(self, host: str) -> list[str]:
         return self._gateways[host].roles if host in self._gateways else []
 
     def status(self) -> Row | None:
-        """Of this host; None when it is no gateway."""
-        here = self._gateways.get(self._own)
-        ports = sorted(self._held.get(self._own, ()))
-        return here and {"roles": here.roles, "addresses": here.addresses, "ports": ports, "problems": here.problems}
+        """Return the state of this host's gateway, or None if this host is not one."""
+        local = self._gateways.get(self._own_host)
+        ports = sorted(self._port_holders.get(self._own_host, ()))
+        return local and {
+            "roles": local.roles,
+            "addresses": local.addresses,
+            "ports": ports,
+            "problems": local.problems,
+        }
 
-    def of_service(self, row: Service) -> list[Row]:
-        """For each gateway that it wants: where it is reached, or why not."""
-        found: list[Row] = []
-        for wanted in self._wanted.get((row.host or self._own, row.program, row.port, row.proto), ()):
-            chosen = sorted(filter(wanted.is_for, self._gateways.values()))
-            found += [self._at(gateway, wanted, row) for gateway in chosen]
-            there = {name for gateway in chosen for name in (gateway.host, publication.ALL)}
-            found += [_row(name, wanted, [], "no such gateway is up") for name in wanted.at if name not in there]
-        return found
+    def rows_for_service(self, service: Service) -> list[Row]:
+        """Return a row for each gateway that should publish the service: its addresses there, or why there are none."""
+        rows: list[Row] = []
+        for requested in self._publications.get(
+            (service.host or self._own_host, service.program, service.port, service.proto), ()
+        ):
+            matching = sorted(filter(requested.is_for, self._gateways.values()))
+            rows += [self._row_for_gateway(gateway, requested, service) for gateway in matching]
+            available = {name for gateway in matching for name in (gateway.host, publication.ALL)}
+            rows += [
+                _row(name, requested, [], "no such gateway is up") for name in requested.at if name not in available
+            ]
+        return rows
 
-    def _at(self, gateway: Gateway, wanted: Publication, row: Service) -> Row:
-        problem = publication.obstacle(wanted, gateway, self._held[gateway.host])
-        problem = problem or gateway.problems.get(wanted.port.name)
-        opened = list(filter(wanted.port.opens_at, gateway.addresses))
+    def _row_for_gateway(self, gateway: Gateway, requested: Publication, service: Service) -> Row:
+        """Return the row for one publication on one gateway."""
+        problem = publication.obstacle(requested, gateway, self._port_holders[gateway.host])
+        problem = problem or gateway.problems.get(requested.port.name)
+        opened = list(filter(requested.port.opens_at, gateway.addresses))
         if not problem and gateway.addresses and not opened:
             problem = "UDP is not published on loopback: give --gateway another address"
-        served = [at for at in opened if publication.instances([wanted], [row], self._own, v4=":" not in at)]
+        served = [
+            address
+            for address in opened
+            if publication.instances([requested], [service], self._own_host, v4=":" not in address)
+        ]
         if not problem and not served:
-            problem = f"no client of the gateway can reach {show(row.bound, row.port)}"
-        return _row(gateway.host, wanted, [] if problem else served, problem)
+            problem = f"no client of the gateway can reach {show(service.bound, service.port)}"
+        return _row(gateway.host, requested, [] if problem else served, problem)
 
 
-def _row(host: str, wanted: Publication, addresses: list[str], problem: str | None) -> Row:
-    port = wanted.port.outer
-    return {"host": host, "port": port, "addresses": [show(pack(at), port) for at in addresses], "problem": problem}
+def _row(host: str, requested: Publication, addresses: list[str], problem: str | None) -> Row:
+    port = requested.port.outer
+    return {
+        "host": host,
+        "port": port,
+        "addresses": [show(pack(address), port) for address in addresses],
+        "problem": problem,
+    }

@@ -1,6 +1,7 @@
-"""Answers to `flows` and `events`. Each host reads its part; the asked one merges the parts.
+"""Answers `appswitch flows` (past connection attempts) and `appswitch events`.
 
-A cursor tells, for each host and ring, how many records the caller has had.
+Each host reads its own records from ring buffer files, and the host that was asked merges the results by time. A reply
+has a cursor with which the caller can ask for newer records: it holds the count already read from each host's rings.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from appswitch.model.app_tags import aliases
 from appswitch.model.event import KINDS, Event
 from appswitch.model.flow import ALLOWED, LIMIT, LIMIT_MOST, VERDICTS, Flow, matches
 from appswitch.model.service import PROTOCOLS
-from appswitch.switch.queries.parts import gather
+from appswitch.switch.queries.fan_out import gather
 from appswitch.switch.queries.view import Row, View, iso
 from appswitch.table import dns_names
 from appswitch.table import events as event_file
@@ -30,20 +31,21 @@ from appswitch.table.history import Reading
 from appswitch.table.store import Table
 
 _TEXT, _NUMBER = str | None, int | None
-#: What another host's rows must have, beside their time.
-_SHAPES: dict[str, dict[str, Any]] = {
+#: The keys that another host's rows must have besides "time", with their types.
+_ROW_TYPES: dict[str, dict[str, Any]] = {
     "flows": {"client": str, "program": _NUMBER, "client_host": _TEXT, "service": _TEXT, "destination": str}
     | {"port": int, "protocol": str, "instance": _NUMBER, "host": _TEXT, "transport": _TEXT, "verdict": str}
     | {"rule": _TEXT, "setup_us": _NUMBER, "dns_name": _TEXT},
     "events": {"host": _TEXT, "kind": str, "action": str, "name": str, "detail": str},
 }
-#: Keys that hosts of version 0.2.0 do not send.
+#: Defaults for the keys that hosts of version 0.2.0 do not send.
 _DEFAULTS = {"dns_name": None}
 
 
 def flows(view: View, table: Table, query: ListFlows) -> Row:
+    """Return the flows that match the query, with a cursor and warnings."""
     client, service, verdicts = query.client, query.service, query.verdicts or VERDICTS
-    layouts = tuple({flow_files.OF_ALLOWED if one == ALLOWED else flow_files.OF_OTHERS for one in verdicts})
+    layouts = tuple({flow_files.OF_ALLOWED if verdict == ALLOWED else flow_files.OF_OTHERS for verdict in verdicts})
     looked_up = dns_names.read(view.run_dir.table)
 
     def select(fields: Sequence[Any]) -> Row | None:
@@ -58,16 +60,19 @@ def flows(view: View, table: Table, query: ListFlows) -> Row:
         row = flow._asdict() | {"client_host": view.host, "host": host, "protocol": PROTOCOLS[flow.protocol]}
         return row | {"dns_name": dns_name}
 
-    def part(request: HistoryQuery) -> Row:
-        found = _part("flows", flow_files.read(view.run_dir.table, request.seen or {}, layouts), select, request)
+    def read_local(request: HistoryQuery) -> Row:
+        result = _local_result(
+            "flows", flow_files.read(view.run_dir.table, request.seen or {}, layouts), select, request
+        )
         if not flow_files.is_complete(view.run_dir.table):
-            found["warnings"].append(f"some flows are not recorded, because {view.run_dir} was full")
-        return found
+            result["warnings"].append(f"some flows are not recorded, because {view.run_dir} was full")
+        return result
 
-    return _merged("flows", view, table, query, part)
+    return _merge_hosts("flows", view, table, query, read_local)
 
 
 def events(view: View, table: Table, query: ListEvents) -> Row:
+    """Return the events that match the query, with a cursor and warnings."""
     name, kinds = query.name, query.kinds or KINDS
 
     def select(fields: Sequence[Any]) -> Row | None:
@@ -75,71 +80,86 @@ def events(view: View, table: Table, query: ListEvents) -> Row:
         is_wanted = event.kind in kinds and matches(name, *aliases(event.name))
         return {"host": view.host, **event._asdict()} if is_wanted else None
 
-    def part(request: HistoryQuery) -> Row:
-        return _part("events", event_file.read(view.run_dir.table, request.seen or {}, kinds), select, request)
+    def read_local(request: HistoryQuery) -> Row:
+        return _local_result("events", event_file.read(view.run_dir.table, request.seen or {}, kinds), select, request)
 
-    return _merged("events", view, table, query, part)
+    return _merge_hosts("events", view, table, query, read_local)
 
 
-def _part(what: str, readings: list[Reading], select: Callable[[Any], Row | None], request: HistoryQuery) -> Row:
+def _local_result(
+    listing: str, readings: list[Reading], select: Callable[[Any], Row | None], request: HistoryQuery
+) -> Row:
+    """Build this host's result: the newest records within the query's limits. `select` makes a row or filters it
+    out.
+    """
     now, boot, limit = clock.now(), clock.boot(), _limit(request)
     earliest = 0 if request.seconds is None else now - request.seconds * 1e9
-    found = []
+    matching = []
     for reading in readings:
         rows = {key: select(fields) for key, fields in reading.descriptions.items()}
-        found += [(at, row, value) for at, key, value in reading.records if at >= earliest and (row := rows[key])]
-    found.sort(key=itemgetter(0))
-    shown = found[max(0, len(found) - limit) :]
-    if len(shown) == limit:
-        earliest = shown[0][0] if shown else now
+        matching += [
+            (timestamp, row, value)
+            for timestamp, key, value in reading.records
+            if timestamp >= earliest and (row := rows[key])
+        ]
+    matching.sort(key=itemgetter(0))
+    newest = matching[max(0, len(matching) - limit) :]
+    if len(newest) == limit:
+        earliest = newest[0][0] if newest else now
     lost, warnings = sum(reading.lost for reading in readings), []
-    whole_from = max((one.records[0][0] if one.records else now for one in readings if one.lost), default=0)
+    complete_since = max((ring.records[0][0] if ring.records else now for ring in readings if ring.lost), default=0)
     following = request.seen is not None
-    if not following and whole_from > max(0, earliest):
+    if not following and complete_since > max(0, earliest):
         warnings.append(
-            f"{lost:,} older {what} were overwritten: the last {(now - whole_from) / 1e9:,.1f} s are complete"
+            f"{lost:,} older {listing} were overwritten: the last {(now - complete_since) / 1e9:,.1f} s are complete"
         )
     return {
         "now": time.time(),
-        "rows": [row | {"time": boot + at / 1e9, "setup_us": value or None} for at, row, value in shown],
+        "rows": [row | {"time": boot + timestamp / 1e9, "setup_us": value or None} for timestamp, row, value in newest],
         "seen": {reading.id: reading.written for reading in readings if reading.written},
-        "lost": lost + len(found) - len(shown) if following else 0,
+        "lost": lost + len(matching) - len(newest) if following else 0,
         "warnings": warnings,
     }
 
 
-def _merged(what: str, view: View, table: Table, query: HistoryQuery, part: Callable[[HistoryQuery], Row]) -> Row:
+def _merge_hosts(
+    listing: str, view: View, table: Table, query: HistoryQuery, read_local: Callable[[HistoryQuery], Row]
+) -> Row:
+    """Merge the results of all queried hosts. If another host is asking (`query.part`), return only the local one."""
     if query.part:
-        return part(query)
-    cursor, shape, asked = _cursor(query.cursor), _SHAPES[what], time.time()
+        return read_local(query)
+    cursor, row_types, asked_at = _decode_cursor(query.cursor), _ROW_TYPES[listing], time.time()
     rows: list[Row] = []
     warnings: list[str] = []
     lost = 0
 
-    def take(host: str, found: Row) -> None:
+    def add_result(host: str, result: Row) -> None:
         nonlocal lost
-        # A host whose clock is plainly not ours has its times moved to ours.
-        shift = 0 if asked <= found["now"] <= time.time() else asked - found["now"]
-        theirs = [_DEFAULTS | row for row in found["rows"]]
-        if not all(isinstance(row[key], kind) for row in theirs for key, kind in shape.items()):
-            raise TypeError(what)
-        rows.extend([{"time": iso(row["time"] + shift)} | {key: row[key] for key in shape} for row in theirs])
-        cursor[host] = {ring: count for ring, count in dict(found.get("seen") or {}).items() if type(count) is int}
-        lost += int(found["lost"])
-        warnings.extend(f"{host}: {text}" if host else text for text in found["warnings"])
+        # If a host's clock clearly differs from ours, shift its timestamps to our clock.
+        shift = 0 if asked_at <= result["now"] <= time.time() else asked_at - result["now"]
+        host_rows = [_DEFAULTS | row for row in result["rows"]]
+        if not all(isinstance(row[key], kind) for row in host_rows for key, kind in row_types.items()):
+            raise TypeError(listing)
+        rows.extend([{"time": iso(row["time"] + shift)} | {key: row[key] for key in row_types} for row in host_rows])
+        cursor[host] = {ring: count for ring, count in dict(result.get("seen") or {}).items() if type(count) is int}
+        lost += int(result["lost"])
+        warnings.extend(f"{host}: {text}" if host else text for text in result["warnings"])
 
-    problems = gather(view, table, lambda host: query | HistoryQuery(cursor=None, seen=cursor.get(host)), part, take)
+    problems = gather(
+        view, table, lambda host: query | HistoryQuery(cursor=None, seen=cursor.get(host)), read_local, add_result
+    )
     rows.sort(key=itemgetter("time"))
     surplus = max(0, len(rows) - _limit(query))
     return {
-        what: rows[surplus:],
+        listing: rows[surplus:],
         "cursor": base64.urlsafe_b64encode(json.dumps(cursor, separators=(",", ":")).encode()).decode().rstrip("="),
         "lost": lost + surplus if query.cursor else 0,
         "warnings": warnings + problems,
     }
 
 
-def _cursor(text: str | None) -> dict[str, dict[str, int]]:
+def _decode_cursor(text: str | None) -> dict[str, dict[str, int]]:
+    """Decode a cursor into record counts by host and ring. Raises SwitchError if it is invalid."""
     with suppress(ValueError, RecursionError):
         cursor = json.loads(base64.urlsafe_b64decode(text + "==")) if text else {}
         if schema_of(dict[str, dict[str, int]]).accepts(cursor):

@@ -1,4 +1,8 @@
-"""Which part of an application is at the other end of a connection. Parts share their address, so it does not tell."""
+"""Finds which part of an application is at the other end of each connection, for the connection listings.
+
+A *part* is one program of an application file, such as `shop/api`. All parts of an application share one virtual IP, so
+the peer's address alone does not identify it. An *end* is a row of `connections`: one side of a connection.
+"""
 
 from __future__ import annotations
 
@@ -21,25 +25,26 @@ def with_peer_parts(view: View, table: Table, ends: list[Row]) -> list[Row]:
 
     @cache
     def server_at(program: int, endpoint: str) -> tuple[bytes, int]:
+        """Return the virtual IP and port that `endpoint` means to this program."""
         address, _, port = endpoint.rpartition(":")
         return where(identities[program], pack(address.strip("[]")))[0], int(port)
 
     @cache
-    def listeners(vip: bytes, port: int) -> set[str | None]:
+    def listener_labels(vip: bytes, port: int) -> set[str | None]:
         return {row.label for row in table.lookup(vip, port)[0]}
 
-    def connection(end: Row) -> tuple[tuple[bytes, int], str]:
-        """The same for both ends. It has the virtual IP, because every application has its own loopback."""
+    def connection_key(end: Row) -> tuple[tuple[bytes, int], str]:
+        """Return a key that both ends share. It uses the virtual IP, because each application has its own loopback."""
         client, server = (end["peer"], end["local"]) if end["side"] == "server" else (end["local"], end["peer"])
         return server_at(end["program"], server), client
 
     owners: defaultdict[tuple[object, bool], set[str | None]] = defaultdict(set)
     for end in ends:
-        owners[connection(end), end["side"] == "client"].add(app_tags.row_label(end))
+        owners[connection_key(end), end["side"] == "client"].add(app_tags.row_label(end))
 
     def peer_part(end: Row) -> str | None:
-        key, is_client = connection(end), end["side"] == "client"
-        labels = owners.get((key, not is_client)) or (listeners(*key[0]) if is_client else set())
+        key, is_client = connection_key(end), end["side"] == "client"
+        labels = owners.get((key, not is_client)) or (listener_labels(*key[0]) if is_client else set())
         label = next(iter(labels)) if len(labels) == 1 else None
         return label if label and app_tags.split(label)[1] else None
 

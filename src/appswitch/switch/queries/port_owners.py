@@ -1,5 +1,6 @@
-"""`appswitch ps --port`: which processes listen at a port. A program's listener is a Unix one, which `ss -p` and others
-of the host do not know for what it is.
+"""Answers `appswitch ps --port`: finds the processes that listen on a port.
+
+The switch replaces a program's TCP listener with a Unix socket, so host tools such as `ss -p` cannot show its port.
 """
 
 from __future__ import annotations
@@ -13,23 +14,23 @@ from appswitch.model.exposure import Place
 from appswitch.model.opening import Url
 from appswitch.model.service import PROTOCOLS, UDP, Service
 from appswitch.switch import published_ports
-from appswitch.switch.queries.view import View, ask_programs
+from appswitch.switch.queries.view import View, for_each_diag_socket
 from appswitch.switch.registry import Entry
 
 
 def at_port(view: View, services: list[Service], port: int) -> list[dict[str, Any]]:
-    """Those at this port of their program, or published at this port of the host; a row for each process."""
-    found = select(services, view.entries, port)
+    """Return a row for each process that listens on `port`, or whose service is published on that port of the host."""
+    matching = select(services, view.entries, port)
     inodes: dict[int, int] = {}
     with sock_diag.open_socket() as netlink:
         inodes |= socket_owners.unix_inodes(netlink)
-    udp = {entry.number: entry for row, entry, _ in found if row.proto == UDP}
-    ask_programs(view, udp.values(), lambda netlink: inodes.update(socket_owners.udp_inodes(netlink)))
-    stored = kernel_sockets.listener_inodes(view.run_dir.table)
-    for row, _, _ in found:
-        if row.proto != UDP and (listeners := stored.get((row.program, row.bound, row.port))):
+    udp_programs = {entry.number: entry for row, entry, _ in matching if row.proto == UDP}
+    for_each_diag_socket(view, udp_programs.values(), lambda netlink: inodes.update(socket_owners.udp_inodes(netlink)))
+    kernel_listeners = kernel_sockets.listener_inodes(view.run_dir.table)
+    for row, _, _ in matching:
+        if row.proto != UDP and (listeners := kernel_listeners.get((row.program, row.bound, row.port))):
             inodes[row.cookie] = listeners.pop()
-    owners = socket_owners.owners(inodes[row.cookie] for row, _, _ in found if row.cookie in inodes)
+    owners = socket_owners.owners(inodes[row.cookie] for row, _, _ in matching if row.cookie in inodes)
     return [
         {
             "port": row.port,
@@ -42,20 +43,20 @@ def at_port(view: View, services: list[Service], port: int) -> list[dict[str, An
             "part": row.part,
             "vip": unpack(row.vip),
             "bound": unpack(row.bound),
-            "published": [str(place) for place in places],
+            "published": [str(endpoint) for endpoint in endpoints],
         }
-        for row, entry, places in found
+        for row, entry, endpoints in matching
         for pid in owners.get(inodes.get(row.cookie, 0)) or [entry.pid]
     ]
 
 
 def select(services: list[Service], entries: list[Entry], port: int) -> list[tuple[Service, Entry, list[Place | Url]]]:
-    """The services that are meant, each with its program and where it is published."""
+    """Return the services that match `port`, each with its program and the endpoints where it is published."""
     programs = {entry.number: entry for entry in entries}
-    found = []
+    matching = []
     for row in sorted(services, key=lambda row: (row.port, row.proto, row.since)):
         if (entry := programs.get(row.program)) is not None:
-            places = published_ports.leading_to(entry, row, services)
-            if port in (row.port, *(place.host_port for place in places)):
-                found.append((row, entry, places))
-    return found
+            endpoints = published_ports.leading_to(entry, row, services)
+            if port in (row.port, *(endpoint.host_port for endpoint in endpoints)):
+                matching.append((row, entry, endpoints))
+    return matching

@@ -1,6 +1,7 @@
-"""Answers to `status`, `ps`, `services`, `inspect` and others, put together in a process of their own.
+"""Builds the JSON answers to `status`, `ps`, `services`, `members`, `denials`, `inspect` and `resolve`.
 
-Times go out as ISO 8601 in UTC, lengths of time in seconds, addresses as text.
+The supervisor's handlers call these functions in a separate process. switch/api/documents.py describes the results.
+Timestamps are ISO 8601 in UTC, durations are in seconds, and addresses are text.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from appswitch.switch.policy import exchange
 from appswitch.switch.policy import health as policy_health
 from appswitch.switch.queries import inspection, port_owners, resolution
 from appswitch.switch.queries.connections import connections
-from appswitch.switch.queries.gateways import Gateways
+from appswitch.switch.queries.gateways import GatewayListing
 from appswitch.switch.queries.peer_parts import with_peer_parts
 from appswitch.switch.queries.problems import problems
 from appswitch.switch.queries.view import Row, View, iso
@@ -38,9 +39,10 @@ from appswitch.trap import core, sigpipe
 
 
 def status(view: View, table: Table) -> Row:
-    total = summed(_each_counter(view.run_dir.stats))
+    """Return the switch's state, counters and problems."""
+    total = summed(_read_counters(view.run_dir.stats))
     rows = live_services(table)
-    found = {
+    document = {
         "version": __version__,
         "capabilities": list(capabilities.CURRENT),
         "core": core.document(),
@@ -60,7 +62,7 @@ def status(view: View, table: Table) -> Row:
         "counters": total,
         "cluster": view.cluster,
         "policy": policy_health.summary(table),
-        "gateway": Gateways(table, view.host).status(),
+        "gateway": GatewayListing(table, view.host).status(),
         "gateway_connections": gateway_gauges.read(view.run_dir.state),
         "unserved": [
             {"pid": row["pid"], "uid": row["uid"], "name": row["name"], "command": row["argv"]}
@@ -82,12 +84,12 @@ def status(view: View, table: Table) -> Row:
             if entry.fenced
         ],
     }
-    found["trust_problems"] = table.records.get(TRUST_PROBLEMS, "") or []
-    return found | {"problems": [*view.problems, *problems(view, table, rows, found)]}
+    document["trust_problems"] = table.records.get(TRUST_PROBLEMS, "") or []
+    return document | {"problems": [*view.problems, *problems(view, table, rows, document)]}
 
 
 def summed(counts: Iterable[dict[str, int]]) -> dict[str, int]:
-    """Counters of several processes as one."""
+    """Add up the counters of several processes."""
     total = dict.fromkeys(counters.MEANING, 0)
     for count in counts:
         for name, value in count.items():
@@ -95,13 +97,13 @@ def summed(counts: Iterable[dict[str, int]]) -> dict[str, int]:
     return total
 
 
-def _each_counter(stats: str) -> Iterable[dict[str, int]]:
-    for name in sorted(os.listdir(stats)):
-        yield counters.read(f"{stats}/{name}")
+def _read_counters(stats_dir: str) -> Iterable[dict[str, int]]:
+    for name in sorted(os.listdir(stats_dir)):
+        yield counters.read(f"{stats_dir}/{name}")
 
 
 def live_services(table: Table) -> list[Service]:
-    """This host's rows whose listeners still take connections: a worker notices a program's close() only later."""
+    """Return this host's services, without closed listeners: a worker removes their rows only some time later."""
     rows = table.services()
     if not rows:
         return []
@@ -111,11 +113,12 @@ def live_services(table: Table) -> list[Service]:
 
 
 def services(view: View, table: Table) -> list[Row]:
+    """Return a row for each service instance on any host."""
     now = time.time()
-    own = view.host
+    own_host = view.host
     rows = live_services(table) + [row for row in table.all_services() if row.remote]
     rows.sort(key=lambda row: (row.vip, row.port, row.proto, row.since, row.host, row.instance))
-    gateways = Gateways(table, own)
+    gateways = GatewayListing(table, own_host)
     entries = {entry.number: entry for entry in view.entries}
     claims = RowCheck(table.policy.owners(), table.policy.claimant)
 
@@ -134,18 +137,20 @@ def services(view: View, table: Table) -> list[Row]:
             "instance": row.instance,
             "program": row.program,
             "bound": unpack(row.bound),
-            "address": _endpoint(row.real),
+            "address": _format_endpoint(row.real),
             "listener": row.listener or None,
             "transport": sigpipe.requested_transport(row.transport),
             "balance": row.balance,
-            **_tags(row.tags),
+            **_tag_fields(row.tags),
             "since_s": round(max(0.0, now - row.since), 1),
-            "host": row.host or own,
+            "host": row.host or own_host,
             "weight": row.weight,
             **state(row),
             "uid": row.uid,
-            "gateways": gateways.of_service(row),
-            "published": [str(place) for place in published_ports.leading_to(entries.get(row.program), row, rows)],
+            "gateways": gateways.rows_for_service(row),
+            "published": [
+                str(endpoint) for endpoint in published_ports.leading_to(entries.get(row.program), row, rows)
+            ],
         }
         for row in rows
     ]
@@ -156,21 +161,22 @@ def resolve(view: View, table: Table, request: ResolveTarget) -> Row:
 
 
 def inspect(view: View, table: Table, request: Inspect) -> Row:
-    """What all the listings tell of one thing."""
+    """Return the rows of all listings that concern one target."""
     entries, rows = inspection.select(request.target, view.entries, services(view, table), table, view.host)
-    chosen = replace(view, entries=entries)
-    # Connections of all, for over TCP both ends are in the network of the client.
+    selected_view = replace(view, entries=entries)
+    # List the connections of all programs, because over TCP both ends are in the client's network namespace.
     ends = with_peer_parts(view, table, connections(view))
-    return inspection.compose(entries, programs(chosen, live_services(table)), rows, ends, denials(view, table))
+    return inspection.compose(entries, programs(selected_view, live_services(table)), rows, ends, denials(view, table))
 
 
 def members(view: View, table: Table) -> list[Row]:
-    found = table.members()
-    if not found:
+    """Return a row for each member of the cluster."""
+    records = table.members()
+    if not records:
         return []
-    count = table.counts()
-    gateways = Gateways(table, view.host)
-    own, drained = len(live_services(table)), drained_hosts.read(table.records)
+    service_counts = table.counts()
+    gateways = GatewayListing(table, view.host)
+    own_count, drained = len(live_services(table)), drained_hosts.read(table.records)
     return [
         {
             "name": name,
@@ -178,7 +184,9 @@ def members(view: View, table: Table) -> list[Row]:
             "port": record["port"],
             "state": record["state"],
             "since": iso(member_list.since(record)),
-            "services": (own if record["own"] else count[name]) if member_list.is_switch(record) else None,
+            "services": (own_count if record["own"] else service_counts[name])
+            if member_list.is_switch(record)
+            else None,
             "programs": record["programs"] if member_list.is_switch(record) else None,
             "own": record["own"],
             "drained": ("" if record["own"] else name) in drained,
@@ -190,22 +198,22 @@ def members(view: View, table: Table) -> list[Row]:
             "gateway": gateways.roles(name),
             "tunnel": record.get("tunnel"),
         }
-        for name, record in sorted(found.items())
+        for name, record in sorted(records.items())
     ]
 
 
 def ps(view: View, table: Table, request: ListPrograms) -> list[Row]:
-    """The programs, or what was asked of them."""
+    """Return this host's programs or, if the request asks for that, their connections or the listeners on a port."""
     if request.connections:
         return with_peer_parts(view, table, connections(view))
     rows = live_services(table)
     if request.port is not None:
         return port_owners.at_port(view, rows, request.port)
-    found = programs(view, rows)
-    for row, entry in zip(found, view.entries, strict=True):
+    program_rows = programs(view, rows)
+    for row, entry in zip(program_rows, view.entries, strict=True):
         if problem := published_ports.problem(entry, rows, time.time()):
             row["problem"] = problem
-    return found + [
+    return program_rows + [
         {
             "id": None,
             "pid": row["pid"],
@@ -227,18 +235,19 @@ def ps(view: View, table: Table, request: ListPrograms) -> list[Row]:
 
 
 def programs(view: View, rows: list[Service]) -> list[Row]:
+    """Return a row for each program of the view. `rows` are this host's services."""
     ports: dict[int, set[int]] = {}
     for row in rows:
         ports.setdefault(row.program, set()).add(row.port)
     return [
         {
             "id": entry.number,
-            "pid": _process(entry),
+            "pid": _live_pid(entry),
             "uid": entry.identity.uid,
             "name": entry.identity.name,
             "part": entry.identity.part,
             "vip": unpack(entry.identity.vip),
-            **_tags(entry.identity.tags),
+            **_tag_fields(entry.identity.tags),
             "command": list(entry.argv),
             "since": iso(entry.since),
             "services": sorted(ports.get(entry.number, ())),
@@ -249,18 +258,19 @@ def programs(view: View, rows: list[Service]) -> list[Row]:
     ]
 
 
-def _process(entry: Entry) -> int:
-    """The program's first process, or another of it when that one has ended."""
+def _live_pid(entry: Entry) -> int:
+    """Return the pid of the program's first process, or of another of its processes if the first has exited."""
     try:
-        place = namespace.of_socket(entry.diags.queries)
+        network_namespace = namespace.of_socket(entry.diags.queries)
     except OSError:
         return entry.pid
-    if program_cgroup.namespace_of(entry.pid) == place:
+    if program_cgroup.namespace_of(entry.pid) == network_namespace:
         return entry.pid
-    return next((pid for pid in procfs.processes() if program_cgroup.namespace_of(pid) == place), entry.pid)
+    return next((pid for pid in procfs.processes() if program_cgroup.namespace_of(pid) == network_namespace), entry.pid)
 
 
 def denials(_: View, table: Table) -> list[Row]:
+    """Return a row for each recorded denial by the policy."""
     return [
         {
             "time": iso(row["time"]),
@@ -278,8 +288,8 @@ def denials(_: View, table: Table) -> list[Row]:
     ]
 
 
-def _tags(tags: Tags) -> Row:
-    """Those that say which networks a container is on are listed apart from the others."""
+def _tag_fields(tags: Tags) -> Row:
+    """Format tags, listing those that name a container's networks separately as `engine_tags`."""
     keys = (engine_tags.ACCESS, engine_tags.NETWORK) if engine_tags.values(tags, engine_tags.ACCESS) else ()
     return {
         "tags": [f"{key}={value}" for key, value in tags if key not in keys],
@@ -287,7 +297,7 @@ def _tags(tags: Tags) -> Row:
     }
 
 
-def _endpoint(real: tuple[str, int]) -> str | None:
+def _format_endpoint(real: tuple[str, int]) -> str | None:
     host, port = real
     if not host:
         return None

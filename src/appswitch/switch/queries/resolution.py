@@ -1,4 +1,7 @@
-"""`appswitch resolve`: what a connect() of somebody would come to, found by the very functions that a worker asks."""
+"""Answers `appswitch resolve`: predicts what a client's connect() to a name or address would do, and why.
+
+It calls the same routing functions as a worker does for a real connect(), so the two cannot disagree.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,7 @@ from appswitch.trap.sigpipe import AUTO_TCP
 
 Row = dict[str, Any]
 
-_DNS = 53
+_DNS_PORT = 53
 #: The reasons of refusals that `resolve` words differently from `flows`.
 _REASONS = {
     NO_LISTENER: "nothing that it can reach listens there",
@@ -44,10 +47,13 @@ _REASONS = {
 
 
 def resolution(view: View, table: Table, live: list[Service], request: ResolveTarget) -> Row:
-    """The document; SwitchError when nobody has the name, or the request is not right. `live`: this host's rows."""
+    """Return the decision for each port of the target. `live` are this host's services that still listen.
+
+    Raises SwitchError if the name is unknown or the request is invalid.
+    """
     wanted = None if request.as_ is None else short_names.full_name(table, request.as_)
-    client, entry = _client(view.entries, wanted, request)
-    name, vip, port = _target(table, view.entries, request.target, client, entry)
+    client, entry = _find_client(view.entries, wanted, request)
+    name, vip, port = _parse_target(table, view.entries, request.target, client, entry)
     ports = [port] if port else sorted({row.port for row in table.under(vip) if row.proto == TCP})
     if name is None and not ports:
         raise SwitchError(f"no service has the address {unpack(vip)}: add a port to see where a connection would go")
@@ -62,27 +68,29 @@ def resolution(view: View, table: Table, live: list[Service], request: ResolveTa
             "vip": unpack(client.vip),
             "tags": [f"{key}={value}" for key, value in client.tags],
         },
-        "ports": [_at(view, table, cookies, client, entry, vip, port) for port in ports],
+        "ports": [_resolve_port(view, table, cookies, client, entry, vip, port) for port in ports],
     }
 
 
-def unknown(what: str, names: Iterable[str]) -> SwitchError:
-    """Nobody has that name; perhaps another was meant."""
-    near = similar_names(what, sorted(set(names)))
-    meant = f"did you mean {near[0]!r}?" if near else "`appswitch services` and `appswitch ps` list the known names"
-    return SwitchError(f"unknown name {what!r}: {meant}")
+def unknown_name_error(name: str, names: Iterable[str]) -> SwitchError:
+    """Return the error for an unknown name, with a suggestion if one of `names` is similar."""
+    similar = similar_names(name, sorted(set(names)))
+    hint = (
+        f"did you mean {similar[0]!r}?" if similar else "`appswitch services` and `appswitch ps` list the known names"
+    )
+    return SwitchError(f"unknown name {name!r}: {hint}")
 
 
 def known_names(table: Table, entries: Iterable[Entry]) -> set[str]:
-    """Of all programs and services."""
+    """Return the names of this host's programs and of all services."""
     names = {entry.identity.name for entry in entries} | {row.name for row in table.all_services()}
     return {name for name in names if name}
 
 
-def _target(
+def _parse_target(
     table: Table, entries: list[Entry], text: str, client: Identity, entry: Entry | None
 ) -> tuple[str | None, bytes, int]:
-    """(name, virtual IP, port or 0) of NAME[:PORT], ADDRESS[:PORT] or [ADDRESS]:PORT."""
+    """Parse NAME[:PORT], ADDRESS[:PORT] or [ADDRESS]:PORT into (name, virtual IP, port or 0)."""
     try:
         return None, pack(text), 0
     except ValueError:
@@ -102,16 +110,16 @@ def _target(
     except Refusal as refusal:
         raise SwitchError(str(refusal)) from None
     name = entry.options.linked(name) if entry else name
-    found = matches(table, name, client, entry.container if entry else None)
-    name = found[0].name if len(found) == 1 else short_names.full_name(table, name)
+    candidates = matches(table, name, client, entry.container if entry else None)
+    name = candidates[0].name if len(candidates) == 1 else short_names.full_name(table, name)
     vip = table.vip_of(name)
     if vip is None:
-        raise unknown(name, known_names(table, entries))
+        raise unknown_name_error(name, known_names(table, entries))
     return name, vip, port
 
 
-def _client(entries: list[Entry], wanted: str | None, request: ResolveTarget) -> tuple[Identity, Entry | None]:
-    """Who asks: a program that runs here, or a nobody with some tags."""
+def _find_client(entries: list[Entry], wanted: str | None, request: ResolveTarget) -> tuple[Identity, Entry | None]:
+    """Return the client to simulate: the local program `wanted`, or an anonymous one with the request's tags."""
     if wanted is None:
         try:
             return Identity(None, link_local(b"resolve"), check_tags(request.tags), request.uid, named=False), None
@@ -121,50 +129,51 @@ def _client(entries: list[Entry], wanted: str | None, request: ResolveTarget) ->
         if wanted in (entry.identity.name, entry.identity.label, unpack(entry.identity.vip), str(entry.number)):
             return entry.identity, entry
     names = [name for entry in entries if entry.identity.name for name in (entry.identity.name, entry.identity.label)]
-    near = similar_names(wanted, names)
+    similar = similar_names(wanted, names)
     raise SwitchError(
         f"no program {wanted!r} runs on this host: "
-        + (f"did you mean {near[0]!r}?" if near else "give its tags with --tag instead")
+        + (f"did you mean {similar[0]!r}?" if similar else "give its tags with --tag instead")
     )
 
 
 def _access(table: Table) -> Access:
-    """The table knows the names of those users only who have run a program."""
-    known = table.policy.access()
+    """Return a policy checker that looks up local users itself. The table knows only those that have run a program."""
+    base = table.policy.access()
     return Access(
-        known.policy,
-        known.host,
-        lambda host, uid: known.user_name(host, uid) if host else users.name_of(uid),
-        known.capabilities,
+        base.policy,
+        base.host,
+        lambda host, uid: base.user_name(host, uid) if host else users.name_of(uid),
+        base.capabilities,
     )
 
 
-def _at(
+def _resolve_port(
     view: View, table: Table, live: set[int], client: Identity, entry: Entry | None, destination: bytes, port: int
 ) -> Row:
+    """Return the row for one port. `live` has the cookies of the local listeners that are still open."""
     caller = Caller(client, entry.options.egress, entry.container) if entry else Caller(client)
     routes, access = Routes(table, str(view.network), EgressGateways(table).all), _access(table)
 
     def is_live(row: Service) -> bool:
-        """What a worker learns at its first try: a listener that its program has closed is passed over."""
+        """Skip a listener that its program has closed, as a worker does after its first attempt."""
         return row.remote or row.cookie in live
 
     def decide(address: bytes, at_port: int) -> Decision | cluster_ip.Translate:
         return routes.connect(caller, address, at_port, access=access, is_live=is_live)[0]
 
-    found: Row = {"port": port, "decision": "", "rule": "", "error": None, "balance": None, "instances": []}
-    found |= {"line": None, "audit": False}
-    if port == _DNS:
-        return found | {"decision": "switch", "rule": "DNS, which the switch answers"}
+    result: Row = {"port": port, "decision": "", "rule": "", "error": None, "balance": None, "instances": []}
+    result |= {"line": None, "audit": False}
+    if port == _DNS_PORT:
+        return result | {"decision": "switch", "rule": "DNS, which the switch answers"}
     decision = decide(destination, port)
     if not isinstance(decision, cluster_ip.Translate):
-        return found | _describe(view, decision, client, entry)
+        return result | _describe(view, decision, client, entry)
     service = decision.service
     choice = next(cluster_ip.choices(service, (destination, port), 0, decide))
-    found |= _describe(view, choice.decision, client, entry)
+    result |= _describe(view, choice.decision, client, entry)
     if not service.endpoints:
-        return found | {"rule": f"{service.name} has no ready endpoint"}
-    return found | {"rule": f"{service.name}, at its endpoint {show(choice.address, choice.port)}: {found['rule']}"}
+        return result | {"rule": f"{service.name} has no ready endpoint"}
+    return result | {"rule": f"{service.name}, at its endpoint {show(choice.address, choice.port)}: {result['rule']}"}
 
 
 def _describe(view: View, decision: Decision, client: Identity, entry: Entry | None) -> Row:
@@ -186,32 +195,36 @@ def _describe(view: View, decision: Decision, client: Identity, entry: Entry | N
             "line": verdict.line or None,
             "audit": verdict.audit,
             "balance": balance.method(decision.instances),
-            "instances": [_instance(view, row, entry) for row in chosen],
+            "instances": [_instance_row(view, row, entry) for row in chosen],
         }
     verdict = decision.verdict
     if isinstance(decision, ByEngine) and decision.service:
         rule = f"{decision.service}, if its engine's network lets it through ({verdict.rule})"
     else:
-        way = "by an egress gateway" if isinstance(decision, ByGateway) else "straight to the network"
-        rule = f"not an AppSwitch address: {way}" + f", as {verdict.rule} allows" * bool(verdict.line)
+        route = "by an egress gateway" if isinstance(decision, ByGateway) else "straight to the network"
+        rule = f"not an AppSwitch address: {route}" + f", as {verdict.rule} allows" * bool(verdict.line)
     return {"decision": "outside", "rule": rule, "line": verdict.line or None, "audit": verdict.audit}
 
 
 def _is_killed_by_sigpipe(client: Entry | None) -> bool:
-    """Its first process: such a one gets no Unix pair, unless it asks for that (trap/sigpipe.py)."""
+    """Return whether SIGPIPE would kill the client's first process.
+
+    Such a client gets a Unix socket pair only if it asks for one (trap/sigpipe.py).
+    """
     try:
         return client is not None and dispositions(client.pid).are_default(signal.SIGPIPE)
     except OSError:
-        return False  # it has just ended
+        return False  # the process has just exited
 
 
-def _instance(view: View, row: Service, client: Entry | None) -> Row:
-    asked = client.options.transport if client is not None else options.AUTO
+def _instance_row(view: View, row: Service, client: Entry | None) -> Row:
+    """Return the row for one instance, with the transport that this client would use."""
+    requested = client.options.transport if client is not None else options.AUTO
     if row.remote:
         transport = "remote"
     else:
-        good = Buffers.probe().enough and row.transport != AUTO_TCP and not _is_killed_by_sigpipe(client)
-        transport = "unix" if options.unix_is_wanted(asked, row.transport, good) else "tcp"
+        is_unix_suitable = Buffers.probe().enough and row.transport != AUTO_TCP and not _is_killed_by_sigpipe(client)
+        transport = "unix" if options.unix_is_wanted(requested, row.transport, is_unix_suitable) else "tcp"
     return {
         "instance": row.instance,
         "program": row.program,

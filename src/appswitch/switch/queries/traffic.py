@@ -1,4 +1,8 @@
-"""Sums of flows: rates and set-up times of the last seconds, and totals since the switch came up."""
+"""Aggregates flows (recorded connection attempts) for `appswitch top`, the map and the metrics.
+
+`traffic` gives rates and setup times over the last seconds, for each service and each *link*, a pair of client and
+service. `flow_totals` gives counts and histograms since the switch started.
+"""
 
 from __future__ import annotations
 
@@ -16,51 +20,55 @@ from appswitch.model.flow import DENIED, PASSED, Flow
 from appswitch.model.routing.resolve import where
 from appswitch.model.traffic import Load
 from appswitch.switch.queries.connections import connections
-from appswitch.switch.queries.parts import gather
+from appswitch.switch.queries.fan_out import gather
 from appswitch.switch.queries.peer_parts import with_peer_parts
 from appswitch.switch.queries.view import Row, View
 from appswitch.table import dns_names, flows
 from appswitch.table.history import Reading
 from appswitch.table.store import Table
 
-_SECONDS = 10
-_KEYS = {"links": ("client", "client_host", "service"), "services": ("name", "host")}
-#: Of the powers of two, those that bound a bucket: 16 µs, 64 µs, … 4 s.
-_BOUNDS = range(4, 23, 2)
+_DEFAULT_WINDOW_SECONDS = 10
+_GROUP_KEYS = {"links": ("client", "client_host", "service"), "services": ("name", "host")}
+#: The bounds of the histogram's buckets, as powers of two in microseconds: 16 µs, 64 µs, … 4 s.
+_BUCKET_EXPONENTS = range(4, 23, 2)
 _Sums = dict[str, defaultdict[tuple[str | None, ...], Load]]
 
 
 def traffic(view: View, table: Table, request: GetTraffic) -> Row:
+    """Return the load of each link and service, summed over the queried hosts."""
     if request.part:
-        return _part(view, table, request)
-    sums: _Sums = {what: defaultdict(Load) for what in _KEYS}
+        return _local_result(view, table, request)
+    sums: _Sums = {group: defaultdict(Load) for group in _GROUP_KEYS}
 
-    def take(_: str, part: Any) -> None:
-        for what, keys in _KEYS.items():
-            details = part["details"][what] if "details" in part else [{}] * len(part[what])
-            for (names, packed), more in zip(part[what], details, strict=True):
+    def add_result(_: str, result: Any) -> None:
+        for group, keys in _GROUP_KEYS.items():
+            details = result["details"][group] if "details" in result else [{}] * len(result[group])
+            for (names, packed), detail in zip(result[group], details, strict=True):
                 if len(names) != len(keys) or not all(isinstance(name, str | None) for name in names):
-                    raise TypeError(what)
-                sums[what][tuple(names)].add(Load.of(packed).with_details(more))
+                    raise TypeError(group)
+                sums[group][tuple(names)].add(Load.of(packed).with_details(detail))
 
-    found: Row = {"warnings": gather(view, table, lambda _: request, lambda _: _part(view, table, request), take)}
+    document: Row = {
+        "warnings": gather(view, table, lambda _: request, lambda _: _local_result(view, table, request), add_result)
+    }
     states: defaultdict[tuple[str, str | None], Counter[str]] = defaultdict(Counter)
     for instance in table.all_services():
         states[instance.label or unpack(instance.vip), instance.host or view.host][instance.state] += 1
     for service in states:
         sums["services"].setdefault(service, Load())
-    for what, keys in _KEYS.items():
-        loads = sums[what]
-        found[what] = [dict(zip(keys, key, strict=True)) | loads[key].document() for key in sorted(loads, key=str)]
-    for row in found["services"]:
+    for group, keys in _GROUP_KEYS.items():
+        loads = sums[group]
+        document[group] = [dict(zip(keys, key, strict=True)) | loads[key].document() for key in sorted(loads, key=str)]
+    for row in document["services"]:
         counts = states[row["name"], row["host"]]
         row |= {"instances": counts.total(), "states": dict(counts)}
-    return found
+    return document
 
 
-def _part(view: View, table: Table, request: GetTraffic) -> Row:
-    seconds = request.seconds or _SECONDS
-    sums: _Sums = {what: defaultdict(Load) for what in _KEYS}
+def _local_result(view: View, table: Table, request: GetTraffic) -> Row:
+    """Return this host's sums of recent flows and open connections, packed for sending to another host."""
+    seconds = request.seconds or _DEFAULT_WINDOW_SECONDS
+    sums: _Sums = {group: defaultdict(Load) for group in _GROUP_KEYS}
     now, looked_up = clock.now(), dns_names.read(view.run_dir.table)
     for reading in flows.read(view.run_dir.table, {}):
         for flow, load in loads(reading, now, seconds):
@@ -78,27 +86,34 @@ def _part(view: View, table: Table, request: GetTraffic) -> Row:
         return (names and names[0]) or unpack(vip)
 
     for end in with_peer_parts(view, table, connections(view)):
-        own = app_tags.row_label(end)
+        label = app_tags.row_label(end)
         if end["side"] == "server":
-            sums["services"][own, view.host].open += 1
+            sums["services"][label, view.host].open += 1
         else:
             service = end["peer_part"] or service_at(end["program"], end["peer"])
-            sums["links"][own, view.host, service].add(Load(open=1, dns_name=looked_up.get((own, service))))
-    part: Row = {what: [(key, load.packed()) for key, load in found.items()] for what, found in sums.items()}
-    return part | {"details": {what: [load.details() for load in found.values()] for what, found in sums.items()}}
+            sums["links"][label, view.host, service].add(Load(open=1, dns_name=looked_up.get((label, service))))
+    result: Row = {
+        group: [(key, load.packed()) for key, load in group_loads.items()] for group, group_loads in sums.items()
+    }
+    return result | {
+        "details": {group: [load.details() for load in group_loads.values()] for group, group_loads in sums.items()}
+    }
 
 
 def loads(reading: Reading, now: int, seconds: float) -> Iterator[tuple[Flow, Load]]:
-    """A ring that holds less than so many seconds gives its rates for the time that it holds."""
+    """Yield the load of each distinct flow in the last `seconds`.
+
+    If the ring buffer covers less time than that, the rates are computed over the time that it covers.
+    """
     earliest = now - seconds * 1e9
     if reading.lost and reading.records and reading.records[0][0] > earliest:
         seconds = max(1, max(now, reading.records[-1][0]) - reading.records[0][0]) / 1e9
     times = defaultdict(list)
-    for moment, key, microseconds in reversed(reading.records):
-        if moment < earliest:
+    for timestamp, key, microseconds in reversed(reading.records):
+        if timestamp < earliest:
             break
         times[key].append(microseconds)
-    for key, values in reversed(times.items()):  # the one that happened last comes last
+    for key, values in reversed(times.items()):  # the most recent flow comes last
         flow, count = Flow(*reading.descriptions[key]), len(values)
         if flow.verdict in PASSED:
             yield flow, Load(count, count / seconds, setups=Counter(filter(None, values)))
@@ -110,18 +125,18 @@ def loads(reading: Reading, now: int, seconds: float) -> Iterator[tuple[Flow, Lo
 
 
 def flow_totals(view: View, _: Table) -> list[Row]:
-    """`timed`: the flows whose set-up was measured; the sum and the buckets are of those."""
+    """Return the totals by service and verdict. The sum and the buckets cover only the `timed` (measured) flows."""
     rows = []
     for (service, verdict), (microseconds, untimed, *counts) in sorted(flows.totals(view.run_dir.table).items()):
-        below = list(accumulate(counts, initial=0))
+        cumulative = list(accumulate(counts, initial=0))
         rows.append(
             {
                 "service": service,
                 "verdict": verdict,
-                "count": untimed + below[-1],
-                "timed": below[-1],
+                "count": untimed + cumulative[-1],
+                "timed": cumulative[-1],
                 "setup_sum_s": microseconds / 1e6,
-                "buckets": [[2**power / 1e6, below[power]] for power in _BOUNDS],
+                "buckets": [[2**power / 1e6, cumulative[power]] for power in _BUCKET_EXPONENTS],
             }
         )
     return rows

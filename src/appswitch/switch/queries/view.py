@@ -1,4 +1,4 @@
-"""What a question to the switch is answered from, beside the table."""
+"""The snapshot of the supervisor's state that queries use besides the service table, and helpers that they share."""
 
 from __future__ import annotations
 
@@ -17,12 +17,17 @@ from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.switch.registry import Entry
 
 Row = dict[str, Any]
-_RANGE = ipaddress.IPv4Network(DEFAULT_RANGE)
+_DEFAULT_NETWORK = ipaddress.IPv4Network(DEFAULT_RANGE)
 
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """The supervisor's side, as it was when the question came."""
+    """The supervisor's state when the query arrived.
+
+    `entries` are this host's programs, `processes` the role and pid of each process of the switch, and `started` its
+    start by the monotonic clock. `network` is the range of virtual IPs. `missing` has the features that the kernel
+    lacks.
+    """
 
     run_dir: RunDir
     started: float
@@ -31,15 +36,15 @@ class View:
     workers: int
     entries: list[Entry]
     cluster: dict[str, Any] | None = None
-    network: ipaddress.IPv4Network = _RANGE
+    network: ipaddress.IPv4Network = _DEFAULT_NETWORK
     missing: tuple[tuple[str, str], ...] = ()
-    #: The user who asks.
-    asker: int = -1
-    #: Those that only the supervisor knows of.
+    #: The uid of the user who sent the query.
+    caller_uid: int = -1
+    #: Problems that only the supervisor knows about.
     problems: tuple[str, ...] = ()
     #: The last programs that `appswitch stop` was applied to. Their runner must not restart them.
     stopped: tuple[int, ...] = ()
-    #: Programs that the compiled launcher has started.
+    #: The number of programs that the compiled launcher has started.
     launched: int = 0
     #: The last programs that were killed because their tracer died.
     killed_with_tracer: tuple[str, ...] = ()
@@ -50,16 +55,17 @@ class View:
         return self.cluster["name"] if self.cluster else None
 
 
-def iso(moment: float) -> str:
-    return datetime.datetime.fromtimestamp(moment, datetime.UTC).isoformat(timespec="milliseconds")
+def iso(timestamp: float) -> str:
+    """Format a Unix timestamp as ISO 8601 in UTC."""
+    return datetime.datetime.fromtimestamp(timestamp, datetime.UTC).isoformat(timespec="milliseconds")
 
 
-def ask_programs(view: View, entries: Iterable[Entry], ask: Callable[[socket.socket], None]) -> None:
-    """Call with a sock_diag socket of each program's own namespace."""
-    # They are shared with other queries: one at a time.
+def for_each_diag_socket(view: View, entries: Iterable[Entry], ask: Callable[[socket.socket], None]) -> None:
+    """Call `ask` with a sock_diag socket in each program's network namespace. OSError is ignored."""
+    # Other queries share these sockets, so only one may use them at a time.
     with open(f"{view.run_dir.state}/diag.lock", "wb") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         for entry in entries:
-            # It came from a client, who may still have it.
+            # The socket came from a client, which may still hold it and make it fail.
             with socket.socket(fileno=os.dup(entry.diags.queries)) as netlink, suppress(OSError):
                 ask(netlink)

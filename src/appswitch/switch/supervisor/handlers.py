@@ -101,7 +101,10 @@ def handler_table(
     query(requests.ListEvents, history.events)
     query(requests.GetTraffic, traffic.traffic)
     query(requests.GetApp, apps.application)
-    query(requests.AskHosts, lambda view, table, request: other_hosts.forward(view.run_dir, table, view.asker, request))
+    query(
+        requests.AskHosts,
+        lambda view, table, request: other_hosts.forward(view.run_dir, table, view.caller_uid, request),
+    )
     query(requests.FindHosts, lambda _, table, request: other_hosts.running(table, request.name))
     return handlers
 

@@ -70,7 +70,7 @@ class PolicyUpdates:
     def answer(self, view: View, request: ManagePolicy) -> Any:
         """In a query's process."""
         with closing(Table(self._run_dir.table)) as table:
-            return requests.answer(self._store(view, table), view.asker, request)
+            return requests.answer(self._store(view, table), view.caller_uid, request)
 
     def programs_adopted(self) -> None:
         self._adopted = True
