@@ -13,7 +13,7 @@ from appswitch.cli.output import printable, report
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ChangeTags, FindHosts
 from appswitch.model import app_tags
-from appswitch.model.policy.groups import slips
+from appswitch.model.policy.groups import group_typo_warnings
 
 
 def main(values: Values) -> int:
@@ -37,7 +37,7 @@ def main(values: Values) -> int:
             _warn_of_other_hosts(values, target)
     if not found:
         return fanout.report_problems()
-    for sentence in slips(word.partition("=")[0] for word in words if "=" in word):
+    for sentence in group_typo_warnings(word.partition("=")[0] for word in words if "=" in word):
         warn(sentence)
     header = ("HOST", "ID", "NAME", "TAGS") if everywhere else ("ID", "NAME", "TAGS")
     shown = [row | {"name": app_tags.row_label(row), "tags": app_tags.shown_tags(row)} for row in found]

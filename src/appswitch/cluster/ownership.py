@@ -36,7 +36,7 @@ class RowCheck:
             match value:
                 case [str() | None as name, bytes(vip), int(uid), *_] if len(vip) == 16:
                     return self._refusal(host, uid, {"name": name, "address": vip})
-        if kind == sandboxes.KIND and (found := Sandbox.of(host, value)) is not None:
+        if kind == sandboxes.KIND and (found := Sandbox.from_record(host, value)) is not None:
             routed = [pack(each.address) for each in found.attachments if each.routed]
             claimed = {"name": found.name, "address": found.vip, "tags": found.tags}
             return self._refusal(host, 0, claimed, found.aliases, routed)

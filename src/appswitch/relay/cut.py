@@ -5,7 +5,7 @@ from __future__ import annotations
 import select
 
 from appswitch.linux.event_loop import EventLoop
-from appswitch.model.containers.engine_tags import separation
+from appswitch.model.containers.engine_tags import isolation_reason
 from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import Tags
 from appswitch.model.policy.party import Party
@@ -64,7 +64,7 @@ class Cuts:
             else:
                 client, server = (_party(access, side) for side in flow.allowed[:2])
                 applies = not (client.outside or server.outside or client.address == server.address)
-                apart = applies and separation(client.tags, server.tags) is not None
+                apart = applies and isolation_reason(client.tags, server.tags) is not None
             if apart:
                 self._flows.drop(flow)
 

@@ -73,7 +73,7 @@ class EnginePorts:
         if program.container is None or program.engine is None or program.identity is None:
             return
         tags = program.identity.tags
-        wanted = sorted({port for port in bound if program.container.opens(port, "udp", tags)})[:_MOST]
+        wanted = sorted({port for port in bound if program.container.is_port_open(port, "udp", tags)})[:_MOST]
         sockets = self._sockets.pop(program, {})
         for port in sockets.keys() - wanted:
             self._loop.forget(sockets[port].fileno())

@@ -16,7 +16,7 @@ from appswitch.linux.udp_diag import UdpDiag
 from appswitch.linux.vnet import FINISHED, Unfinished
 from appswitch.model.address import LOOPBACK4, is_v4
 from appswitch.model.containers.container import Attachment
-from appswitch.model.containers.engine_tags import separation
+from appswitch.model.containers.engine_tags import isolation_reason
 from appswitch.model.routing.route import Caller
 from appswitch.model.service import UDP, Service, instance_number
 from appswitch.relay.packets import Whole, packed, stored
@@ -158,7 +158,7 @@ class Program:
             return not private and packed(destination) not in self.engine_addresses
         if ours is None or not ours.private:
             return True
-        return not ours.exclusive and separation(self.identity.tags, other.identity.tags) is None
+        return not ours.exclusive and isolation_reason(self.identity.tags, other.identity.tags) is None
 
     def takes(self, source: bytes, source_port: int, destination: bytes, port: int) -> bool:
         """Has it a socket for such a datagram (packed addresses)? Where that cannot be asked: yes, and it will tell."""

@@ -15,7 +15,7 @@ from appswitch.linux import device
 from appswitch.model.address import is_loopback, is_v4
 from appswitch.model.identity import behind
 from appswitch.model.policy.party import Party
-from appswitch.model.policy.verdict import caller
+from appswitch.model.policy.verdict import remote_client
 from appswitch.model.routing import balance
 from appswitch.model.routing.affinity import FAILING
 from appswitch.model.routing.decision import Reach
@@ -341,7 +341,7 @@ def _back(found: Datagram, address: tuple[str, int], kind: int) -> OtherHost:
 
 
 def _sender(found: Datagram) -> Party:
-    return caller(found.party, found.source, found.tags, found.destination)
+    return remote_client(found.party, found.source, found.tags, found.destination)
 
 
 def _is_from_outside(found: Datagram) -> bool:

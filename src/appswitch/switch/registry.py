@@ -99,7 +99,7 @@ class Entry:
         entry = cls(number, identity, options, tuple(document["argv"]), document["pid"], True, document["since"])
         entry.worker, entry.device = document["worker"], document["device"]
         entry.fenced, entry.hostname = document.get("fenced", ""), document.get("hostname")
-        entry.container = Container.of(document["container"]) if document.get("container") else None
+        entry.container = Container.from_document(document["container"]) if document.get("container") else None
         entry.chose_egress = document.get("chose_egress", options.egress != trap_options.ALLOW)
         entry.places = [Place(*place) for place in document["places"]]
         rest = iter(fds)

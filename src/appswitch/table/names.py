@@ -57,7 +57,7 @@ def overrides_engine(table: Table, name: str, client: Identity, container: Conta
         for each in table.sandboxes.under(found.vip)
         if not (each.host or each.pod)
         and _networks(own) & _networks(each)
-        and engine_tags.separation(client.tags, each.tags) is None
+        and engine_tags.isolation_reason(client.tags, each.tags) is None
     ]
     return bool(neighbours) and (
         not all(each.plain for each in neighbours) or any(claim.host for claim in table.claims(found.vip))
@@ -110,7 +110,7 @@ def _is_separated(table: Table, client: Identity, vip: bytes) -> bool:
     """Whether the engines' networks keep the client from everything under a virtual IP."""
 
     def all_apart(servers: list[Tags]) -> bool:
-        return all(engine_tags.separation(client.tags, tags) is not None for tags in servers)
+        return all(engine_tags.isolation_reason(client.tags, tags) is not None for tags in servers)
 
     return (
         vip != client.vip
@@ -123,7 +123,7 @@ def _may_reach(table: Table, client: Identity, target: Sandbox) -> bool:
     """Groups and networks allow it, or the policy allows one of its ports."""
     if target.vip == client.vip:
         return True
-    if engine_tags.separation(client.tags, target.tags) is not None:
+    if engine_tags.isolation_reason(client.tags, target.tags) is not None:
         return False
     if check(client.tags, target.tags).allowed:
         return True

@@ -58,7 +58,9 @@ class StoredOwners:
         packed = txn.get(_ENTRIES, db=self._database)
         if packed is not None and packed != self._packed:
             title, network, entries = msgpack.unpackb(packed, use_list=False)
-            self._entries = Owners(list(map(Owner.of, entries)), title, IPv4Network(network)) if entries else NO_OWNERS
+            self._entries = (
+                Owners(list(map(Owner.from_fields, entries)), title, IPv4Network(network)) if entries else NO_OWNERS
+            )
             self._packed = packed
         return NO_OWNERS if packed is None else self._entries
 

@@ -46,7 +46,7 @@ class Sandboxes:
         self._records.put(KIND, str(id_), found and found.value())
 
     def get(self, id_: int, host: str = "") -> Sandbox | None:
-        return Sandbox.of(host, self._records.get(KIND, str(id_), host)) if id_ else None
+        return Sandbox.from_record(host, self._records.get(KIND, str(id_), host)) if id_ else None
 
     def own_ids(self) -> list[int]:
         return [int(record.key) for record in self._records.of_kind(KIND) if not record.host]
@@ -56,7 +56,7 @@ class Sandboxes:
 
     def at(self, address: bytes, viewer: Sandbox | None) -> Sandbox | None:
         """The one that an engine's address means to the viewer (None: a program of this host)."""
-        return sandbox.holder(self._below(_ADDRESS + address), address, viewer)
+        return sandbox.sandbox_at(self._below(_ADDRESS + address), address, viewer)
 
     def addresses(self, txn: Any) -> set[bytes]:
         """All that engines have given out."""
@@ -90,7 +90,7 @@ class Sandboxes:
                 row
                 for row in rows
                 if (own is not None and self.owns(own, row))
-                or (others and engine_tags.separation(client.tags, row.tags) is None)
+                or (others and engine_tags.isolation_reason(client.tags, row.tags) is None)
             ]
         private = [] if by_vip else [found for found in self.under(client.vip) if found.private]
         return [row for row in rows if not any(self.owns(found, row) for found in private)]
@@ -113,11 +113,11 @@ class Sandboxes:
                 for key, value in cursor:
                     if not key.startswith(prefix):
                         break
-                    found.append(Sandbox.of(*unpack(value)))
+                    found.append(Sandbox.from_record(*unpack(value)))
         return [each for each in found if each is not None]
 
     def _changed(self, host: str, key: str, before: object, after: object, txn: Any, *, replace: bool = True) -> None:
-        old, new = Sandbox.of(host, before), Sandbox.of(host, after)
+        old, new = Sandbox.from_record(host, before), Sandbox.from_record(host, after)
         suffix = host_id(host) + key.encode()
         for found in filter(None, (old, new)):
             places = [addresses.pack(each.address) for each in found.attachments]

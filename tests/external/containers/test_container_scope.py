@@ -90,15 +90,15 @@ def test_a_name_or_a_group_keeps_its_reach_across_networks(label: str) -> None:
     running = []
     server = start(of_project("a", {label: "x"}), running, BACK)
     client = start(of_project("b", {label: "x"}), running, FRONT)
-    assert engine_tags.separation(client.tags, server.tags) is None
-    assert engine_tags.separation(client.tags, start(of_project("c"), running, BACK).tags) is not None
+    assert engine_tags.isolation_reason(client.tags, server.tags) is None
+    assert engine_tags.isolation_reason(client.tags, start(of_project("c"), running, BACK).tags) is not None
 
 
 def test_a_pod_is_on_a_network_only_while_no_network_policy_can_select_it() -> None:
     container, found = Container("id", "pod a/b", "", None, access=engine_tags.PUBLIC), [Attachment("10.1.0.2", 24)]
     seen = []
     for selected in (None, False, None, True, None, False):
-        container = sandbox_changes.of_pod(container, found, PodFacts((), selected))
+        container = sandbox_changes.update_pod(container, found, PodFacts((), selected))
         seen.append(",".join(value for _, value in sandbox_changes.tags((), container, None).tags))
     assert seen == ["public", "public,pods", "public", "isolated", "isolated", "public,pods"]
 
@@ -124,10 +124,10 @@ def test_a_new_address_is_on_a_neighbours_network_or_on_an_unknown_one() -> None
 def test_another_hosts_address_counts_only_on_a_network_that_spans_hosts() -> None:
     own = Sandbox(1, "a", bytes(16), (), (FRONT._replace(address="172.19.0.3"),))
     far = Sandbox(2, "b", bytes(16), (), (FRONT,), host="far")
-    assert sandbox.holder([far], pack(FRONT.address), own) is None
+    assert sandbox.sandbox_at([far], pack(FRONT.address), own) is None
     overlay = far._replace(attachments=(FRONT._replace(routed=True),))
-    assert sandbox.holder([overlay], pack(FRONT.address), own) == overlay
-    assert sandbox.holder([overlay], pack(FRONT.address), None) is None
+    assert sandbox.sandbox_at([overlay], pack(FRONT.address), own) == overlay
+    assert sandbox.sandbox_at([overlay], pack(FRONT.address), None) is None
 
 
 @pytest.mark.parametrize(
@@ -142,7 +142,7 @@ def test_another_hosts_address_counts_only_on_a_network_that_spans_hosts() -> No
 def test_neighbours_under_runc_are_reached_on_the_engines_network(address: str, egress: str, leaves: bool) -> None:
     container = Container("id", "", "", None, engine_first=True, plain=True)
     own = Sandbox(1, "a", bytes(16), (), (BACK, FRONT))
-    assert sandbox.way_out(container, own, pack(address), egress=egress, virtual=False) == leaves
+    assert sandbox.is_left_to_engine(container, own, pack(address), egress=egress, virtual=False) == leaves
 
 
 @pytest.mark.parametrize(

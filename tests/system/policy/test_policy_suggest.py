@@ -12,7 +12,7 @@ from appswitch.model.flow import VERDICTS, matches
 from appswitch.model.identity import check_tags
 from appswitch.model.policy.document import review
 from appswitch.model.policy.document.reader import read
-from appswitch.model.policy.document.suggest import Peer, Seen, suggest
+from appswitch.model.policy.document.suggest import FlowEnd, ObservedFlow, suggest
 from appswitch.model.policy.document.values import PROTOCOLS
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.policy.verdict import decide
@@ -24,7 +24,9 @@ def program(name, ip="10.0.0.1", *tags):
 
 
 def seen(client, server, port=80, protocol="tcp", verdict="allowed"):
-    return Seen(Peer(client.label, client.outside), Peer(server.label, server.outside), port, protocol, verdict)
+    return ObservedFlow(
+        FlowEnd(client.label, client.outside), FlowEnd(server.label, server.outside), port, protocol, verdict
+    )
 
 
 def judge(flows, programs=(), gaps=()):

@@ -91,12 +91,12 @@ def test_families_meet_only_where_bind_lets_them():
 
 @pytest.mark.parametrize("key", ["Group", "GROUP", "gruop", "grup", "groups", "grpup", "Grroup"])
 def test_a_key_that_is_nearly_group_is_a_slip(key):
-    assert groups.is_slip(key)
+    assert groups.is_group_typo(key)
 
 
 @pytest.mark.parametrize("key", ["group", "group1", "group-a", "zone", "grope", "user", "grp", "regroup", "g"])
 def test_a_key_of_its_own_is_none(key):
-    assert not groups.is_slip(key)
+    assert not groups.is_group_typo(key)
 
 
 def test_policy_leaves_out_instances_and_denies_when_none_is_left():

@@ -10,7 +10,7 @@ from appswitch.model.identity import Identity, link_local
 from appswitch.model.policy.document import owner_review, review
 from appswitch.model.policy.document.reader import MAX_OWNERS, Invalid, read, read_stored
 from appswitch.model.policy.party import Party, outsider
-from appswitch.model.policy.verdict import Access, caller, decide
+from appswitch.model.policy.verdict import Access, decide, remote_client
 from appswitch.model.routing.egress import virtual_spans
 from appswitch.model.service import TCP
 from appswitch.model.virtual_ip import DEFAULT_RANGE, derived_vip
@@ -69,7 +69,7 @@ def test_a_name_covers_the_address_that_it_has():
     intruder = ROOT._replace(address=POSTGRES.address)
     assert OWNERS.refusal(intruder) is None
     second_owner = intruder._replace(name="db-test", uid=1000)
-    owners = owner_review.in_force(OWNERS, [intruder._replace(name="db2"), POSTGRES, second_owner])
+    owners = owner_review.with_current_addresses(OWNERS, [intruder._replace(name="db2"), POSTGRES, second_owner])
     assert "the address 10.9.0.2 of the name 'db1'" in owners.refusal(intruder).rule
     assert (owners.refusal(POSTGRES), owners.refusal(second_owner).line) == (None, 1)
 
@@ -84,10 +84,12 @@ def test_a_vacant_address_of_the_range_may_be_that_of_a_pattern():
 
 def test_the_source_address_of_a_header_is_a_claim_too():
     def allowed(told, source, server=POSTGRES):
-        return decide(POLICY, caller(told, source, told.tags if told else (), server.address), server, 80, TCP).allowed
+        return decide(
+            POLICY, remote_client(told, source, told.tags if told else (), server.address), server, 80, TCP
+        ).allowed
 
     assert allowed(ROOT, ROOT.address)
-    assert caller(ROOT, link_local(ROOT.address), (), MAIL) == ROOT
+    assert remote_client(ROOT, link_local(ROOT.address), (), MAIL) == ROOT
     assert not allowed(ROOT, MAIL)
     assert not allowed(ROOT, LOOPBACK4, POSTGRES._replace(address=MAIL))
     assert (allowed(None, ROOT.address), allowed(None, MAIL)) == (True, False)  # version 0.1.0 names no user or host

@@ -16,7 +16,7 @@ from appswitch.header.refused import Malformed, Misdirected
 from appswitch.header.window import Windows
 from appswitch.model.address import pack
 from appswitch.model.policy.party import Party, outsider
-from appswitch.model.policy.versions import KEPT, Peer, Version, is_synced
+from appswitch.model.policy.versions import HISTORY_LENGTH, PeerVersion, Version, is_synced
 from appswitch.switch.policy import exchange, history
 from appswitch.switch.policy.store import Store
 from appswitch.switch.queries.view import View
@@ -68,8 +68,8 @@ def test_all_come_to_one_history_and_one_host_offers_each_version(stores, seed):
         else:
             hear(one, other)
     settle(stores)
-    last = sorted(made, key=lambda id_: id_.zfill(20))[-KEPT:]
-    assert [list(history.load(store.path).packed)[-KEPT:] for store in stores] == [last] * 3
+    last = sorted(made, key=lambda id_: id_.zfill(20))[-HISTORY_LENGTH:]
+    assert [list(history.load(store.path).packed)[-HISTORY_LENGTH:] for store in stores] == [last] * 3
     assert {current(store) for store in stores} == {last[-1]}
     assert sorted(id_ for store in stores for id_ in exchange.head_of(store.table).offers) == sorted(
         stores[0].versions().packed
@@ -183,7 +183,7 @@ def conflicts(stores):
     return {tuple(exchange.head_of(store.table).overruled) for store in stores}
 
 
-@pytest.mark.parametrize("lead", [1, KEPT + 2])
+@pytest.mark.parametrize("lead", [1, HISTORY_LENGTH + 2])
 def test_the_last_version_of_the_losing_side_is_kept_and_reported_until_the_next_apply(stores, lead):
     one, two, three = stores
     apply(one, "# common")
@@ -203,7 +203,7 @@ def test_being_away_or_applying_the_same_text_is_no_conflict(stores):
     apply(one, "# same")
     apply(two, "# same")
     assert conflicts(stores) == {()}
-    for number in range(2 * KEPT):
+    for number in range(2 * HISTORY_LENGTH):
         apply(one, f"# {number}")
     assert conflicts(stores) == {()}
 
@@ -224,8 +224,8 @@ def test_malformed_additions_to_heads_and_versions_are_not_used(stores):
 def test_when_a_starting_host_is_synced():
     old, new = "1-" + "f" * 12, "2-" + "0" * 12
     assert not is_synced(new, [], tried_all=True)
-    assert not is_synced(None, [Peer(old, False)], tried_all=True)
-    assert not is_synced(old, [Peer(old, False), Peer(new, True)], tried_all=True)
-    assert not is_synced(old, [Peer(old, True)], tried_all=False)
-    assert is_synced(old, [Peer(old, True)], tried_all=True)
-    assert is_synced(new, [Peer(old, False), Peer(None, False)], tried_all=False)
+    assert not is_synced(None, [PeerVersion(old, False)], tried_all=True)
+    assert not is_synced(old, [PeerVersion(old, False), PeerVersion(new, True)], tried_all=True)
+    assert not is_synced(old, [PeerVersion(old, True)], tried_all=False)
+    assert is_synced(old, [PeerVersion(old, True)], tried_all=True)
+    assert is_synced(new, [PeerVersion(old, False), PeerVersion(None, False)], tried_all=False)

@@ -19,8 +19,8 @@ from appswitch.control.requests import GetStatus, ManagePolicy
 from appswitch.model import capabilities
 from appswitch.model.policy.document import owner_review, review
 from appswitch.model.policy.document.reader import (
-    RULES_MOST,
-    SIZE_MOST,
+    MAX_POLICY_SIZE,
+    MAX_RULES,
     Invalid,
     Problem,
     UnknownKeys,
@@ -30,7 +30,7 @@ from appswitch.model.policy.document.reader import (
 from appswitch.model.policy.document.suggest import suggest
 from appswitch.model.policy.rules import DENY
 from appswitch.model.policy.verdict import Policy
-from appswitch.model.policy.versions import PACKED_MOST, compress
+from appswitch.model.policy.versions import MAX_PACKED_SIZE, compress
 from appswitch.text.diagnostics import one_line
 from appswitch.text.documents import indented
 
@@ -75,8 +75,8 @@ def _suggest(values: Values, _: list[str]) -> int:
     flows, programs, gaps = observe(lambda message: ask(values, message), values.seconds("--since", 0, _MAX_SINCE))
     title = f"Suggested from the flows of the last {values.one('--since')}, and the open connections."
     text, warnings = suggest(flows, programs, title, gaps)
-    too_large = len(text.encode()) > SIZE_MOST or len(compress(text)) > PACKED_MOST
-    if too_large or text.count("\n[[rule]]\n") > RULES_MOST:
+    too_large = len(text.encode()) > MAX_POLICY_SIZE or len(compress(text)) > MAX_PACKED_SIZE
+    if too_large or text.count("\n[[rule]]\n") > MAX_RULES:
         warnings.append("this policy is too large to apply: merge its rules with patterns and networks")
     code = show(indented({"text": text, "warnings": warnings}) if _is_json(values) else text.removesuffix("\n"))
     for warning in warnings:
@@ -148,13 +148,13 @@ def _test(values: Values, words: list[str]) -> int:
 def _text(path: str) -> str:
     try:
         with open(0 if path == "-" else path, "rb", closefd=path != "-") as file:
-            data = file.read(SIZE_MOST + 1)
+            data = file.read(MAX_POLICY_SIZE + 1)
     except OSError as error:
         raise SwitchError(f"cannot read {path} ({error.strerror}): name a file with a policy") from None
-    text = decode(path, data) if len(data) <= SIZE_MOST else None
-    if text is None or len(compress(text)) > PACKED_MOST:
+    text = decode(path, data) if len(data) <= MAX_POLICY_SIZE else None
+    if text is None or len(compress(text)) > MAX_PACKED_SIZE:
         raise SwitchError(
-            f"{path} is too large: the limit is {SIZE_MOST >> 20} MiB, {PACKED_MOST >> 10} KiB compressed"
+            f"{path} is too large: the limit is {MAX_POLICY_SIZE >> 20} MiB, {MAX_PACKED_SIZE >> 10} KiB compressed"
         )
     return text
 

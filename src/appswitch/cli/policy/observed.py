@@ -20,7 +20,7 @@ from appswitch.model import app_tags
 from appswitch.model.address import is_any, is_link_local, is_loopback, pack, unpack
 from appswitch.model.flow import ALLOWED, DENIED, FAILED, LIMIT, LIMIT_MOST, PASSED, REFUSED
 from appswitch.model.identity import behind
-from appswitch.model.policy.document.suggest import Peer, Seen
+from appswitch.model.policy.document.suggest import FlowEnd, ObservedFlow
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
 from appswitch.model.service import program_of
@@ -32,12 +32,12 @@ Ask = Callable[[ControlRequest], Any]
 _MAX_QUERIES = 200
 
 
-def observe(ask: Ask, seconds: float) -> tuple[set[Seen], list[Party], list[str]]:
+def observe(ask: Ask, seconds: float) -> tuple[set[ObservedFlow], list[Party], list[str]]:
     """Return the flows of all hosts, the programs that run now, and a warning for each gap."""
     uptime, now = ask(GetStatus())["uptime_s"], time.time()
     inventory = ask(ManagePolicy(action="inventory"))
-    programs = [Party.of(each) for each in (*inventory["programs"], *inventory["numbers"].values())]
-    targets = sorted({f"{Party.of(party).label}:{port}" for party, port, *_ in inventory["services"]})
+    programs = [Party.from_document(each) for each in (*inventory["programs"], *inventory["numbers"].values())]
+    targets = sorted({f"{Party.from_document(party).label}:{port}" for party, port, *_ in inventory["services"]})
     request = ListFlows(all_hosts=True, seconds=seconds, limit=LIMIT_MOST)
     rows, gaps = passed_flows(ask, request, sorted({party.label for party in programs}), targets)
     others = ask(request | ListFlows(verdicts=[DENIED, REFUSED, FAILED]))["flows"]
@@ -112,7 +112,7 @@ def _moment(text: str) -> float:
     return datetime.fromisoformat(text).timestamp()
 
 
-def of_flow(row: Row) -> Seen | None:
+def of_flow(row: Row) -> ObservedFlow | None:
     """Return None for a flow that needs no rule."""
     destination = _address(row["destination"])
     if not row["port"] or destination is None:
@@ -124,16 +124,16 @@ def of_flow(row: Row) -> Seen | None:
     if is_loopback(destination) or is_any(destination):
         if leaves:
             return None  # to a container of the same pod that runs natively
-        server = Peer(row["service"] or row["client"])
+        server = FlowEnd(row["service"] or row["client"])
     elif row["service"]:
-        server = Peer(row["service"])
+        server = FlowEnd(row["service"])
     else:
-        server = Peer(unpack(destination), True) if leaves else Peer(unpack(behind(destination)))
-    client = Peer(row["client"], row["transport"] == "ingress")
-    return Seen(client, server, row["port"], row["protocol"], row["verdict"])
+        server = FlowEnd(unpack(destination), True) if leaves else FlowEnd(unpack(behind(destination)))
+    client = FlowEnd(row["client"], row["transport"] == "ingress")
+    return ObservedFlow(client, server, row["port"], row["protocol"], row["verdict"])
 
 
-def of_connections(ends: list[Any], programs: list[Party], flows: list[Row]) -> Iterator[Seen]:
+def of_connections(ends: list[Any], programs: list[Party], flows: list[Row]) -> Iterator[ObservedFlow]:
     """Open connections may be older than every flow that is still recorded."""
     valid = list(_valid_ends(ends))
     owners: dict[tuple[bytes, int, bytes, int, bool], set[str]] = {}
@@ -149,7 +149,7 @@ def of_connections(ends: list[Any], programs: list[Party], flows: list[Row]) -> 
         if is_server:
             unknown = not (others or behind(peer[0]) in by_address or is_link_local(peer[0]) or is_loopback(peer[0]))
             if (transport == "ingress" and not others) or (transport == "remote" and unknown):
-                yield Seen(Peer(unpack(peer[0]), True), Peer(name), local[1], "tcp", ALLOWED)
+                yield ObservedFlow(FlowEnd(unpack(peer[0]), True), FlowEnd(name), local[1], "tcp", ALLOWED)
             continue
         holders = by_address.get(behind(peer[0]), set())
         if is_loopback(peer[0]):  # every virtual IP has its own loopback
@@ -157,10 +157,10 @@ def of_connections(ends: list[Any], programs: list[Party], flows: list[Row]) -> 
         elif not others and len(holders) == 1:
             others = holders
         elif not (others or holders) and transport in ("egress", "remote"):  # remote: through a gateway
-            server = Peer(routed[peer[0]]) if routed.get(peer[0]) else Peer(unpack(peer[0]), True)
-            yield Seen(Peer(name), server, peer[1], "tcp", ALLOWED)
+            server = FlowEnd(routed[peer[0]]) if routed.get(peer[0]) else FlowEnd(unpack(peer[0]), True)
+            yield ObservedFlow(FlowEnd(name), server, peer[1], "tcp", ALLOWED)
         for other in others:
-            yield Seen(Peer(name), Peer(other), peer[1], "tcp", ALLOWED)
+            yield ObservedFlow(FlowEnd(name), FlowEnd(other), peer[1], "tcp", ALLOWED)
 
 
 def _valid_ends(ends: list[Any]) -> Iterator[tuple[str, tuple[bytes, int], tuple[bytes, int], bool, str]]:

@@ -11,10 +11,10 @@ from appswitch.cli.options import UsageError, suggestion
 from appswitch.control.errors import SwitchError
 from appswitch.model.address import is_link_local, pack, unpack
 from appswitch.model.policy.document import owner_review, review, values
-from appswitch.model.policy.document.reader import Document
-from appswitch.model.policy.document.review import Question
+from appswitch.model.policy.document.reader import PolicyDocument
+from appswitch.model.policy.document.review import PolicyQuery
 from appswitch.model.policy.party import Party, outsider
-from appswitch.model.policy.verdict import Policy, caller, decide
+from appswitch.model.policy.verdict import Policy, decide, remote_client
 from appswitch.model.service import TCP
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 
@@ -30,28 +30,30 @@ class Inventory:
     """From the switch's answer."""
 
     def __init__(self, told: Row) -> None:
-        self.programs = list(map(Party.of, told["programs"]))
+        self.programs = list(map(Party.from_document, told["programs"]))
         self.unanswered: list[str] = told["unanswered"]
-        self._numbers = {number: Party.of(party) for number, party in told["numbers"].items()}
-        self._services = [(Party.of(party), *rest) for party, *rest in told["services"]]
+        self._numbers = {number: Party.from_document(party) for number, party in told["numbers"].items()}
+        self._services = [(Party.from_document(party), *rest) for party, *rest in told["services"]]
         # Switches that know no owners send none of these.
         self._network = IPv4Network(told.get("range", DEFAULT_RANGE))
-        self._claims, self._aliases = (list(map(Party.of, told.get(key, ()))) for key in ("claims", "aliases"))
+        self._claims, self._aliases = (
+            list(map(Party.from_document, told.get(key, ()))) for key in ("claims", "aliases")
+        )
         self._gateways: list[str] = told.get("gateways", [])
         #: This one, then the other members.
         self.hosts: list[str] = told.get("hosts", [])
 
-    def policy(self, document: Document, title: str) -> Policy:
+    def policy(self, document: PolicyDocument, title: str) -> Policy:
         """The document as it would be in force now."""
         policy = document.policy(title, self._network)
-        return policy._replace(owners=owner_review.in_force(policy.owners, self._claims))
+        return policy._replace(owners=owner_review.with_current_addresses(policy.owners, self._claims))
 
     def losses(self, policy: Policy) -> list[Row]:
         """The programs and gateways that claim what the policy reserves for others."""
         parties = dict.fromkeys((*self.programs, *self._claims, *self._aliases))
         rows = [
             {"program": _label(party), "host": party.host, "reason": denial.rule}
-            for party, denial in owner_review.losses(policy.owners, parties)
+            for party, denial in owner_review.denied_claims(policy.owners, parties)
         ]
         refusals = ((host, policy.owners.gateway_refusal(host)) for host in self._gateways)
         return rows + [{"program": None, "host": host, "reason": reason} for host, reason in refusals if reason]
@@ -61,20 +63,20 @@ class Inventory:
         questions = self._questions()
         rows = [
             _row(question)
-            | {"before": before.word, "after": after.word, "rule": after.rule, "line": after.line or None}
+            | {"before": before.outcome, "after": after.outcome, "rule": after.rule, "line": after.line or None}
             for question, before, after in review.changes(old, new, islice(questions, PAIRS_MOST))
         ]
         return list({tuple(row.values()): row for row in rows}.values()), next(questions, None) is None
 
-    def _questions(self) -> Iterator[Question]:
+    def _questions(self) -> Iterator[PolicyQuery]:
         for client in (*self.programs, _ANY_OUTSIDER):
             for server, port, protocol, own_only in self._services:
                 if not (client.groups_only and server.groups_only) and (
                     not own_only or client.address == server.address
                 ):
-                    yield Question(_as_client(client), server, port, protocol)
+                    yield PolicyQuery(_as_client(client), server, port, protocol)
             if not client.outside and not client.groups_only:
-                yield Question(client, _ANY_OUTSIDER, 0, TCP)
+                yield PolicyQuery(client, _ANY_OUTSIDER, 0, TCP)
 
     def test(self, policy: Policy | None, client: str, target: str) -> list[Row]:
         """A row for each pair of programs that the words mean. UsageError, SwitchError."""
@@ -86,8 +88,8 @@ class Inventory:
             for other in [each for each in servers if each in listening] or servers:
                 known = any(not each.groups_only and not each.outside for each in (one, other)) or one.outside
                 verdict = decide(policy if known else None, _as_client(one), other, port, protocol)
-                found = {"decision": verdict.word, "rule": verdict.rule, "line": verdict.line or None}
-                rows.append(_row(Question(one, other, port, protocol)) | {"hosts": [one.host, other.host]} | found)
+                found = {"decision": verdict.outcome, "rule": verdict.rule, "line": verdict.line or None}
+                rows.append(_row(PolicyQuery(one, other, port, protocol)) | {"hosts": [one.host, other.host]} | found)
         return rows
 
     def _find(self, word: str) -> list[Party]:
@@ -128,10 +130,12 @@ def _target(text: str) -> tuple[str, int, int]:
 
 def _as_client(party: Party) -> Party:
     """A host that knows groups only tells less of its clients than of its servers."""
-    return caller(None, party.address, party.tags, party.address) if party.groups_only and party.address else party
+    return (
+        remote_client(None, party.address, party.tags, party.address) if party.groups_only and party.address else party
+    )
 
 
-def _row(question: Question) -> Row:
+def _row(question: PolicyQuery) -> Row:
     client, server, port, protocol = question
     names = {
         "client": "(outside, if published)" if client == _ANY_OUTSIDER else _label(client),

@@ -1,4 +1,4 @@
-"""What the switch knows of a program that runs in a container."""
+"""Describes a program that runs in a container: its addresses, open ports and DNS setup. Pure."""
 
 from __future__ import annotations
 
@@ -10,22 +10,21 @@ from appswitch.model.address import is_loopback, pack, unpack
 from appswitch.model.identity import Tags
 from appswitch.model.policy.groups import groups
 
-#: With whose rights a worker acts for a container: its root has fewer than the host's.
+#: The uid with which a worker acts for a container, whose root has fewer rights than the host's.
 NOBODY = 65534
-#: How `Container.owner` begins for a container of a pod, and of a Compose project.
+#: The prefixes of `Container.owner` for a pod and for a Compose project.
 POD, PROJECT = "pod ", "project "
-#: Where containers find Docker's resolver.
+#: The address of Docker's embedded DNS server.
 DOCKER_DNS = "127.0.0.11"
 #: The name of Docker's default network.
 DOCKER_BRIDGE = "bridge"
 
 
 class Attachment(NamedTuple):
-    """An address that the engine has given a container, with its prefix length.
+    """An address that the container engine has assigned, with its prefix length.
 
-    `network`: the engine's name for that network; "" if it is not known. `internal`: it does not lead outside.
-    `isolated`: the engine may keep its members apart. `routed`: its addresses mean the same on other hosts, as those
-    of pods and of overlay networks do.
+    `network` is the engine's name for the network, or "" if unknown. An `internal` network has no route outside. On an
+    `isolated` one the engine may separate the members. A `routed` one spans hosts, as pod and overlay networks do.
     """
 
     address: str
@@ -44,47 +43,51 @@ class Attachment(NamedTuple):
 
 
 class Container(NamedTuple):
-    """One program's. `model.containers.sandbox` has what the containers of a pod have in common."""
+    """The container of one program. It is stored as a JSON list. `sandbox.Sandbox` has what a pod's containers
+    share.
+    """
 
-    #: The engine's.
+    #: The engine's container ID.
     id: str
     #: Its pod or Compose project, if any.
     owner: str
-    #: The first one on the engine's network, if any.
+    #: Its first address on the engine's network, if any.
     address: str
-    #: Those that are open there to clients without an identity, as 80/tcp; None: all.
+    #: The ports at that address that clients without an identity may use, such as 80/tcp. None means all.
     ports: Sequence[str] | None
     #: The DNS servers that the engine gave it.
     resolvers: Sequence[str] = ()
-    #: The cookie of the network namespace that the engine made. A pod's containers have the same.
+    #: The cookie of the network namespace that the engine made. A pod's containers share it.
     sandbox: int = 0
-    #: The supervisor keeps these up to date; other processes read the sandbox's record.
+    #: Only the supervisor's copy is current; other processes read the sandbox's record.
     attachments: Sequence[Attachment] = ()
-    #: Its loopback belongs to the sandbox. Otherwise it is shared by virtual IP, as that of any program is.
+    #: True if its loopback is private to the sandbox. Otherwise all programs with its virtual IP share it.
     private: bool = False
-    #: Its hostname leads to its virtual IP, so that address means the sandbox alone, too.
+    #: True if its hostname resolves to its virtual IP, so that this address also means only its own sandbox.
     exclusive: bool = False
-    #: See `engine_tags`; "" with flat names.
+    #: Its value for the tag `engine_tags.ACCESS`, or "" if names are flat (not scoped by project or namespace).
     access: str = ""
-    #: It has the engine's resolv.conf, and shows the engine's address as its own.
+    #: True if it uses the engine's resolv.conf, and sees the engine's address as its own.
     engine_first: bool = False
-    #: It has no `appswitch.*` key.
+    #: True if it has no `appswitch.*` label or annotation.
     plain: bool = False
-    #: The name that it would have with flat names, if that is another.
+    #: The name that it would have with flat names, if that differs.
     alias: str = ""
-    #: This program was started by an exec.
+    #: True if the program was started by an exec into the container.
     is_exec: bool = False
     pod_uid: str = ""
-    #: A NetworkPolicy selected its pod when that was last known.
+    #: True if a NetworkPolicy selected its pod at the last update.
     selected: bool = False
-    #: What replaces `ports` while it has a group that it got later; None if `appswitch.ports` was given.
+    #: Replaces `ports` while it has a `group` tag that was added later. None if `appswitch.ports` was given.
     group_ports: Sequence[str] | None = None
 
     @classmethod
-    def of(cls, document: Sequence[Any]) -> Container:
-        """From JSON. Released versions wrote the first five fields. Raises TypeError."""
-        found = cls(*document)
-        return found._replace(attachments=[Attachment(*each) for each in found.attachments])
+    def from_document(cls, document: Sequence[Any]) -> Container:
+        """Parse the JSON form, of which released versions wrote the first five fields. Raises TypeError if
+        malformed.
+        """
+        container = cls(*document)
+        return container._replace(attachments=[Attachment(*fields) for fields in container.attachments])
 
     @property
     def in_pod(self) -> bool:
@@ -92,11 +95,13 @@ class Container(NamedTuple):
 
     @property
     def owns_port_53(self) -> bool:
-        """Whether DNS on its loopback is its own business. With a key it must find names even if it asks there."""
-        asks_loopback = any(is_loopback(pack(each.partition("%")[0])) and each != DOCKER_DNS for each in self.resolvers)
+        """Whether DNS on its loopback is left alone. With an `appswitch.*` key, our names must resolve there too."""
+        asks_loopback = any(
+            is_loopback(pack(server.partition("%")[0])) and server != DOCKER_DNS for server in self.resolvers
+        )
         return self.engine_first and (self.plain or not asks_loopback)
 
-    def opens(self, port: int, protocol: str, tags: Tags) -> bool:
-        """`tags`: those that it has now."""
+    def is_port_open(self, port: int, protocol: str, tags: Tags) -> bool:
+        """Return whether clients without an identity may use a port, given the container's current `tags`."""
         ports = self.group_ports if self.ports is None and groups(tags) else self.ports
         return ports is None or f"{port}/{protocol}" in ports

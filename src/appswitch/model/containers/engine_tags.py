@@ -1,6 +1,6 @@
-"""Tags that say what a container's engine knows of it, and whom its networks keep apart. Pure.
+"""The tags that record what a container engine knows of a container, and the network isolation that they imply. Pure.
 
-Only containers with scoped names have them. No label or annotation can set one.
+Only containers whose names are scoped by project or namespace have them. No label or annotation can set one.
 """
 
 from __future__ import annotations
@@ -12,23 +12,23 @@ from appswitch.model.identity import Tags
 from appswitch.model.policy.groups import groups
 
 PROJECT, NAMESPACE, SERVICE_ACCOUNT = "compose.project", "k8s.namespace", "k8s.serviceaccount"
-#: Before the key of a pod's label.
+#: The prefix of the tags that hold a pod's labels.
 LABEL = "k8s.label."
-#: One for each network on which the container reaches the other members.
+#: A container has this tag for each network on which it can reach the other members.
 NETWORK = "engine.network"
-#: Whom it exchanges connections with at virtual IPs, besides the members of those networks.
+#: Says who else it may exchange connections with at virtual IPs. The values follow.
 ACCESS = "engine.access"
 
-#: Programs reach it. It reaches programs, and containers that are public or have its group.
+#: Ordinary programs can reach it. It can reach them, and containers that are PUBLIC or share its group.
 MEMBERS = "members"
-#: As MEMBERS, and all containers reach it: it has a name or an address of the user's choice.
+#: Like MEMBERS, but all containers can reach it, because the user gave it a name or an address.
 PUBLIC = "public"
-#: Programs reach it. It reaches nobody else, because its networks do not lead outside.
+#: Ordinary programs can reach it. It can reach nothing else, because its networks have no route outside.
 INTERNAL = "internal"
-#: Nobody. Rules that the switch does not know apply to it: a NetworkPolicy, or its own firewall.
+#: No connections at all, because rules unknown to the switch apply to it: a NetworkPolicy, or its own firewall.
 ISOLATED = "isolated"
 
-_MAX_LABEL = 63
+_MAX_LABEL_LENGTH = 63
 
 
 def is_reserved(key: str) -> bool:
@@ -36,43 +36,43 @@ def is_reserved(key: str) -> bool:
 
 
 def misplaced_labels(tags: Tags) -> list[str]:
-    """A warning for each label of a pod that was probably meant to be an annotation."""
+    """Return a warning for each label of a pod that was probably meant to be an annotation."""
     keys = (key.removeprefix(LABEL) for key, _ in tags if key.startswith(LABEL + "appswitch."))
     return [f"the label {key} has no effect on a pod: make it an annotation" for key in keys]
 
 
 def values(tags: Tags, key: str) -> set[str]:
-    return {value for its, value in tags if its == key}
+    return {value for tag_key, value in tags if tag_key == key}
 
 
-def separation(client: Tags, server: Tags) -> str | None:
-    """Why the engine's networks forbid a connection to a virtual IP; None if they do not."""
-    ours, theirs = values(client, ACCESS), values(server, ACCESS)
-    if not (ours or theirs):
+def isolation_reason(client: Tags, server: Tags) -> str | None:
+    """Return why the engine's networks forbid a connection to a virtual IP, or None if they allow it."""
+    client_access, server_access = values(client, ACCESS), values(server, ACCESS)
+    if not (client_access or server_access):
         return None
-    if ISOLATED in ours | theirs:
-        side = "client" if ISOLATED in ours else "service"
+    if ISOLATED in client_access | server_access:
+        side = "client" if ISOLATED in client_access else "service"
         return f"the {side} has a NetworkPolicy or a firewall of its own, so only its engine's address may be used"
     if values(client, NETWORK) & values(server, NETWORK):
         return None
-    if INTERNAL in ours:
+    if INTERNAL in client_access:
         return "the client is on internal networks only, and the service is on none of them"
-    if not (ours and theirs) or PUBLIC in theirs or groups(server):
+    if not (client_access and server_access) or PUBLIC in server_access or groups(server):
         return None
     return "client and service share no network of their engine"
 
 
 def as_label(text: str) -> str:
-    """A part of a name, made of an engine's word. Words that differ by more than case give different parts."""
-    low = text.lower()
-    if re.fullmatch(rf"(?!-)[a-z0-9_-]{{1,{_MAX_LABEL}}}(?<!-)", low):
-        return low
-    digest = hashlib.sha256(low.encode(errors="replace")).hexdigest()[:8]
-    return f"{re.sub(r'[^a-z0-9_]+', '-', low).strip('-')[: _MAX_LABEL - 9]}-{digest}".lstrip("-")
+    """Convert an engine's name to a DNS label. Names that differ by more than case give different labels."""
+    lowered = text.lower()
+    if re.fullmatch(rf"(?!-)[a-z0-9_-]{{1,{_MAX_LABEL_LENGTH}}}(?<!-)", lowered):
+        return lowered
+    digest = hashlib.sha256(lowered.encode(errors="replace")).hexdigest()[:8]
+    return f"{re.sub(r'[^a-z0-9_]+', '-', lowered).strip('-')[: _MAX_LABEL_LENGTH - 9]}-{digest}".lstrip("-")
 
 
 def unscoped(name: str, tags: Tags) -> str:
-    """The name without its Compose project: `db` of `db.shop`."""
+    """Return a name without its Compose project: `db` for `db.shop`."""
     if "." in name:
         for key, value in tags:
             if key == PROJECT:

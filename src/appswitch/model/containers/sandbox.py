@@ -1,7 +1,7 @@
-"""A sandbox: the network namespace that an engine made for a container or a pod, as all hosts know it. Pure.
+"""Routes connections to a *sandbox*: the network namespace that a container engine made for a container or pod. Pure.
 
-Its addresses are further addresses of the programs in it. A connection to one passes the same policy as one to their
-virtual IP. It is made directly if the engine would let it through, and otherwise on the engine's network.
+A sandbox's addresses are additional addresses of the programs in it, and the same policy applies as for their virtual
+IP. A connection is made directly if the engine would allow it, and otherwise over the engine's network.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ PODS = "pods"
 
 
 class Sandbox(NamedTuple):
-    """`id`: the cookie of its namespace. `name`, `vip`, `tags`: the identity of its first container.
+    """A sandbox as all hosts know it. `host` is "" for this host.
 
-    `programs`: its containers, without their execs. `aliases`: their names without a scope. `private`, `plain`,
-    `owner`: see `Container`. `host`: "" is this one.
+    `id` is the cookie of its namespace. `name`, `vip` and `tags` are the identity of its first container. `programs`
+    are its containers without their execs, and `aliases` their unscoped names. `Container` explains the other fields.
     """
 
     id: int
@@ -45,16 +45,16 @@ class Sandbox(NamedTuple):
     host: str = ""
 
     def value(self) -> list[Any]:
-        """For its record."""
+        """Return the value of its record in the service table."""
         return list(self[:-1])
 
     @classmethod
-    def of(cls, host: str, value: Any) -> Sandbox | None:
-        """From any host's record; None if that is malformed."""
+    def from_record(cls, host: str, value: Any) -> Sandbox | None:
+        """Parse the record of any host. Return None if it is malformed."""
         try:
-            id_, name, vip, tags, places, programs, aliases, private, plain, pod, owner, *_ = value
+            id_, name, vip, tags, attachments, programs, aliases, private, plain, pod, owner, *_ = value
             pairs = tuple((str(key), str(text)) for key, text in tags)
-            lists = tuple(map(_attachment, places)), tuple(map(int, programs)), tuple(map(str, aliases))
+            lists = tuple(map(_parse_attachment, attachments)), tuple(map(int, programs)), tuple(map(str, aliases))
         except (TypeError, ValueError, OverflowError):
             return None
         if not (isinstance(id_, int) and isinstance(name, str) and isinstance(vip, bytes) and len(vip) == 16):
@@ -62,78 +62,98 @@ class Sandbox(NamedTuple):
         return cls(id_, name, vip, pairs, *lists, bool(private), bool(plain), bool(pod), str(owner), host)
 
     def attachment(self, address: bytes) -> Attachment | None:
-        return next((each for each in self.attachments if pack(each.address) == address), None)
+        return next((attached for attached in self.attachments if pack(attached.address) == address), None)
 
     def source_for(self, destination: bytes) -> bytes | None:
-        """The address that it would send from on the engine's network; None if it has none of that family."""
-        same = [each for each in self.attachments if is_v4(pack(each.address)) == is_v4(destination)]
-        same.sort(key=lambda each: (not each.is_on_link(destination), each.internal))
-        return pack(same[0].address) if same else None
+        """Return its source address on the engine's network, or None if it has none of that family."""
+        same_family = [attached for attached in self.attachments if is_v4(pack(attached.address)) == is_v4(destination)]
+        same_family.sort(key=lambda attached: (not attached.is_on_link(destination), attached.internal))
+        return pack(same_family[0].address) if same_family else None
 
     def party(self, access: Access) -> Party:
-        """Containers are root's programs."""
+        """Return its party for policy. A container counts as a program of root."""
         return Party(self.name, self.vip, self.tags, 0, access.user_name(self.host, 0), self.host or access.host)
 
     def serves(self, row: Service) -> bool:
-        """Whether the listener takes new connections at these addresses. Kubernetes decides that for a pod."""
+        """Return whether a listener accepts new connections at these addresses. For a pod, Kubernetes decides."""
         return row.state != DOWN if self.pod else row.state in OPEN
 
 
 class PodFacts(NamedTuple):
-    """What the node agent says of a pod. `selected`: by a NetworkPolicy; None if that is not known now."""
+    """The node agent's report on a pod. `selected` says whether a NetworkPolicy selects it, or is None if unknown."""
 
     tags: Tags = ()
     selected: bool | None = None
     uid: str = ""
 
 
-def _attachment(fields: Sequence[Any]) -> Attachment:
+def _parse_attachment(fields: Sequence[Any]) -> Attachment:
     address, prefix, network, internal, isolated, routed, *_ = fields
-    found = Attachment(str(address), int(prefix), str(network), bool(internal), bool(isolated), bool(routed))
-    pack(found.address), found.subnet  # both raise ValueError
-    return found
+    attachment = Attachment(str(address), int(prefix), str(network), bool(internal), bool(isolated), bool(routed))
+    pack(attachment.address), attachment.subnet  # validation: both raise ValueError
+    return attachment
 
 
-def holder(candidates: Iterable[Sandbox], address: bytes, viewer: Sandbox | None) -> Sandbox | None:
-    """Which of the sandboxes with this address it means to the viewer (None: a program of this host).
+def sandbox_at(candidates: Iterable[Sandbox], address: bytes, viewer: Sandbox | None) -> Sandbox | None:
+    """Return the sandbox that `address` means to a client in `viewer` (None outside containers), preferring the
+    nearest.
 
-    Every host's engine gives out the same addresses, so another host's counts only on a network that spans hosts.
+    Every host's engine assigns the same addresses, so another host's sandbox counts only on a network that spans hosts.
     """
     best, best_rank = None, 0
     for sandbox in candidates:
-        theirs = sandbox.attachment(address)
-        if theirs is None:
+        attachment = sandbox.attachment(address)
+        if attachment is None:
             continue
         if sandbox.host:
-            rank = int(theirs.routed and (sandbox.pod or (viewer is not None and _shared(viewer, theirs) is not None)))
+            rank = int(
+                attachment.routed
+                and (
+                    sandbox.pod or (viewer is not None and _attachment_on_same_network(viewer, attachment) is not None)
+                )
+            )
         elif viewer is None:
             rank = 2
         else:
-            rank = 4 if sandbox.id == viewer.id else 3 if _shared(viewer, theirs) is not None else 2
+            rank = (
+                4
+                if sandbox.id == viewer.id
+                else 3
+                if _attachment_on_same_network(viewer, attachment) is not None
+                else 2
+            )
         if rank > best_rank:
             best, best_rank = sandbox, rank
     return best
 
 
-def _shared(sandbox: Sandbox, theirs: Attachment) -> Attachment | None:
-    """Its own attachment to the same network, of the same family."""
-    for ours in sandbox.attachments:
-        if theirs.network and ours.network == theirs.network and (":" in ours.address) == (":" in theirs.address):
-            return ours
+def _attachment_on_same_network(sandbox: Sandbox, other: Attachment) -> Attachment | None:
+    """Return the sandbox's own attachment to the network of `other`, in the same address family."""
+    for attachment in sandbox.attachments:
+        if (
+            other.network
+            and attachment.network == other.network
+            and (":" in attachment.address) == (":" in other.address)
+        ):
+            return attachment
     return None
 
 
 def direct_source(client: Identity, own: Sandbox | None, target: Sandbox, address: bytes) -> bytes | None:
-    """The client's address as the server sees it; None if the connection must cross the engine's network."""
+    """Return the client's address as the server sees it, or None if the connection must use the engine's network."""
     if own is not None and (own.host, own.id) == (target.host, target.id):
         return address
-    theirs = target.attachment(address)
-    if theirs is None or theirs.isolated:
+    target_attachment = target.attachment(address)
+    if target_attachment is None or target_attachment.isolated:
         return None
     if own is None:
         return None if target.host else client.source_for(address)
-    ours = _shared(own, theirs)
-    return None if ours is None or ours.isolated or (target.host and not target.pod) else pack(ours.address)
+    own_attachment = _attachment_on_same_network(own, target_attachment)
+    return (
+        None
+        if own_attachment is None or own_attachment.isolated or (target.host and not target.pod)
+        else pack(own_attachment.address)
+    )
 
 
 def resolve(
@@ -145,7 +165,7 @@ def resolve(
     rows: Sequence[Service],
     access: Access,
 ) -> Reach | ByEngine | Deny:
-    """What becomes of a connection to one of the target's addresses. `rows`: the target's, at that port."""
+    """Decide a connection to an address of `target`. `rows` are the target's listeners at that port."""
     address, port = destination
     rows = [row for row in rows if row.takes(address)]
     rows = [row for row in rows if row.nearness == max(other.nearness for other in rows)]
@@ -155,7 +175,7 @@ def resolve(
         return Deny(verdict.rule, server.label, verdict.line)
     source = direct_source(client, own, target, address)
     rows = [row for row in rows if access.party(row) == server and (source == address or target.serves(row))]
-    if not balance.usable(rows):  # drained, so there is nothing to balance
+    if not balance.usable(rows):  # all are drained, so there is nothing to balance
         rows = rows[:1]
     if source is None or not rows:
         return ByEngine(party, verdict, server.label, no_listener=source is not None)
@@ -163,18 +183,22 @@ def resolve(
 
 
 def network_tags(attachments: Iterable[Attachment]) -> Tags:
-    return tuple(sorted({(NETWORK, each.network) for each in attachments if each.network and not each.isolated}))
+    return tuple(
+        sorted({(NETWORK, attached.network) for attached in attachments if attached.network and not attached.isolated})
+    )
 
 
-def way_out(container: Container | None, own: Sandbox | None, address: bytes, *, egress: str, virtual: bool) -> bool:
-    """Whether an address that no service has is left to the engine's network, as under runc, whatever else applies.
+def is_left_to_engine(
+    container: Container | None, own: Sandbox | None, address: bytes, *, egress: str, virtual: bool
+) -> bool:
+    """Return whether an address that no service has is always left to the engine's network, as it is under runc.
 
-    `egress`: the container's setting. `virtual`: the address is of a range that switches give out.
+    `egress` is the container's egress setting. `virtual` is true if the address is in a range of virtual IPs.
     """
     if container is None or own is None or not container.engine_first:
         return False
-    on_link = [each for each in own.attachments if each.is_on_link(address)]
-    if egress == "deny":  # by default on internal networks
-        return container.plain and any(each.internal for each in on_link)
-    # Clusters have services at link-local addresses, and some take their pods' addresses from our default range.
+    on_link = [attached for attached in own.attachments if attached.is_on_link(address)]
+    if egress == "deny":  # the default on internal networks
+        return container.plain and any(attached.internal for attached in on_link)
+    # Kubernetes clusters have services at link-local addresses, and some take pod addresses from our default range.
     return bool(on_link) or (virtual and (is_link_local(address) or container.in_pod))

@@ -1,4 +1,4 @@
-"""What follows for a container when its engine, or Kubernetes, says something new of its networks. Pure."""
+"""Recomputes a container's addresses and tags when its engine or Kubernetes reports a change. Pure."""
 
 from __future__ import annotations
 
@@ -13,55 +13,55 @@ from appswitch.model.identity import TAG_COUNT_MOST, Refusal, Tags, check_tags
 
 
 class Retagged(NamedTuple):
-    """`dropped`: the keys of a pod's labels that do not fit."""
+    """A container's new tags. `dropped` has the keys of the pod's labels that did not fit."""
 
     tags: Tags
     dropped: list[str]
 
 
 def attachments(
-    before: Sequence[Attachment], found: Iterable[Attachment], neighbours: Sequence[Attachment]
+    before: Sequence[Attachment], current: Iterable[Attachment], neighbours: Sequence[Attachment]
 ) -> list[Attachment]:
-    """The addresses that a sandbox has now, with what is known of their networks.
+    """Return a sandbox's `current` addresses, completed with what is known of their networks.
 
-    A new address is on the network of a neighbour with the same subnet: an engine lets no two networks overlap, and
-    removes none that has members. Otherwise the network counts as unknown and internal.
+    A new address is on the network of a neighbour with the same subnet, because an engine lets no two networks overlap
+    and removes none that has members. Otherwise its network counts as unknown and internal.
     """
-    known = {each.address: each for each in before}
+    known = {attached.address: attached for attached in before}
     result = []
-    for each in found:
-        if each.address not in known or not known[each.address].network:
-            same = (other for other in neighbours if other.network and other.subnet == each.subnet)
-            model = next(same, known.get(each.address, each._replace(internal=True)))
-            known[each.address] = model._replace(address=each.address)
-        result.append(known[each.address])
+    for attached in current:
+        if attached.address not in known or not known[attached.address].network:
+            same_subnet = (other for other in neighbours if other.network and other.subnet == attached.subnet)
+            template = next(same_subnet, known.get(attached.address, attached._replace(internal=True)))
+            known[attached.address] = template._replace(address=attached.address)
+        result.append(known[attached.address])
     return result
 
 
-def of_pod(container: Container, found: Iterable[Attachment], pod: PodFacts | None) -> Container:
-    """A pod is on a network with the others only while it is certain that no NetworkPolicy selects it."""
+def update_pod(container: Container, current: Iterable[Attachment], pod: PodFacts | None) -> Container:
+    """Return a pod's updated container. It shares the pods' network only while known to have no NetworkPolicy."""
     selected = None if pod is None else pod.selected
     network = PODS if selected is False and container.access != ISOLATED else ""
-    places = [Attachment(each.address, each.prefix, network, routed=True) for each in found]
-    return container._replace(attachments=places, selected=container.selected if selected is None else selected)
+    networks = [Attachment(attached.address, attached.prefix, network, routed=True) for attached in current]
+    return container._replace(attachments=networks, selected=container.selected if selected is None else selected)
 
 
 def tags(before: Tags, container: Container, pod: PodFacts | None) -> Retagged:
-    """Replace the tags that say what the engine knows. Raises Refusal if they do not fit beside the user's."""
+    """Return `before` with new engine tags. Raises Refusal if they do not fit beside the user's tags."""
     if not container.access:
-        ours = []
+        network_state = []
     elif container.selected or container.access == ISOLATED:
-        ours = [(ACCESS, ISOLATED)]
+        network_state = [(ACCESS, ISOLATED)]
     else:
-        places = container.attachments
-        closed = container.plain and not container.in_pod and all(each.internal for each in places)
-        ours = [(ACCESS, INTERNAL if closed else container.access)]
-        ours += network_tags(places)
-    kept = [pair for pair in before if pair[0] not in (ACCESS, NETWORK)] if container.access else list(before)
+        networks = container.attachments
+        is_internal = container.plain and not container.in_pod and all(attached.internal for attached in networks)
+        network_state = [(ACCESS, INTERNAL if is_internal else container.access)]
+        network_state += network_tags(networks)
+    retained = [pair for pair in before if pair[0] not in (ACCESS, NETWORK)] if container.access else list(before)
     if pod is None:
-        return Retagged(_checked([*kept, *ours]), [])
-    kept = [pair for pair in kept if pair[0] != SERVICE_ACCOUNT and not pair[0].startswith(LABEL)]
-    result, dropped = _checked([*kept, *ours]), []
+        return Retagged(_checked([*retained, *network_state]), [])
+    retained = [pair for pair in retained if pair[0] != SERVICE_ACCOUNT and not pair[0].startswith(LABEL)]
+    result, dropped = _checked([*retained, *network_state]), []
     for pair in sorted(pod.tags, key=lambda pair: pair[0] != SERVICE_ACCOUNT):
         try:
             result = _checked([*result, pair] if engine_tags.is_reserved(pair[0]) else result)
@@ -75,7 +75,7 @@ def without_networks(before: Tags) -> Tags:
 
 
 def _checked(pairs: Iterable[tuple[str, str]]) -> Tags:
-    found = check_tags(map("=".join, pairs))
-    if len(found) > TAG_COUNT_MOST:
-        raise Refusal(f"{len(found)} tags, with those of its engine, are too many: give at most {TAG_COUNT_MOST}")
-    return found
+    checked = check_tags(map("=".join, pairs))
+    if len(checked) > TAG_COUNT_MOST:
+        raise Refusal(f"{len(checked)} tags, with those of its engine, are too many: give at most {TAG_COUNT_MOST}")
+    return checked

@@ -1,4 +1,4 @@
-"""Verdicts, and the group rule, which holds where no policy says otherwise (`access`). Pure."""
+"""The Verdict type, and the group rule: by default, programs may connect only if their `group` tags agree. Pure."""
 
 from __future__ import annotations
 
@@ -12,7 +12,11 @@ GROUP = "group"
 
 
 class Verdict(NamedTuple):
-    """`rule` says in an operator's words which rule decided; `line`: of the policy, or 0. `audit`: to be told of."""
+    """An access decision.
+
+    `rule` describes the deciding rule for an operator, and `line` is its line in the policy, or 0. With `audit`, the
+    connection is allowed but reported.
+    """
 
     allowed: bool
     rule: str
@@ -20,34 +24,36 @@ class Verdict(NamedTuple):
     line: int = 0
 
     @property
-    def word(self) -> str:
+    def outcome(self) -> str:
         return "audited" if self.audit else "allowed" if self.allowed else "denied"
 
 
 ALLOWED = Verdict(True, "group")
 
 
-def is_slip(key: str) -> bool:
-    """Is this key probably a misspelt `group`: by a letter, or by capitals? Such a tag would keep nobody out."""
-    low = key.lower()
-    if key == GROUP or not low.isalpha():
+def is_group_typo(key: str) -> bool:
+    """Return whether a tag's key looks like a typo of `group`, by one letter or by case. Such a tag restricts
+    nothing.
+    """
+    lowered = key.lower()
+    if key == GROUP or not lowered.isalpha():
         return False
-    if len(low) == len(GROUP):
-        return sorted(low) == sorted(GROUP) or sum(map(operator.ne, low, GROUP)) <= 1
-    return GROUP in _less_one_letter(low) or low in _less_one_letter(GROUP)
+    if len(lowered) == len(GROUP):
+        return sorted(lowered) == sorted(GROUP) or sum(map(operator.ne, lowered, GROUP)) <= 1
+    return GROUP in _without_one_letter(lowered) or lowered in _without_one_letter(GROUP)
 
 
-def slips(keys: Iterable[str]) -> list[str]:
-    """A warning for each such key of a program's tags."""
+def group_typo_warnings(keys: Iterable[str]) -> list[str]:
+    """Return a warning for each tag key that looks like a typo of `group`."""
     return [
         f"the tag {key!r} is not a `group` tag, so it restricts nothing: did you mean group?"
         for key in dict.fromkeys(keys)
-        if is_slip(key)
+        if is_group_typo(key)
     ]
 
 
-def _less_one_letter(word: str) -> set[str]:
-    return {word[:place] + word[place + 1 :] for place in range(len(word))}
+def _without_one_letter(word: str) -> set[str]:
+    return {word[:index] + word[index + 1 :] for index in range(len(word))}
 
 
 def groups(tags: Tags) -> frozenset[str]:
@@ -55,18 +61,21 @@ def groups(tags: Tags) -> frozenset[str]:
 
 
 def check(client: Tags, service: Tags) -> Verdict:
-    """Allowed when neither side has a `group`, or when both have one and share a value."""
+    """Allow a connection if neither side has a `group` tag, or if they share a value."""
     if client == service:
         return ALLOWED
-    ours, theirs = groups(client), groups(service)
-    if ours == theirs or ours & theirs:
+    client_groups, service_groups = groups(client), groups(service)
+    if client_groups == service_groups or client_groups & service_groups:
         return ALLOWED
-    if not ours:
-        return Verdict(False, f"service has group {_list(theirs)}, client has none")
-    if not theirs:
-        return Verdict(False, f"client has group {_list(ours)}, service has none")
-    return Verdict(False, f"client group {_list(ours)} and service group {_list(theirs)} share no value")
+    if not client_groups:
+        return Verdict(False, f"service has group {_format_groups(service_groups)}, client has none")
+    if not service_groups:
+        return Verdict(False, f"client has group {_format_groups(client_groups)}, service has none")
+    return Verdict(
+        False,
+        f"client group {_format_groups(client_groups)} and service group {_format_groups(service_groups)} share no value",
+    )
 
 
-def _list(values: frozenset[str]) -> str:
+def _format_groups(values: frozenset[str]) -> str:
     return ",".join(sorted(values))

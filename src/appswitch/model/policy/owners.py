@@ -1,6 +1,7 @@
-"""Owners: which users and hosts may claim a name, an address or a tag, or be a gateway (docs/owners.md). Pure.
+"""Decides which users and hosts may claim a name, an address or a tag, or be a gateway (docs/owners.md). Pure.
 
-What no entry covers is free. Of the entries that cover a claim, any may grant it. An unknown attribute never grants.
+Anything that no [[owner]] entry covers is free. If several entries cover a claim, any of them may grant it. A user or
+host that is unknown is never granted anything.
 """
 
 from __future__ import annotations
@@ -14,19 +15,19 @@ from appswitch.model.address import unpack
 from appswitch.model.identity import Tags
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party
-from appswitch.model.policy.rules import Selector, is_pattern, like
+from appswitch.model.policy.rules import Selector, glob_match, is_pattern
 from appswitch.model.virtual_ip import DEFAULT_RANGE, derived_vip
 
-_RANGE = IPv4Network(DEFAULT_RANGE)
-#: Characters of a value that a refusal quotes.
-_MAX_SHOWN = 80
+_DEFAULT_NETWORK = IPv4Network(DEFAULT_RANGE)
+#: The maximum number of characters of a value that a refusal quotes.
+_MAX_QUOTED = 80
 
-Held = Mapping[bytes, Sequence[str]]
-"""By address, the owned names that lead there now."""
+HeldNames = Mapping[bytes, Sequence[str]]
+"""Maps each address to the owned names that currently resolve to it."""
 
 
 class Owner(NamedTuple):
-    """One [[owner]]. It covers each of its `names`, `networks` and `tags`. `by` None: it grants them to nobody."""
+    """One [[owner]] entry. It reserves `names`, `networks` and `tags` for the selector `by`, or for nobody if None."""
 
     names: tuple[str, ...]
     networks: tuple[tuple[bytes, bytes], ...]
@@ -36,8 +37,8 @@ class Owner(NamedTuple):
     line: int
 
     @classmethod
-    def of(cls, fields: Sequence[Any]) -> Owner:
-        """From nested tuples."""
+    def from_fields(cls, fields: Sequence[Any]) -> Owner:
+        """Rebuild an entry from its serialized nested tuples."""
         names, networks, tags, gateway, by, line = fields
         return cls(names, networks, tags, gateway, by and Selector(*by), line)
 
@@ -46,14 +47,15 @@ class Owner(NamedTuple):
 
 
 class Owners:
-    """A policy's entries; false if it has none. `title` names the policy. Names have their addresses in `network`.
+    """The [[owner]] entries of a policy. The object is false if there are none.
 
-    Each `…_refusal` returns the denial of the first claim that the party's user and host may not make, or None.
+    `title` names the policy in messages, and `network` is the range from which names get their virtual IPs. The
+    `*_refusal` methods return the denial of the first claim that the party's user and host may not make, or None.
     """
 
-    def __init__(self, entries: Sequence[Owner] = (), title: str = "", network: IPv4Network = _RANGE) -> None:
+    def __init__(self, entries: Sequence[Owner] = (), title: str = "", network: IPv4Network = _DEFAULT_NETWORK) -> None:
         self.entries, self.title, self.network = tuple(entries), title, network
-        self.held: Held = {}
+        self.held: HeldNames = {}
         self._exact: dict[str, list[Owner]] = {}
         self._patterns: list[tuple[str, Owner]] = []
         self._tags: dict[str, list[tuple[str, Owner]]] = {}
@@ -73,103 +75,117 @@ class Owners:
     def __bool__(self) -> bool:
         return bool(self.entries)
 
-    def with_held(self, held: Held) -> Owners:
-        """The same entries. A name also covers the address that it has now, which a pattern cannot foretell."""
+    def with_held(self, held: HeldNames) -> Owners:
+        """Return a copy that also reserves the current addresses of owned names, which a pattern cannot predict."""
         other = copy(self)
         other.held = held
         return other
 
     def names_to_hold(self, address: bytes, claims: Iterable[Party]) -> list[str]:
-        """The value of `Held` for an address. `claims`: those to it, the earliest first.
+        """Return the owned names that reserve `address`, given the claims to it, earliest first.
 
-        Only the first rightful claimant counts. Otherwise two owners at one address would evict each other.
+        Only the first legitimate claimant counts. Otherwise two owners at one address would evict each other.
         """
         owned = [
             (claim.name, (claim.host, claim.uid))
             for claim in claims
-            if claim.name and self._of_name(claim.name) and self.with_held({}).refusal(claim) is None
+            if claim.name and self._entries_for_name(claim.name) and self.with_held({}).refusal(claim) is None
         ]
         names = {name for name, claimant in owned if claimant == owned[0][1]}
         return sorted(names.difference(self._derived.get(address, ())))
 
     def refusal(self, party: Party, names: Iterable[str] = (), addresses: Iterable[bytes] = ()) -> Verdict | None:
-        """Of all that the party claims, and of further names and addresses that it answers to."""
+        """Check the party's own names, addresses and tags, and the additional `names` and `addresses`."""
         if not self.entries or party.outside:
             return None
-        return _first(
+        return _first_denial(
             self.name_refusal(party, (*party.names, *names)),
-            *(self._address_refusal(party, each) for each in (party.address, party.source, *addresses) if each),
+            *(
+                self._address_refusal(party, address)
+                for address in (party.address, party.source, *addresses)
+                if address
+            ),
             self.tag_refusal(party, party.tags),
         )
 
     def name_refusal(self, party: Party, names: Iterable[str | None]) -> Verdict | None:
-        return _first(
-            *(self._check(party, f"the name {name[:_MAX_SHOWN]!r}", self._of_name(name)) for name in names if name)
+        return _first_denial(
+            *(
+                self._check(party, f"the name {name[:_MAX_QUOTED]!r}", self._entries_for_name(name))
+                for name in names
+                if name
+            )
         )
 
     def tag_refusal(self, party: Party, tags: Iterable[tuple[str, str]]) -> Verdict | None:
         for key, value in tags:
-            covering = [entry for pattern, entry in self._tags.get(key, ()) if like(value, pattern)]
-            if denial := self._check(party, f"the tag {f'{key}={value}'[:_MAX_SHOWN]!r}", covering):
+            covering = [entry for pattern, entry in self._tags.get(key, ()) if glob_match(value, pattern)]
+            if denial := self._check(party, f"the tag {f'{key}={value}'[:_MAX_QUOTED]!r}", covering):
                 return denial
         return None
 
     def vacant_address_refusal(self, party: Party) -> Verdict | None:
-        """For a party that chooses an address which no program has. Any in the range may belong to a pattern's name."""
+        """Check an unused address that a party chooses. Any address in the range may belong to an owned pattern."""
         address = party.address
         if not address or ip_address(unpack(address)) not in self.network:
             return None
         if address in self._derived or (party.name and address == derived_vip(party.name, self.network)):
             return None
-        what = f"the address {unpack(address)} of the names' range {self.network}, where it may be that of a name"
-        return _first(*(self._check(party, f"{what} {name!r}", self._of_name(name)) for name, _ in self._patterns))
+        subject = f"the address {unpack(address)} of the names' range {self.network}, where it may be that of a name"
+        return _first_denial(
+            *(self._check(party, f"{subject} {name!r}", self._entries_for_name(name)) for name, _ in self._patterns)
+        )
 
     def gateway_refusal(self, host: str) -> str | None:
-        """Why this host may not be an ingress or egress gateway, with the line; None if it may."""
+        """Return why this host may not be an ingress or egress gateway, or None if it may."""
         covering = [entry for entry in self.entries if entry.gateway]
         if not covering or any(entry.grants(Party(host=host)) for entry in covering):
             return None
-        return f"host {host[:_MAX_SHOWN]} may not be a gateway, which {self._reserves(covering)}"
+        return f"host {host[:_MAX_QUOTED]} may not be a gateway, which {self._describe_reservation(covering)}"
 
     def user_names(self) -> Iterator[str]:
-        """The users that entries name without a pattern."""
+        """Return the user names in the entries, except patterns."""
         users = (user for entry in self.entries if entry.by for user in entry.by.users)
         return (user for user in users if isinstance(user, str) and not is_pattern(user))
 
-    def _of_name(self, name: str) -> list[Owner]:
+    def _entries_for_name(self, name: str) -> list[Owner]:
         name = name.lower()
-        return [*self._exact.get(name, ()), *(entry for pattern, entry in self._patterns if like(name, pattern))]
+        return [*self._exact.get(name, ()), *(entry for pattern, entry in self._patterns if glob_match(name, pattern))]
 
     def _address_refusal(self, party: Party, address: bytes) -> Verdict | None:
         covering = [entry for (first, last), entry in self._networks if first <= address <= last]
         names = (*self._derived.get(address, ()), *self.held.get(address, ()))
         if not (covering or names):
             return None
-        what = f"the address {unpack(address)}"
-        return _first(
-            self._check(party, what, covering),
-            *(self._check(party, f"{what} of the name {name!r}", self._of_name(name)) for name in names),
+        subject = f"the address {unpack(address)}"
+        return _first_denial(
+            self._check(party, subject, covering),
+            *(self._check(party, f"{subject} of the name {name!r}", self._entries_for_name(name)) for name in names),
         )
 
-    def _check(self, party: Party, what: str, covering: Sequence[Owner]) -> Verdict | None:
+    def _check(self, party: Party, subject: str, covering: Sequence[Owner]) -> Verdict | None:
+        """Return a denial unless `covering` is empty or one of its entries grants the claim to the party."""
         if not covering or any(entry.grants(party) for entry in covering):
             return None
-        user = party.user or (None if party.uid == -1 else party.uid)  # -1: a test that states none
-        who = "an unknown user" if user is None else f"user {str(user)[:_MAX_SHOWN]}"
-        where = f"host {party.host[:_MAX_SHOWN]}" if party.host else "an unknown host"
-        text = f"{who} on {where} may not claim {what}, which {self._reserves(covering)}"
+        user = party.user or (None if party.uid == -1 else party.uid)  # -1 means that a test states no user
+        who = "an unknown user" if user is None else f"user {str(user)[:_MAX_QUOTED]}"
+        where = f"host {party.host[:_MAX_QUOTED]}" if party.host else "an unknown host"
+        text = f"{who} on {where} may not claim {subject}, which {self._describe_reservation(covering)}"
         return Verdict(False, text, line=covering[0].line)
 
-    def _reserves(self, covering: Sequence[Owner]) -> str:
+    def _describe_reservation(self, covering: Sequence[Owner]) -> str:
+        """Describe for whom the first entry reserves a claim."""
         by = covering[0].by
         parts = () if by is None else (("user", by.users), ("host", by.hosts))
-        whom = " on ".join(f"{key} {' or '.join(map(str, values))[:_MAX_SHOWN]}" for key, values in parts if values)
+        grantees = " on ".join(
+            f"{key} {' or '.join(map(str, values))[:_MAX_QUOTED]}" for key, values in parts if values
+        )
         others = " (other entries name other owners)" if len({entry.by for entry in covering}) > 1 else ""
-        return f"line {covering[0].line} of {self.title} reserves for {whom or 'nobody'}{others}"
+        return f"line {covering[0].line} of {self.title} reserves for {grantees or 'nobody'}{others}"
 
 
 NO_OWNERS = Owners()
 
 
-def _first(*denials: Verdict | None) -> Verdict | None:
+def _first_denial(*denials: Verdict | None) -> Verdict | None:
     return next(filter(None, denials), None)

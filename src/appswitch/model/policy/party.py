@@ -1,4 +1,4 @@
-"""One side of a connection, as policy sees it."""
+"""The attributes of a connection's client or server that policy rules can match."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from appswitch.model.identity import Tags
 
 
 class Party(NamedTuple):
-    """None: the attribute is not known. "": it is known that there is none.
+    """One side of a connection. An attribute is None if it is unknown, and "" if it is known to be absent.
 
-    `address`: the virtual IP, or the real address of one that is `outside`. `user`: the name that `uid` has on the
-    party's own host. `groups_only`: that host is of a version which knows the group rule alone. `source`: another
-    address that a client of another host shows to its server, if any.
+    `address` is the virtual IP, or the real address if the party is `outside` AppSwitch. `user` is the name of `uid` on
+    the party's own host. `groups_only` is true if that host's version knows only the group rule. `source` is the
+    address that a remote client presents to its server, if that differs from `address`.
     """
 
     name: str | None = None
@@ -34,20 +34,29 @@ class Party(NamedTuple):
 
     @property
     def names(self) -> tuple[str | None, ...]:
-        """What a rule's `name` is compared with: `db.shop` of the Compose project `shop` is also `db`."""
+        """The names that a rule's `name` is compared with: `db.shop` of the Compose project `shop` is also `db`."""
         short = self.name and unscoped(self.name, self.tags)
         return (self.name,) if short == self.name else (self.name, short)
 
     def document(self) -> list[Any]:
-        """Of a program, for JSON."""
+        """Return the JSON form of a program's party."""
         assert self.address is not None
         return [self.name, unpack(self.address), self.tags, self.uid, self.user, self.host, self.groups_only]
 
     @classmethod
-    def of(cls, document: object) -> Party:
-        """ValueError or TypeError."""
+    def from_document(cls, document: object) -> Party:
+        """Parse the result of `document`. Raises ValueError or TypeError if it is malformed."""
         match document:
-            case [str(name), str(address), list(tags), int(uid), str() | None as user, str(host), bool(old), *_]:
+            case [
+                str(name),
+                str(address),
+                list(tags),
+                int(uid),
+                str() | None as user,
+                str(host),
+                bool(groups_only),
+                *_,
+            ]:
                 return cls(
                     name,
                     pack(address),
@@ -56,11 +65,11 @@ class Party(NamedTuple):
                     user,
                     host,
                     False,
-                    old,
+                    groups_only,
                 )
         raise ValueError("these are not the attributes of a program")
 
 
 def outsider(address: bytes) -> Party:
-    """A client that comes by a gateway or a published port, or a destination that is not in the table."""
+    """Return the party of an outside address: a client of a gateway or published port, or an unknown destination."""
     return Party(address=address, outside=True)

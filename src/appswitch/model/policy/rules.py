@@ -1,4 +1,4 @@
-"""The rules of a policy, and whom their selectors match. Pure."""
+"""The rules of a policy, and how their selectors match a client or a server. Pure."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ T = TypeVar("T")
 
 
 class Selector(NamedTuple):
-    """Each field that is given must hold: by all of `tags`, and by one value of any other field.
+    """The `from` or `to` of a rule. Every given field must match: all of `tags`, and any one value of the others.
 
-    Names, hosts, names of users and values of tags are patterns with * and ?. `networks`: first and last addresses.
+    Names, hosts, user names and tag values are patterns with * and ?. `networks` has (first, last) address pairs.
     """
 
     names: tuple[str, ...] = ()
@@ -27,27 +27,30 @@ class Selector(NamedTuple):
     outside: bool | None = None
 
     def matches(self, party: Party, *, unknown: bool) -> bool:
-        """`unknown`: whether an attribute that is not known counts as a match."""
+        """Return whether the party is selected. `unknown` is the result for an attribute that is not known."""
         if self == EVERYBODY:
             return True
         if party.outside != bool(self.outside):
             return False
 
         def text(pattern: str, value: str | None) -> bool:
-            return unknown if value is None else bool(value) and like(value, pattern)
+            return unknown if value is None else bool(value) and glob_match(value, pattern)
 
-        def user(wanted: str | int) -> bool:
+        def user_matches(wanted: str | int) -> bool:
             if isinstance(wanted, str):
                 return text(wanted, party.user)
             return unknown if party.uid is None else wanted == party.uid
 
         address = party.address
         return (
-            _one(self.names, lambda pattern: any(text(pattern, name) for name in party.names))
-            and _one(self.networks, lambda span: unknown if address is None else span[0] <= address <= span[1])
-            and all(any(key == its and like(value, pattern) for its, value in party.tags) for key, pattern in self.tags)
-            and _one(self.users, user)
-            and _one(self.hosts, lambda pattern: text(pattern, party.host and party.host.lower()))
+            _any_or_empty(self.names, lambda pattern: any(text(pattern, name) for name in party.names))
+            and _any_or_empty(self.networks, lambda span: unknown if address is None else span[0] <= address <= span[1])
+            and all(
+                any(key == party_key and glob_match(value, pattern) for party_key, value in party.tags)
+                for key, pattern in self.tags
+            )
+            and _any_or_empty(self.users, user_matches)
+            and _any_or_empty(self.hosts, lambda pattern: text(pattern, party.host and party.host.lower()))
         )
 
 
@@ -55,7 +58,9 @@ EVERYBODY = Selector()
 
 
 class Rule(NamedTuple):
-    """`ports`: first and last ones; none: all. `protocol` 0: both. `line`: where it begins in its document."""
+    """One [[rule]], which starts at `line`. `ports` has (first, last) pairs, or is empty for all; `protocol` 0 is
+    any.
+    """
 
     client: Selector
     server: Selector
@@ -66,11 +71,11 @@ class Rule(NamedTuple):
     name: str = ""
 
     def matches(self, client: Party, server: Party, port: int, protocol: int) -> bool:
-        """An attribute that is not known matches every rule that denies, and no other."""
+        """Return whether the rule applies to a connection. An unknown attribute matches only in deny rules."""
         unknown = self.action == DENY
         return (
             self.protocol in (0, protocol)
-            and _one(self.ports, lambda span: span[0] <= port <= span[1])
+            and _any_or_empty(self.ports, lambda span: span[0] <= port <= span[1])
             and self.client.matches(client, unknown=unknown)
             and self.server.matches(server, unknown=unknown)
         )
@@ -80,10 +85,10 @@ def is_pattern(text: str) -> bool:
     return "*" in text or "?" in text
 
 
-def like(text: str, pattern: str) -> bool:
-    """* stands for any characters, ? for one."""
+def glob_match(text: str, pattern: str) -> bool:
+    """Return whether `text` matches a pattern in which * stands for any characters and ? for one."""
     return fnmatchcase(text, pattern.replace("[", "[[]")) if is_pattern(pattern) else text == pattern
 
 
-def _one(values: Iterable[T], holds: Callable[[T], bool]) -> bool:
-    return not values or any(map(holds, values))
+def _any_or_empty(values: Iterable[T], predicate: Callable[[T], bool]) -> bool:
+    return not values or any(map(predicate, values))

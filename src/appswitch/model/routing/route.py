@@ -67,7 +67,9 @@ def route(caller: Caller, to: Lookup, access: Access) -> Decision:
 
 def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
     """The kernel generator compiles the same order of checks into address ranges (`kernel.routes`)."""
-    by_engine = sandbox.way_out(caller.container, to.own, to.address, egress=caller.egress, virtual=to.virtual)
+    by_engine = sandbox.is_left_to_engine(
+        caller.container, to.own, to.address, egress=caller.egress, virtual=to.virtual
+    )
     if caller.egress == "deny" and not by_engine:
         return EGRESS_DENIED
     if to.virtual and not by_engine:

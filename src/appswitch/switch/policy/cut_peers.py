@@ -18,7 +18,7 @@ from appswitch.control.requests import ListPrograms
 from appswitch.model.address import is_link_local, is_loopback, pack, show, unpack
 from appswitch.model.identity import link_local
 from appswitch.model.policy.party import Party, outsider
-from appswitch.model.policy.verdict import caller
+from appswitch.model.policy.verdict import remote_client
 from appswitch.model.routing.resolve import where
 from appswitch.model.service import TCP, Service
 from appswitch.switch import member_list, other_hosts
@@ -189,7 +189,7 @@ class PeerResolver:
             f"host {host} {'is too old to tell' if is_old_version else 'does not tell'} the other program's tags"
         )
         if is_old_version and end.server:
-            client = caller(None, end.peer[0], (), self._entries[end.program].identity.vip)
+            client = remote_client(None, end.peer[0], (), self._entries[end.program].identity.vip)
             tags = {row.tags for row in self._table.under(vip) if row.host == host}
             return [PeerCandidate(client._replace(tags=tag_set)) for tag_set in tags] or [
                 PeerCandidate(client, unknown_reason)

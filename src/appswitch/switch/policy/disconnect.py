@@ -12,7 +12,7 @@ from collections.abc import Collection
 from contextlib import closing, suppress
 
 from appswitch.model.address import is_loopback
-from appswitch.model.containers.engine_tags import separation
+from appswitch.model.containers.engine_tags import isolation_reason
 from appswitch.model.identity import Identity, behind
 from appswitch.switch.policy import cut_sockets
 from appswitch.switch.queries.view import View
@@ -54,4 +54,4 @@ def _is_lost(table: Table, own: Identity, end: End, removed: Collection[bytes]) 
     if not peer_tags and table.names_of(behind(end.peer[0])) is None:
         return False  # an address on a network that the sandbox is still attached to
     pairs = [(tags, own.tags) if end.server else (own.tags, tags) for tags in peer_tags or [()]]
-    return all(separation(*pair) is not None for pair in pairs)
+    return all(isolation_reason(*pair) is not None for pair in pairs)

@@ -14,7 +14,15 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from appswitch.model.policy.versions import KEPT, MAX_OVERRULED, PACKED_MOST, id_of, is_id, is_to_offer, newest
+from appswitch.model.policy.versions import (
+    HISTORY_LENGTH,
+    MAX_OVERRULED,
+    MAX_PACKED_SIZE,
+    id_of,
+    is_id,
+    newest,
+    should_offer,
+)
 from appswitch.switch.policy import signatures
 from appswitch.switch.policy.history import History
 from appswitch.table.store import Table
@@ -23,7 +31,7 @@ HEAD, PIECE, SYNCING = "policy", "policy-piece", "policy-syncing"
 #: Limits of a `CutReport`, which must fit into a record.
 _MAX_LINES, _MAX_LINE_LENGTH = 40, 300
 _PIECE_SIZE = 60_000
-_PIECE_OFFSETS = range(0, PACKED_MOST, _PIECE_SIZE)
+_PIECE_OFFSETS = range(0, MAX_PACKED_SIZE, _PIECE_SIZE)
 
 
 class PolicyFailure(NamedTuple):
@@ -120,7 +128,7 @@ def _parse_head(record: object) -> Head:
 
 
 def _parse_ids(value: object) -> list[str]:
-    return newest(filter(is_id, value), KEPT + MAX_OVERRULED) if isinstance(value, list) else []
+    return newest(filter(is_id, value), HISTORY_LENGTH + MAX_OVERRULED) if isinstance(value, list) else []
 
 
 def is_syncing(table: Table, host: str = "") -> bool:
@@ -141,7 +149,7 @@ def fetch(table: Table, heads: dict[str, Head], history: History) -> dict[str, b
             packed = b"".join(piece for piece in pieces if isinstance(piece, bytes))
             with suppress(ValueError):
                 is_proven = table.trust.authority() is None or signatures.covers((head.proofs or {}).get(id_), packed)
-                if is_proven and len(packed) <= PACKED_MOST and id_of(packed) == id_:
+                if is_proven and len(packed) <= MAX_PACKED_SIZE and id_of(packed) == id_:
                     fetched[id_] = packed
     return fetched
 
@@ -166,7 +174,7 @@ def publish(
         if history.cluster
         and (
             is_admin
-            or is_to_offer(
+            or should_offer(
                 own_host,
                 offering=id_ in previous.offers,
                 holders=[host for host, head in heads.items() if id_ in head.has],

@@ -57,7 +57,7 @@ def _claims(table: Table, access: Access) -> Iterator[Party]:
 def _aliases(table: Table, access: Access) -> Iterator[Party]:
     """Yield each container under its aliases, and under the addresses at which other hosts reach it."""
     for record in table.records.of_kind(sandboxes.KIND):
-        if (sandbox := Sandbox.of(record.host, record.value)) is not None:
+        if (sandbox := Sandbox.from_record(record.host, record.value)) is not None:
             party = sandbox.party(access)
             yield from (party._replace(name=alias) for alias in sandbox.aliases)
             yield from (

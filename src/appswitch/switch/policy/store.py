@@ -15,10 +15,10 @@ from dataclasses import dataclass
 
 from appswitch.control.errors import SwitchError
 from appswitch.model import event
-from appswitch.model.policy.document.reader import Document, Invalid, read, read_stored
+from appswitch.model.policy.document.reader import Invalid, PolicyDocument, read, read_stored
 from appswitch.model.policy.document.review import failed_tests
 from appswitch.model.policy.owners import Owners
-from appswitch.model.policy.versions import PACKED_MOST, Version, id_of, is_behind, number_of
+from appswitch.model.policy.versions import MAX_PACKED_SIZE, Version, id_of, is_behind, number_of
 from appswitch.switch.policy import cut, exchange, health, history, owners, signatures, users
 from appswitch.switch.policy.exchange import CutReport, Head, PolicyFailure
 from appswitch.switch.policy.history import History
@@ -111,8 +111,8 @@ class Store:
             now = datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds")
             version = Version(number, text, cutting, now, user, self.table.policy.access().host, note, stored.lineage())
             packed = version.pack()
-            if len(packed) > PACKED_MOST:
-                raise SwitchError(f"the policy takes more than {PACKED_MOST >> 10} KiB when compressed: shorten it")
+            if len(packed) > MAX_PACKED_SIZE:
+                raise SwitchError(f"the policy takes more than {MAX_PACKED_SIZE >> 10} KiB when compressed: shorten it")
             id_ = id_of(packed)
             updated = self._signed(History(self.cluster, stored.packed).merged({id_: packed}))
             # If this process dies halfway, `catch_up` repairs the state.
@@ -135,7 +135,7 @@ class Store:
                 ) from None
             return report or CutReport(id_, 0, [])
 
-    def _validate(self, text: str, allow_unknown_keys: bool) -> Document:
+    def _validate(self, text: str, allow_unknown_keys: bool) -> PolicyDocument:
         """Parse the policy and run its tests. Raises SwitchError if it is invalid or a member cannot enforce it."""
         stored = self.versions()
         is_rollback = any(stored.version(id_).text == text for id_ in stored.packed)
@@ -234,7 +234,7 @@ class Store:
                 )
         exchange.publish(self.table, updated, heads, failure, cut, bool(self._admin_secret()))
 
-    def _enforce(self, version: Version, document: Document) -> None:
+    def _enforce(self, version: Version, document: PolicyDocument) -> None:
         """Write the policy into the table. If it has changed, wait until the other processes have applied it."""
         policy, had_owners = self.table.policy, bool(self.table.policy.owners())
         new_owners = Owners(document.owners, version.title, self.view.network)
@@ -272,7 +272,7 @@ def _save_error_message(id_: str, path: str, error: OSError) -> str:
     )
 
 
-def _parse_version(stored: History, id_: str) -> Document:
+def _parse_version(stored: History, id_: str) -> PolicyDocument:
     try:
         return read_stored(stored.version(id_).text)
     except Invalid as invalid:

@@ -12,7 +12,7 @@ import logging
 from contextlib import suppress
 
 from appswitch.cluster.mirror import Mirror
-from appswitch.model.policy.versions import Peer, is_synced
+from appswitch.model.policy.versions import PeerVersion, is_synced
 from appswitch.switch.policy import exchange
 from appswitch.switch.router.joining import Failure
 from appswitch.switch.router.owner_updates import follow_owners
@@ -105,7 +105,7 @@ class PolicyGate:
             return False
         heads = exchange.cluster_heads(self._table, self._cluster)
         peers = [
-            Peer(heads[host].current if host in heads else None, exchange.is_syncing(self._table, host))
+            PeerVersion(heads[host].current if host in heads else None, exchange.is_syncing(self._table, host))
             for host in self._replication.known_hosts()
         ]
         current = own.current if own.cluster == self._cluster else None

@@ -46,7 +46,7 @@ def registered(client: Client, request: RegisterProgram) -> tuple[int, Container
     match request:
         case RegisterProgram(pid=int(pid), container=[str(), str(), str(), list() | None, list(), *_] as fields):
             with suppress(TypeError):
-                return pid, Container.of(fields)
+                return pid, Container.from_document(fields)
     raise SwitchError("the request's container is malformed: start it through its engine")
 
 

@@ -17,7 +17,7 @@ from appswitch.control.requests import AttachDescriptors, RegisterProgram
 from appswitch.linux import systemd_units
 from appswitch.model.address import unpack
 from appswitch.model.identity import Refusal
-from appswitch.model.policy.groups import slips
+from appswitch.model.policy.groups import group_typo_warnings
 from appswitch.model.service import program_of
 from appswitch.model.virtual_ip import resolver_address
 from appswitch.switch import published_ports, publishing, unit_filters
@@ -148,7 +148,7 @@ class Programs:
         self.pool.sample_load()
         self._keeper.put("numbers", {"next": entry.number + 1})
         self._control.renew(client)
-        warnings += slips(key for key, _ in entry.identity.tags)
+        warnings += group_typo_warnings(key for key, _ in entry.identity.tags)
         warnings += publishing.warnings(entry.options.at, self._run_dir.table)
         warnings += unit_filters.warnings(systemd_units.of_process(pid), entry.options)
         for sentence in warnings if container and not container.is_exec else ():

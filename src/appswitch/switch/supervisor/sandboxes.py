@@ -49,7 +49,7 @@ class Sandboxes:
         if (container := entry.container) is None:
             return []
         if container.in_pod:
-            container = sandbox_changes.of_pod(container, container.attachments, self._pod(container))
+            container = sandbox_changes.update_pod(container, container.attachments, self._pod(container))
         tags, dropped = sandbox_changes.tags(entry.identity.tags, container, self._pod(container))
         entry.container, entry.identity = container, replace(entry.identity, tags=tags)
         return [] if container.is_exec else [*map(_does_not_fit, dropped), *misplaced_labels(tags)]
@@ -157,7 +157,7 @@ class Sandboxes:
         before = entry.container
         assert before is not None
         if before.in_pod:
-            container = sandbox_changes.of_pod(before, found, self._pod(before))
+            container = sandbox_changes.update_pod(before, found, self._pod(before))
         else:
             neighbours = [each for _, other in self._containers() if not other.in_pod for each in other.attachments]
             container = before._replace(attachments=sandbox_changes.attachments(before.attachments, found, neighbours))

@@ -21,7 +21,7 @@ from appswitch.linux.acceptor import Acceptor
 from appswitch.model.address import pack, show
 from appswitch.model.flow import to_instance
 from appswitch.model.policy.party import Party
-from appswitch.model.policy.verdict import caller
+from appswitch.model.policy.verdict import remote_client
 from appswitch.model.service import TCP
 from appswitch.peer.handoff import Note
 from appswitch.peer.header_reader import MAX_WAITING, HeaderReader, Inbound
@@ -97,7 +97,7 @@ class Arrivals:
         if listener.windows.full:
             worker.listeners.real_ports.renew_epoch(listener)
         version, access = worker.table.version(), worker.table.policy.access()
-        client = caller(header.party, header.client, header.tags, listener.row.vip)
+        client = remote_client(header.party, header.client, header.tags, listener.row.vip)
         verdict = access.verdict(client, access.party(listener.row), header.server_port, TCP)
         if not verdict.allowed:
             _deny(worker, listener, header, client, verdict.rule)

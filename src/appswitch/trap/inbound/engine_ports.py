@@ -29,7 +29,7 @@ def places(container: Container, row: Service) -> list[Place]:
     """
     if row.state == DOWN or row.bound == OWN_LINK:
         return []
-    is_open = container.opens(row.port, "tcp", row.tags) or container.in_pod
+    is_open = container.is_port_open(row.port, "tcp", row.tags) or container.in_pod
     if is_loopback(row.bound):
         addresses = [unpack(row.bound)]
     elif not is_any(row.bound) and row.bound != row.vip:
@@ -51,7 +51,11 @@ def admit(
     if container.in_pod and sandbox is None and _falls_to_deny(worker, party, rows[0]) and _is_nodes_root(sock, client):
         # The kubelet shares its address with forwarded clients, so no rule could single it out.
         party = outsider(LOOPBACK4)
-    if container.opens(rows[0].port, "tcp", rows[0].tags) or is_loopback(address) or _is_nodes_root(sock, client):
+    if (
+        container.is_port_open(rows[0].port, "tcp", rows[0].tags)
+        or is_loopback(address)
+        or _is_nodes_root(sock, client)
+    ):
         return worker.flows.admit(party, rows)
     worker.flows.deny_at(party, rows[0], f"port {rows[0].port} is not among its appswitch.ports")
     return []

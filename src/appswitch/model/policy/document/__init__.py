@@ -1,1 +1,6 @@
-"""A policy as people write it: reading it, running its tests, and finding likely mistakes. Pure."""
+"""The policy as a TOML document (docs/policy.md): parsing it, checking it and generating it. Pure.
+
+`reader.py` parses the text, using `values.py` for single values and `positions.py` for line numbers. `review.py` and
+`owner_review.py` run the policy's tests and find likely mistakes. `suggest.py` writes a policy from observed flows,
+with the selectors that `sides.py` chooses.
+"""

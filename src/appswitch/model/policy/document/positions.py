@@ -1,4 +1,4 @@
-"""Where the keys and items of a TOML document stand, which tomllib does not tell."""
+"""Finds the line and column of each key and item of a TOML document, for error messages. tomllib does not keep them."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections import Counter
 
 from appswitch.text.toml_limits import STRING
 
-Path = tuple[str | int, ...]
+KeyPath = tuple[str | int, ...]
 
 #: No valid policy has longer paths. Deeper items report their ancestor's position, which bounds the memory used.
 _MAX_DEPTH = 5
@@ -17,33 +17,33 @@ _TOKEN = re.compile(rf"""#[^\n]*|{STRING}|[\w:+-]+|[^ \t]""", re.DOTALL)
 
 
 class Positions:
-    """Of a text that is valid TOML."""
+    """The positions in one text, which must be valid TOML. The constructor scans it by recursive descent."""
 
     def __init__(self, text: str) -> None:
-        self._lines = [0, *(found.end() for found in re.finditer("\n", text))]
-        self._offsets: dict[Path, int] = {(): 0}
-        self._tokens = (found for found in _TOKEN.finditer(text) if found[0][0] != "#")
+        self._line_starts = [0, *(match.end() for match in re.finditer("\n", text))]
+        self._offsets: dict[KeyPath, int] = {(): 0}
+        self._tokens = (match for match in _TOKEN.finditer(text) if match[0][0] != "#")
         self._token, self._offset = "\n", 0
-        self._arrays: Counter[Path] = Counter()
-        table: Path = ()
+        self._array_lengths: Counter[KeyPath] = Counter()
+        table: KeyPath = ()
         while self._skip("\n"):
             if self._token == "[":
-                table = self._header()
+                table = self._scan_header()
             else:
-                self._pair(table)
+                self._scan_pair(table)
 
-    def of(self, path: Path) -> tuple[int, int]:
-        """Line and column, from 1. For what is missing: those of the table that lacks it."""
+    def of(self, path: KeyPath) -> tuple[int, int]:
+        """Return the line and column, counted from 1. For a missing key, return those of the table that lacks it."""
         while path not in self._offsets:
             path = path[:-1]
         offset = self._offsets[path]
-        line = bisect_right(self._lines, offset)
-        return line, offset - self._lines[line - 1] + 1
+        line = bisect_right(self._line_starts, offset)
+        return line, offset - self._line_starts[line - 1] + 1
 
     def _next(self) -> str:
-        """Go to the next token, which is "" at the end."""
-        found = next(self._tokens, None)
-        self._token, self._offset = (found[0], found.start()) if found else ("", 0)
+        """Advance to the next token and return it. It is "" at the end of the text."""
+        match = next(self._tokens, None)
+        self._token, self._offset = (match[0], match.start()) if match else ("", 0)
         return self._token
 
     def _skip(self, *tokens: str) -> str:
@@ -51,18 +51,18 @@ class Positions:
             self._next()
         return self._token
 
-    def _header(self) -> Path:
+    def _scan_header(self) -> KeyPath:
         start, is_array = self._offset, self._next() == "["
         self._skip("[")
-        path = self._key(())
+        path = self._scan_key(())
         self._skip("]")
         if is_array:
-            self._arrays[path] += 1
-            path = (*path, self._arrays[path] - 1)
+            self._array_lengths[path] += 1
+            path = (*path, self._array_lengths[path] - 1)
         self._offsets[path] = start
         return path
 
-    def _key(self, path: Path) -> Path:
+    def _scan_key(self, path: KeyPath) -> KeyPath:
         while True:
             quoted = self._token[0] in "'\""
             path = (*path, tomllib.loads(f"key={self._token}")["key"] if quoted else self._token)
@@ -71,15 +71,15 @@ class Positions:
             if self._next() != ".":
                 return path
             self._next()
-            if path in self._arrays:
-                path = (*path, self._arrays[path] - 1)
+            if path in self._array_lengths:
+                path = (*path, self._array_lengths[path] - 1)
 
-    def _pair(self, table: Path) -> None:
-        path = self._key(table)
+    def _scan_pair(self, table: KeyPath) -> None:
+        path = self._scan_key(table)
         self._skip("=")
-        self._value(path)
+        self._scan_value(path)
 
-    def _value(self, path: Path) -> None:
+    def _scan_value(self, path: KeyPath) -> None:
         opening, count = self._token, 0
         if opening not in ("[", "{"):
             while self._next() not in (",", "]", "}", "\n", ""):
@@ -88,10 +88,10 @@ class Positions:
         self._next()
         while self._skip("\n", ",") not in ("]", "}"):
             if opening == "{":
-                self._pair(path)
+                self._scan_pair(path)
             else:
                 if len(path) < _MAX_DEPTH:
                     self._offsets[*path, count] = self._offset
-                self._value((*path[:_MAX_DEPTH], count))
+                self._scan_value((*path[:_MAX_DEPTH], count))
                 count += 1
         self._next()

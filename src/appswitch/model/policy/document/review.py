@@ -1,4 +1,4 @@
-"""What is wrong with a policy, what is likely to be, and what it would change."""
+"""Reviews a parsed policy: runs its tests, finds rules that match nothing, and compares it with an older one. Pure."""
 
 from __future__ import annotations
 
@@ -7,29 +7,31 @@ from itertools import islice, product, takewhile
 from math import prod
 from typing import Any, NamedTuple, TypeVar
 
-from appswitch.model.policy.document.reader import Document, Problem
+from appswitch.model.policy.document.reader import PolicyDocument, Problem
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.owners import NO_OWNERS
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.rule_index import RuleIndex, compile_rules
-from appswitch.model.policy.rules import ALLOW, AUDIT, DENY, EVERYBODY, Rule, Selector, like
+from appswitch.model.policy.rules import ALLOW, AUDIT, DENY, EVERYBODY, Rule, Selector, glob_match
 from appswitch.model.policy.verdict import Policy, decide
 from appswitch.model.service import UDP
 
-#: Parts into which the lists of one rule are split, and earlier rules that each part is compared with.
-_PARTS, _COMPARED = 32, 64
+#: Limits of the search for shadowed rules: the parts that a rule is split into, and earlier rules compared with each.
+_MAX_PARTS, _MAX_COMPARED = 32, 64
 T = TypeVar("T")
 
 
-class Question(NamedTuple):
+class PolicyQuery(NamedTuple):
+    """A connection for a policy to judge."""
+
     client: Party
     server: Party
     port: int
     protocol: int
 
 
-def failed_tests(document: Document) -> Iterator[Problem]:
-    """Owners judge only the sides that state a user or a host."""
+def failed_tests(document: PolicyDocument) -> Iterator[Problem]:
+    """Yield a problem for each [[test]] that fails. Owners are checked only for sides that state a user or a host."""
     policy = document.policy("this policy")
     rules_only = policy._replace(owners=NO_OWNERS)
     for test in document.tests:
@@ -38,61 +40,69 @@ def failed_tests(document: Document) -> Iterator[Problem]:
         for port, protocol in product(test.ports, test.protocols):
             verdict = denial or decide(rules_only, test.client, test.server, port, protocol)
             if not {ALLOW: verdict.allowed, DENY: not verdict.allowed, AUDIT: verdict.audit}[test.action]:
-                found = f"port {port}{'/udp' * (protocol == UDP)} is {verdict.word}"
-                yield Problem(*test.at, f"this test expects {test.action}, but {found}: {verdict.rule}")
+                actual = f"port {port}{'/udp' * (protocol == UDP)} is {verdict.outcome}"
+                yield Problem(*test.position, f"this test expects {test.action}, but {actual}: {verdict.rule}")
 
 
 def changes(
-    old: Policy | None, new: Policy, questions: Iterable[Question]
-) -> Iterator[tuple[Question, Verdict, Verdict]]:
-    for question in questions:
-        before, after = decide(old, *question), decide(new, *question)
-        if before.word != after.word:
-            yield question, before, after
+    old: Policy | None, new: Policy, queries: Iterable[PolicyQuery]
+) -> Iterator[tuple[PolicyQuery, Verdict, Verdict]]:
+    """Yield each connection whose outcome differs between two policies, with the old and the new verdict."""
+    for query in queries:
+        before, after = decide(old, *query), decide(new, *query)
+        if before.outcome != after.outcome:
+            yield query, before, after
 
 
-def unmatched_selectors(document: Document, programs: Iterable[Party]) -> Iterator[Problem]:
-    left = {each: at for each, at in document.selectors.items() if not each.outside and each != EVERYBODY}
-    index = RuleIndex(compile_rules([Rule(selector, EVERYBODY, (), 0, ALLOW, 0) for selector in left]))
+def unmatched_selectors(document: PolicyDocument, programs: Iterable[Party]) -> Iterator[Problem]:
+    """Yield a problem for each selector that matches none of the running `programs`."""
+    unmatched = {
+        side: position for side, position in document.selectors.items() if not side.outside and side != EVERYBODY
+    }
+    index = RuleIndex(compile_rules([Rule(selector, EVERYBODY, (), 0, ALLOW, 0) for selector in unmatched]))
     for party in programs:
         for rule in index.candidates(party, party, 0):
             if rule.client.matches(party, unknown=False):
-                left.pop(rule.client, None)
-    for selector, at in left.items():
+                unmatched.pop(rule.client, None)
+    for selector, position in unmatched.items():
         hint = "; if it means an address outside AppSwitch, add outside = true" if selector.networks else ""
-        yield Problem(*at, f"this selector matches no program that runs now{hint}")
+        yield Problem(*position, f"this selector matches no program that runs now{hint}")
 
 
-def shadowed_rules(document: Document) -> Iterator[Problem]:
-    """Those of which earlier rules take every part. It may miss one, but names none wrongly."""
+def shadowed_rules(document: PolicyDocument) -> Iterator[Problem]:
+    """Yield a problem for each rule that earlier rules cover completely. Some may be missed, but none is wrong."""
     index = RuleIndex(document.compiled)
     for rule in document.rules:
         lines = set()
-        for part in _parts(rule):
+        for part in _split_rule(rule):
             port = part.ports[0][0] if part.ports else 0
-            earlier = takewhile(rule.__ne__, index.candidates(_example(part.client), _example(part.server), port))
-            taker = next((other for other in islice(earlier, _COMPARED) if _covers(other, part)), None)
-            if taker is None:
+            earlier = takewhile(
+                rule.__ne__, index.candidates(_example_party(part.client), _example_party(part.server), port)
+            )
+            covering = next((other for other in islice(earlier, _MAX_COMPARED) if _covers(other, part)), None)
+            if covering is None:
                 break
-            lines.add(taker.line)
+            lines.add(covering.line)
         else:
             where = " or ".join(map(str, sorted(lines)))
             yield Problem(rule.line, 1, f"this rule can never match: the rule at line {where} always matches first")
 
 
-def _parts(rule: Rule) -> Iterator[Rule]:
-    """Rules without lists of names and ports that together match the same."""
+def _split_rule(rule: Rule) -> Iterator[Rule]:
+    """Split a rule into equivalent rules with at most one name per side and one port range, unless there are too
+    many.
+    """
     lists: list[tuple[Any, ...]] = [rule.client.names, rule.server.names, rule.ports]
-    if prod(len(each) or 1 for each in lists) > _PARTS:
+    if prod(len(items) or 1 for items in lists) > _MAX_PARTS:
         yield rule
         return
-    for clients, servers, ports in product(*([(item,) for item in each] or [each] for each in lists)):
+    for clients, servers, ports in product(*([(item,) for item in items] or [items] for items in lists)):
         client, server = rule.client._replace(names=clients), rule.server._replace(names=servers)
         yield rule._replace(client=client, server=server, ports=ports)
 
 
-def _example(selector: Selector) -> Party:
-    """One that it matches: a pattern matches its own text."""
+def _example_party(selector: Selector) -> Party:
+    """Return a party that the selector matches. This works because a pattern matches its own text."""
     return Party(
         next(iter(selector.names), ""),
         next((first for first, _ in selector.networks), b""),
@@ -104,9 +114,10 @@ def _example(selector: Selector) -> Party:
 
 
 def _covers(wide: Rule, narrow: Rule) -> bool:
+    """Return whether `wide` matches every connection that `narrow` matches."""
     return (
         wide.protocol in (0, narrow.protocol)
-        and _all_within(wide.ports, narrow.ports, _spans)
+        and _all_within(wide.ports, narrow.ports, _range_contains)
         and _selects_all(wide.client, narrow.client)
         and _selects_all(wide.server, narrow.server)
     )
@@ -117,23 +128,27 @@ def _selects_all(wide: Selector, narrow: Selector) -> bool:
         narrow != EVERYBODY
         and bool(wide.outside) == bool(narrow.outside)
         and _all_within(wide.names, narrow.names, includes)
-        and _all_within(wide.networks, narrow.networks, _spans)
+        and _all_within(wide.networks, narrow.networks, _range_contains)
         and _all_within(wide.users, narrow.users, includes)
         and _all_within(wide.hosts, narrow.hosts, includes)
-        and all(any(key == its and includes(one, other) for its, other in narrow.tags) for key, one in wide.tags)
+        and all(
+            any(key == narrow_key and includes(outer, inner) for narrow_key, inner in narrow.tags)
+            for key, outer in wide.tags
+        )
     )
 
 
 def _all_within(wide: Sequence[T], narrow: Sequence[T], covers: Callable[[T, T], bool]) -> bool:
-    return not wide or (bool(narrow) and all(any(covers(one, other) for one in wide) for other in narrow))
+    """Return whether each item of `narrow` is covered by one of `wide`. An empty sequence matches everything."""
+    return not wide or (bool(narrow) and all(any(covers(outer, inner) for outer in wide) for inner in narrow))
 
 
-def _spans(wide: tuple[Any, Any], narrow: tuple[Any, Any]) -> bool:
+def _range_contains(wide: tuple[Any, Any], narrow: tuple[Any, Any]) -> bool:
     return bool(wide[0] <= narrow[0] and narrow[1] <= wide[1])
 
 
 def includes(wide: str | int, narrow: str | int) -> bool:
-    """Whether one pattern matches all that the other does. It may miss a case."""
+    """Return whether the pattern `wide` matches all that `narrow` does. It may wrongly return False."""
     if isinstance(wide, int) or isinstance(narrow, int) or ("?" in wide and "*" in narrow):
         return wide == narrow
-    return like(narrow, wide)
+    return glob_match(narrow, wide)

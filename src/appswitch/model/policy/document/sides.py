@@ -1,4 +1,7 @@
-"""How a suggested policy selects a program that flows know only by its name or address. Pure."""
+"""Chooses the selectors (`from` and `to`) of a policy that `suggest.py` generates. Pure.
+
+A flow record knows a program only by name or address. Where these do not last, as for pods, its tags are used.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ _GENERATED_POD = re.compile(rf"(.+?)(?:-{_RANDOM}{{6,10}}|-[0-9]{{8,}})?-{_RANDO
 
 
 class Side(NamedTuple):
-    """The keys of `from` or `to`. `note` says what it matches besides the program that was seen."""
+    """The keys of a rule's `from` or `to`. `note` becomes a comment, such as what else the selector matches."""
 
     name: str = ""
     ip: tuple[str, ...] = ()
@@ -35,8 +38,8 @@ class Side(NamedTuple):
     note: str = ""
 
 
-class Sides:
-    """Selectors, chosen with the help of the programs that run now."""
+class SideChooser:
+    """Chooses selectors, using the attributes of the running programs."""
 
     def __init__(self, programs: Iterable[Party]) -> None:
         self._by_label: dict[str, list[Party]] = defaultdict(list)
@@ -44,7 +47,7 @@ class Sides:
         self._also_matched: dict[str, set[str]] = defaultdict(set)
         for party in programs:
             self._by_label[party.label].append(party)
-            if party.name and (pattern := _workload(party.name)):
+            if party.name and (pattern := _workload_pattern(party.name)):
                 self._by_workload[pattern].append(party)
             for key in (*party.names[1:], party.address and unpack(party.address)):
                 if key and party.name:
@@ -52,28 +55,29 @@ class Sides:
             if party.name and party.label != party.name:
                 self._also_matched[party.name].add(party.label)
 
-    def of(self, label: str) -> set[Side]:
+    def for_label(self, label: str) -> set[Side]:
         """Return the selectors for the programs with this label; none if nothing lasting identifies them."""
         name, part = app_tags.split(label)
         if part is not None:
             return {Side(name, tag=(f"{app_tags.PART}={label}",))} if _is_name(name) else set()
-        known = self._by_label.get(label, [])
+        running = self._by_label.get(label, [])
         others = ", ".join(sorted(self._also_matched.get(label, ())))
         note = others and f"{label} also selects {others}."
         try:
             address = pack(label)
         except ValueError:
-            return self._named(label, known, note) if _is_name(label) else set()
+            return self._for_name(label, running, note) if _is_name(label) else set()
         if is_link_local(address):
-            return {side for party in known if (side := _by_tags(party))}
+            return {side for party in running if (side := _tag_selector(party))}
         return {Side(ip=(unpack(address),), note=note)}
 
-    def _named(self, name: str, known: list[Party], note: str) -> set[Side]:
-        pattern = _workload(name)
-        if not name.endswith(".pod") or any(NAMESPACE not in dict(party.tags) for party in known):
+    def _for_name(self, name: str, running: list[Party], note: str) -> set[Side]:
+        """Return the selectors for a name. Pods are selected by their tags or by a name pattern."""
+        pattern = _workload_pattern(name)
+        if not name.endswith(".pod") or any(NAMESPACE not in dict(party.tags) for party in running):
             return {Side(name, note=note)}
         by_name = Side(pattern, note=f"{pattern} stands for pods whose labels are unknown.") if pattern else Side(name)
-        return {_pod(party) or by_name for party in known or self._by_workload.get(pattern, [])} or {by_name}
+        return {_pod_selector(party) or by_name for party in running or self._by_workload.get(pattern, [])} or {by_name}
 
 
 def _is_name(text: str) -> bool:
@@ -83,13 +87,14 @@ def _is_name(text: str) -> bool:
         return False
 
 
-def _workload(name: str) -> str:
+def _workload_pattern(name: str) -> str:
     """Return a pattern for the pods of the same workload, or "" if the name is not a generated one."""
-    found = _GENERATED_POD.fullmatch(name)
-    return f"{found[1]}-*{found[2]}" if found else ""
+    match = _GENERATED_POD.fullmatch(name)
+    return f"{match[1]}-*{match[2]}" if match else ""
 
 
-def _pod(party: Party) -> Side | None:
+def _pod_selector(party: Party) -> Side | None:
+    """Return a selector for a pod's workload, or None if its tags do not identify one."""
     tags = {key: value for key, value in party.tags if not is_pattern(value)}
     labels = sorted(_WORKLOAD_LABELS & tags.keys())
     if NAMESPACE not in tags or (not labels and tags.get(SERVICE_ACCOUNT, "default") == "default"):
@@ -98,8 +103,8 @@ def _pod(party: Party) -> Side | None:
     return Side(tag=chosen, note="Pods are selected by their tags, because their names change at a rollout.")
 
 
-def _by_tags(party: Party) -> Side | None:
-    """A rule cannot quote * or ?, so a tag with one is not used."""
+def _tag_selector(party: Party) -> Side | None:
+    """Return a selector for a nameless program, or None. Tags with * or ? are skipped: a rule cannot escape them."""
     tags = tuple(f"{key}={value}" for key, value in party.tags if not is_pattern(value) and not is_reserved(key))
     if not tags or party.uid is None:
         return None

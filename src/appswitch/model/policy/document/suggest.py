@@ -1,4 +1,4 @@
-"""From the flows that were seen to the text of a default-deny policy that allows them. Pure."""
+"""Generates the text of a default-deny policy that allows the observed flows, for `appswitch policy suggest`. Pure."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from appswitch.model.address import pack, unpack
 from appswitch.model.flow import DENIED, PASSED
-from appswitch.model.policy.document.sides import Side, Sides
+from appswitch.model.policy.document.sides import Side, SideChooser
 from appswitch.model.policy.document.values import PROTOCOLS
 from appswitch.model.policy.party import Party
 
@@ -21,16 +21,18 @@ _MAX_LISTED = 50
 _OUTSIDE = Side(outside=True)
 
 
-class Peer(NamedTuple):
-    """A program's name, or its virtual IP if it has none; or an outside address."""
+class FlowEnd(NamedTuple):
+    """One end of a flow. `label` is a program's name, its virtual IP if it has no name, or an outside address."""
 
     label: str
     outside: bool = False
 
 
-class Seen(NamedTuple):
-    client: Peer
-    server: Peer
+class ObservedFlow(NamedTuple):
+    """A kind of connection that was observed, with its verdict."""
+
+    client: FlowEnd
+    server: FlowEnd
     port: int
     protocol: str
     verdict: str
@@ -40,7 +42,7 @@ class Seen(NamedTuple):
 
 
 class Suggestion(NamedTuple):
-    """The text has the warnings too, as comments."""
+    """A generated policy. The warnings are also in the text, as comments."""
 
     text: str
     warnings: list[str]
@@ -53,24 +55,26 @@ class _Rule(NamedTuple):
     ports: tuple[int, ...]
 
 
-def suggest(flows: Iterable[Seen], programs: Iterable[Party], title: str, gaps: Sequence[str] = ()) -> Suggestion:
-    """`programs`: those that run now. `gaps`: why flows may be missing."""
-    seen, sides = sorted({flow for flow in flows if flow.port}), Sides(programs)
+def suggest(
+    flows: Iterable[ObservedFlow], programs: Iterable[Party], title: str, gaps: Sequence[str] = ()
+) -> Suggestion:
+    """Return a policy that allows `flows`. `programs` are running now; `gaps` are warnings about missing flows."""
+    observed, sides = sorted({flow for flow in flows if flow.port}), SideChooser(programs)
     ports: dict[tuple[Side, Side, str], set[int]] = defaultdict(set)
     unnamed, unused, overlaps = [], [], []
-    for flow in (flow for flow in seen if flow.verdict in PASSED):
-        keys = _keys(flow, sides)
+    for flow in (flow for flow in observed if flow.verdict in PASSED):
+        keys = _rule_keys(flow, sides)
         for key in keys:
             ports[key].add(flow.port)
         if not keys:
             unnamed.append(str(flow))
-    for flow in (flow for flow in seen if flow.verdict not in PASSED):
-        if not any(flow.port in ports.get(key, ()) for key in _keys(flow, sides)):
+    for flow in (flow for flow in observed if flow.verdict not in PASSED):
+        if not any(flow.port in ports.get(key, ()) for key in _rule_keys(flow, sides)):
             unused.append(f"{flow}: {flow.verdict}")
         elif flow.verdict == DENIED:
             overlaps.append(f"{flow} was both allowed and denied, and is allowed here: narrow its rule by tag or user")
-    rules = _rules(ports)
-    warnings = [*gaps, *_first(overlaps)]
+    rules = _build_rules(ports)
+    warnings = [*gaps, *_truncate(overlaps)]
     warnings += [
         f"port {', '.join(map(str, rule.ports))}/{rule.protocol} of {_describe(rule.server)} had more "
         f"than {MAX_OUTSIDE_CLIENTS} outside clients, so it is open to all of them"
@@ -82,28 +86,31 @@ def suggest(flows: Iterable[Seen], programs: Iterable[Party], title: str, gaps: 
     if not rules:
         warnings.append("there is no flow to allow, so this policy denies everything")
     blocks = [_comment(title), *(_comment(f"Warning: {text}") for text in warnings), 'default = "deny"']
-    blocks += _listed("Left out, because a program without a name gets a new address at each start:", unnamed)
-    blocks += _listed("Left out, because they never succeeded:", unused)
+    blocks += _comment_list("Left out, because a program without a name gets a new address at each start:", unnamed)
+    blocks += _comment_list("Left out, because they never succeeded:", unused)
     blocks += [*map(_rule_text, rules), *_tests(rules)]
     return Suggestion("\n\n".join(blocks) + "\n", warnings)
 
 
-def _keys(flow: Seen, sides: Sides) -> list[tuple[Side, Side, str]]:
+def _rule_keys(flow: ObservedFlow, sides: SideChooser) -> list[tuple[Side, Side, str]]:
+    """Return each (client, server, protocol) that a rule needs to allow a flow, or none if it cannot be expressed."""
     if flow.protocol not in PROTOCOLS or not 0 < flow.port < 65536:
         return []
-    clients, servers = (_outside(peer.label) if peer.outside else sides.of(peer.label) for peer in flow[:2])
+    clients, servers = (
+        _outside_sides(peer.label) if peer.outside else sides.for_label(peer.label) for peer in flow[:2]
+    )
     return list(product(clients, servers, [flow.protocol]))
 
 
-def _outside(address: str) -> set[Side]:
+def _outside_sides(address: str) -> set[Side]:
     try:
         return {Side(ip=(unpack(pack(address)),), outside=True)}
     except ValueError:
         return set()
 
 
-def _rules(ports: dict[tuple[Side, Side, str], set[int]]) -> list[_Rule]:
-    """One rule for each pair and protocol. Outside addresses share a rule only where that allows nothing more."""
+def _build_rules(ports: dict[tuple[Side, Side, str], set[int]]) -> list[_Rule]:
+    """Return one rule per pair and protocol. Outside addresses share a rule only if that allows nothing extra."""
     rules = []
     clients: dict[tuple[Side, str, int], list[str]] = defaultdict(list)
     servers: dict[_Rule, list[str]] = defaultdict(list)
@@ -127,13 +134,13 @@ def _rules(ports: dict[tuple[Side, Side, str], set[int]]) -> list[_Rule]:
 
 def _rule_text(rule: _Rule) -> str:
     notes = [_comment(note) for note in dict.fromkeys((rule.client.note, rule.server.note)) if note]
-    return "\n".join([*notes, "[[rule]]", *_lines(rule), 'action = "allow"'])
+    return "\n".join([*notes, "[[rule]]", *_side_lines(rule), 'action = "allow"'])
 
 
 def _tests(rules: Sequence[_Rule]) -> Iterator[str]:
-    """Each rule allows its flows. Each server denies a client, and a port, that no rule has."""
+    """Yield a passing test for each rule, and for each server, tests that deny an unknown client and an unused port."""
     names = {rule.client.name for rule in rules}
-    stranger = Side(next(name for number in count(1) if (name := f"stranger-{number}") not in names))
+    unknown_client = Side(next(name for number in count(1) if (name := f"stranger-{number}") not in names))
     used = {port for rule in rules for port in rule.ports}
     unused = next((port for port in range(1, 65536) if port not in used), None)
     tested = set()
@@ -142,34 +149,38 @@ def _tests(rules: Sequence[_Rule]) -> Iterator[str]:
         yield _test_text(test, "allow")
         if test.server not in tested:
             tested.add(test.server)
-            yield _test_text(test._replace(client=stranger), "deny")
+            yield _test_text(test._replace(client=unknown_client), "deny")
             if unused:
                 yield _test_text(test._replace(ports=(unused,)), "deny")
 
 
 def _example(side: Side) -> Side:
+    """Return a concrete side for a test, with no pattern and at most one address."""
     return side._replace(name=side.name.replace("*", "example"), ip=side.ip[:1], note="")
 
 
 def _test_text(test: _Rule, expected: str) -> str:
-    return "\n".join(["[[test]]", *_lines(test), f'expect = "{expected}"'])
+    return "\n".join(["[[test]]", *_side_lines(test), f'expect = "{expected}"'])
 
 
-def _lines(rule: _Rule) -> list[str]:
-    return [f"from = {_table(rule.client)}", f"to = {_table(rule.server, port=rule.ports, protocol=rule.protocol)}"]
+def _side_lines(rule: _Rule) -> list[str]:
+    return [
+        f"from = {_inline_table(rule.client)}",
+        f"to = {_inline_table(rule.server, port=rule.ports, protocol=rule.protocol)}",
+    ]
 
 
 def _describe(side: Side) -> str:
-    return side.name if side.name and not side.tag else _table(side)
+    return side.name if side.name and not side.tag else _inline_table(side)
 
 
-def _table(side: Side, **more: object) -> str:
+def _inline_table(side: Side, **more: object) -> str:
     keys = {"outside": side.outside, "name": side.name, "ip": side.ip, "tag": side.tag, "user": side.user} | more
-    return "{ " + ", ".join(f"{key} = {_value(value)}" for key, value in keys.items() if value) + " }"
+    return "{ " + ", ".join(f"{key} = {_toml_value(value)}" for key, value in keys.items() if value) + " }"
 
 
-def _value(value: object) -> str:
-    """JSON is TOML for these types, as long as characters beyond ASCII are not escaped."""
+def _toml_value(value: object) -> str:
+    """Format a TOML value. JSON is valid TOML for these types, as long as non-ASCII characters are not escaped."""
     return json.dumps(value[0] if isinstance(value, tuple) and len(value) == 1 else value, ensure_ascii=False)
 
 
@@ -180,10 +191,11 @@ def _comment(text: str, indent: str = "# ") -> str:
     )
 
 
-def _listed(heading: str, lines: Collection[str]) -> list[str]:
-    return ["\n".join([_comment(heading), *(_comment(line, "#   ") for line in _first(lines))])] if lines else []
+def _comment_list(heading: str, lines: Collection[str]) -> list[str]:
+    return ["\n".join([_comment(heading), *(_comment(line, "#   ") for line in _truncate(lines))])] if lines else []
 
 
-def _first(lines: Collection[str]) -> list[str]:
+def _truncate(lines: Collection[str]) -> list[str]:
+    """Return the distinct lines, truncated to _MAX_LISTED with a count of the rest."""
     unique = list(dict.fromkeys(lines))
     return unique[:_MAX_LISTED] + [f"and {len(unique) - _MAX_LISTED} more"] * (len(unique) > _MAX_LISTED)
