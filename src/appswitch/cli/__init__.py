@@ -1,5 +1,6 @@
-"""The `appswitch` command: a file for each of its commands, and the settings that they read.
+"""The `appswitch` command line. Each command has a module of the same name, which defines its `COMMAND`.
 
-`main` picks the command. Commands ask a running switch over its control socket (`control.client`); `run` also uses
-`launch` to become the program. Nothing else imports this package.
+`main` imports that module, `options` parses the arguments, and `output` and `listing` format the results. Most commands
+query the switch, the per-host daemon, over its control socket (`ask`). `run` also uses `launch` to become the program.
+`settings/` reads the settings of `up`, and `checks/` has the checks of `doctor`. No other package imports this one.
 """

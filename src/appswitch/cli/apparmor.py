@@ -1,4 +1,4 @@
-"""`appswitch apparmor`: install or remove the profile that allows user namespaces."""
+"""`appswitch apparmor`: installs, removes or prints the AppArmor profile that allows user namespaces."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from appswitch.cli.options import Command, UsageError, Values
 from appswitch.control.errors import SwitchError
 from appswitch.linux import apparmor
 
-_PROFILES = Path("/etc/apparmor.d")
+_PROFILE_DIR = Path("/etc/apparmor.d")
 
 
 def main(values: Values) -> int:
@@ -26,22 +26,22 @@ def main(values: Values) -> int:
     if action == "show":
         return show(text.rstrip())
     if os.geteuid() != 0:
-        again = f"{apparmor.install_command().removesuffix('install')}{action}"
-        raise SwitchError(f"only root can change AppArmor profiles: run `{again}`")
-    file = _PROFILES / apparmor.profile_name(command)
+        root_command = f"{apparmor.install_command().removesuffix('install')}{action}"
+        raise SwitchError(f"only root can change AppArmor profiles: run `{root_command}`")
+    file = _PROFILE_DIR / apparmor.profile_name(command)
     try:
         return _install(file, text, command) if action == "install" else _remove(file)
     except OSError as error:
-        raise SwitchError(f"cannot {action} {file} ({error.strerror}): check that {_PROFILES} is writable") from None
+        raise SwitchError(f"cannot {action} {file} ({error.strerror}): check that {_PROFILE_DIR} is writable") from None
 
 
 def _install(file: Path, text: str, command: str) -> int:
     if not os.path.isfile(command):
         raise SwitchError(f"there is no command {command} to attach a profile to: run this through `appswitch` itself")
-    if not (_PROFILES / "abi/4.0").exists():
+    if not (_PROFILE_DIR / "abi/4.0").exists():
         raise SwitchError("AppArmor 4 is not installed, and older versions need no profile: run `appswitch doctor`")
     # Load it first: a file that the parser rejects would make apparmor.service fail at the next boot.
-    if error := _parser("--replace", text):
+    if error := _run_parser("--replace", text):
         raise SwitchError(f"AppArmor did not load the profile ({error}): check `aa-status`, or run appswitch as root")
     file.write_text(text, encoding="utf-8")
     file.chmod(0o644)
@@ -51,19 +51,19 @@ def _install(file: Path, text: str, command: str) -> int:
 def _remove(file: Path) -> int:
     if not file.exists():
         return tell(f"{file} is not installed.")
-    error = _parser("--remove", file.read_text(encoding="utf-8", errors="replace"))
+    error = _run_parser("--remove", file.read_text(encoding="utf-8", errors="replace"))
     file.unlink()
     return tell(f"Removed {file}." + (f" It could not be unloaded ({error}); a reboot does that." if error else ""))
 
 
-def _parser(option: str, text: str) -> str:
-    """Pass a profile to apparmor_parser. Returns its error, or nothing."""
+def _run_parser(option: str, text: str) -> str:
+    """Run apparmor_parser on a profile's text. Return its error message, or "" on success."""
     parser = shutil.which("apparmor_parser", path=f"{os.environ.get('PATH') or os.defpath}:/usr/sbin:/sbin")
     if parser is None:
         return "apparmor_parser is not installed"
-    done = subprocess.run([parser, option, "--skip-cache"], input=text.encode(), capture_output=True)
-    reason = " ".join(done.stderr.decode(errors="replace").split()) or f"exit code {done.returncode}"
-    return reason if done.returncode else ""
+    result = subprocess.run([parser, option, "--skip-cache"], input=text.encode(), capture_output=True)
+    reason = " ".join(result.stderr.decode(errors="replace").split()) or f"exit code {result.returncode}"
+    return reason if result.returncode else ""
 
 
 COMMAND = Command(
@@ -76,7 +76,7 @@ COMMAND = Command(
 Ubuntu lets a program use user namespaces only if its profile allows them. This profile applies to the `appswitch`
 command that you run it with, and to what that command starts. Other Python programs stay restricted.
 
-install writes the profile to {_PROFILES} and loads it; remove undoes that. Both need root.
+install writes the profile to {_PROFILE_DIR} and loads it; remove undoes that. Both need root.
 The deb runs them for you.""",
     words=True,
     mixed=True,

@@ -1,4 +1,4 @@
-"""What the commands that ask a switch share."""
+"""Helpers with which commands connect to the switch (the per-host daemon) and query it over its control socket."""
 
 from __future__ import annotations
 
@@ -14,41 +14,44 @@ from appswitch.control.requests import ControlRequest
 
 T = TypeVar("T")
 
-_TRIES = 3
+_MAX_ATTEMPTS = 3
 
 
 def switch(values: Values, *, own: bool = False) -> client.Connection:
-    """The switch that a command is about; `own`: never root's, unless it is named. SwitchError when none is up."""
+    """Connect to the switch that the command line selects. Raises SwitchError if none is up.
+
+    With `own`, do not fall back to root's switch when the user has none.
+    """
     uid, option = os.geteuid(), values.one("--run-dir")
-    home = client.home(option, os.environ, uid)
-    found = client.connect(home, uid=uid) if own else client.find(option, os.environ, uid)
-    if found is None:
-        last = f"; the previous switch's log is {home.last_log}" if os.path.exists(home.last_log) else ""
-        if reason := last_failure.read(home):
-            last = f"; the previous switch stopped because {reason}{last}"
-        if home == paths.own(os.environ, uid) and (other := which_switch.barred(uid)):
-            last += f"; {other}"
+    run_dir = client.home(option, os.environ, uid)
+    connection = client.connect(run_dir, uid=uid) if own else client.find(option, os.environ, uid)
+    if connection is None:
+        hint = f"; the previous switch's log is {run_dir.last_log}" if os.path.exists(run_dir.last_log) else ""
+        if reason := last_failure.read(run_dir):
+            hint = f"; the previous switch stopped because {reason}{hint}"
+        if run_dir == paths.own(os.environ, uid) and (denial := which_switch.access_denial(uid)):
+            hint += f"; {denial}"
         raise SwitchError(
-            f"no switch is up in {home}: start one with `appswitch up`, or a program with `appswitch run`{last}"
+            f"no switch is up in {run_dir}: start one with `appswitch up`, or a program with `appswitch run`{hint}"
         )
-    return found
+    return connection
 
 
 def ask(values: Values, request: ControlRequest) -> Any:
-    """The result of one query; asked again when the supervisor dies over it."""
-    return _again(values, lambda connection: connection.request(request)["result"])
+    """Send a query and return its result. Retry if the switch's supervisor process dies before it answers."""
+    return _with_retries(values, lambda connection: connection.request(request)["result"])
 
 
 def ask_for_json(values: Values, request: ControlRequest) -> str:
-    """The same as JSON with an indent of two, as the switch wrote it."""
-    return _again(values, lambda connection: connection.document(request))
+    """Like `ask`, but return the result as JSON text, which the switch has indented by two spaces."""
+    return _with_retries(values, lambda connection: connection.document(request))
 
 
-def _again(values: Values, ask: Callable[[client.Connection], T]) -> T:
-    for _ in range(_TRIES):
+def _with_retries(values: Values, send: Callable[[client.Connection], T]) -> T:
+    for _ in range(_MAX_ATTEMPTS):
         try:
             with switch(values) as connection:
-                return ask(connection)
+                return send(connection)
         except client.Ended as error:
-            ended = error
-    raise ended
+            last_error = error
+    raise last_error

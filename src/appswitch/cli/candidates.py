@@ -1,4 +1,4 @@
-"""What may stand at the end of a command line, read from the commands' own options and usage lines. No I/O."""
+"""Finds the candidates for shell completion (completion.py) in a command's options and usage line. No I/O."""
 
 from __future__ import annotations
 
@@ -9,19 +9,30 @@ from typing import NamedTuple
 from appswitch.cli.options import Command, Option, Values, all_options
 from appswitch.container.engine_settings import ENGINES
 
-#: What the switch knows.
+#: Kinds of candidates that the switch must be asked for.
 NAMES, TAGS, HOSTS = "names", "tags", "hosts"
-#: What the shell knows.
+#: Kinds of candidates that the shell completes itself.
 FILES, PROGRAMS = "files", "programs"
-#: By the placeholders in the help.
-_KINDS = {"NAME": NAMES, "PROGRAM": NAMES, "SERVICE": NAMES, "CLIENT": NAMES, "KEY=VALUE": TAGS, "HOST": HOSTS}
-_KINDS |= {"FILE": FILES, "DIR": FILES, "CMD": PROGRAMS}
-#: Their NAME is no program's.
-_OTHER_NAMES = ("key", "--node-name")
+#: Maps each placeholder of the help texts to its kind of candidates.
+_PLACEHOLDER_KINDS = {
+    "NAME": NAMES,
+    "PROGRAM": NAMES,
+    "SERVICE": NAMES,
+    "CLIENT": NAMES,
+    "KEY=VALUE": TAGS,
+    "HOST": HOSTS,
+}
+_PLACEHOLDER_KINDS |= {"FILE": FILES, "DIR": FILES, "CMD": PROGRAMS}
+#: The command and the option whose NAME placeholder is not a program's name.
+_NON_PROGRAM_NAMES = ("key", "--node-name")
 
 
 class Candidates(NamedTuple):
-    """`words`: each with its description. `kind`: more, which must be looked up. `prefix` stands before each."""
+    """The possible completions of one word.
+
+    `words` maps fixed candidates to their descriptions. `kind`, if set, names further candidates that must be looked
+    up. `prefix`, such as `--output=`, goes before each candidate.
+    """
 
     words: dict[str, str]
     kind: str = ""
@@ -29,56 +40,67 @@ class Candidates(NamedTuple):
 
 
 def find(command: Command, before: Sequence[str], last: str) -> tuple[Candidates, Values]:
-    """The candidates for `last`, and what the words between the command's name and it have said."""
-    known = {name: option for option in all_options(command) for name in (option.name, option.short) if name}
-    given, ended = Values({}, []), False
+    """Return the candidates for the unfinished word `last`, and the parsed form of the arguments `before` it."""
+    options = {name: option for option in all_options(command) for name in (option.name, option.short) if name}
+    values, options_ended = Values({}, []), False
     rest = list(before)
     while rest:
         word = rest.pop(0)
         name, equals, value = word.partition("=")
-        if ended or not word.startswith("-"):
-            given.words.append(word)
-            ended |= not command.mixed
+        if options_ended or not word.startswith("-"):
+            values.words.append(word)
+            options_ended |= not command.mixed
         elif word == "--":
-            ended = True
-        elif option := known.get(name):
+            options_ended = True
+        elif option := options.get(name):
             if option.metavar and not option.optional and not equals:
                 if not rest:
-                    return _values(option), given
+                    return _for_option(option), values
                 value = rest.pop(0)
-            given.put(option.name, value)
+            values.put(option.name, value)
     name, equals, _ = last.partition("=")
-    if equals and name in known and not ended:
-        return _values(known[name])._replace(prefix=f"{name}="), given
-    if not ended and (last.startswith("-") or not command.words):
-        return Candidates({one.name: one.help for one in known.values() if one.many or not given.flag(one.name)}), given
-    return _words(command, given.words), given
+    if equals and name in options and not options_ended:
+        return _for_option(options[name])._replace(prefix=f"{name}="), values
+    if not options_ended and (last.startswith("-") or not command.words):
+        return Candidates(
+            {each.name: each.help for each in options.values() if each.many or not values.flag(each.name)}
+        ), values
+    return _for_argument(command, values.words), values
 
 
-def _values(option: Option) -> Candidates:
-    return Candidates(dict.fromkeys(option.choices, "")) if option.choices else _meant(option.metavar, option.name)
+def _for_option(option: Option) -> Candidates:
+    return (
+        Candidates(dict.fromkeys(option.choices, ""))
+        if option.choices
+        else _for_placeholder(option.metavar, option.name)
+    )
 
 
-def _words(command: Command, before: list[str]) -> Candidates:
-    """By a usage line such as `[OPTIONS] NAME` or `list | use NAME`.
+def _for_argument(command: Command, before: list[str]) -> Candidates:
+    """Return the candidates for the next positional argument, from a usage line such as `list | use NAME`.
 
-    The details may list each form in full, indented. Else a verb that stands alone has the last form's placeholders.
+    The command's details may list each form in full, indented. Otherwise a bare subcommand is assumed to take the
+    placeholders of the last form.
     """
     forms = [re.sub(r"\[(OPTIONS|--)\]", "", form).split() for form in command.usage.split(" | ")]
     if not before and len(forms) > 1:
         return Candidates({form[0]: "" for form in forms})
     listed = [line.strip().split("  ")[0].split() for line in command.details.splitlines() if line.startswith(" ")]
-    fitting = [form for form in listed + forms if form[:1] == before[:1] and (form[1:] or form in listed)]
-    form = fitting[0] if fitting and len(forms) > 1 else forms[-1]
+    matching = [form for form in listed + forms if form[:1] == before[:1] and (form[1:] or form in listed)]
+    form = matching[0] if matching and len(forms) > 1 else forms[-1]
     if len(before) < len(form) and not form[len(before)].endswith("..."):
-        return _meant(form[len(before)], command.name)
+        return _for_placeholder(form[len(before)], command.name)
     if form and form[-1].endswith("..."):
         return Candidates({}, TAGS if "KEY=VALUE" in command.usage else FILES)
     return Candidates({})
 
 
-def _meant(placeholder: str, owner: str) -> Candidates:
+def _for_placeholder(placeholder: str, owner: str) -> Candidates:
+    """Return the candidates for a placeholder of the command or option `owner`. Lowercase parts are literals."""
     parts = re.findall(r"[\w=-]+", placeholder)
-    words = list(ENGINES) if placeholder == "ENGINE" else [part for part in parts if part.islower()]
-    kind = next((_KINDS[part] for part in parts if part in _KINDS and owner not in _OTHER_NAMES), "")
-    return Candidates(dict.fromkeys(words, ""), kind)
+    literals = list(ENGINES) if placeholder == "ENGINE" else [part for part in parts if part.islower()]
+    kind = next(
+        (_PLACEHOLDER_KINDS[part] for part in parts if part in _PLACEHOLDER_KINDS and owner not in _NON_PROGRAM_NAMES),
+        "",
+    )
+    return Candidates(dict.fromkeys(literals, ""), kind)

@@ -1,4 +1,4 @@
-"""`appswitch completion`: the scripts for shells, and the answers that they ask for at each Tab."""
+"""`appswitch completion`: prints a shell's completion script, and computes the completions when that script asks."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from appswitch.control.requests import ListMembers, ListPrograms, ListServices
 from appswitch.model import app_tags
 
 SHELLS = ("bash", "zsh", "fish")
-#: Seconds that a shell waits for the switch at most.
-_PATIENCE = 10
+#: The longest time that a shell waits for the switch, in seconds.
+_SWITCH_TIMEOUT = 10
 
 
 def main(values: Values) -> int:
     if values.flag("--words"):
-        signal.alarm(_PATIENCE)  # it ends this process
-        return show("\n".join(answer(values.words or [""])))
+        signal.alarm(_SWITCH_TIMEOUT)  # SIGALRM terminates this process
+        return show("\n".join(complete(values.words or [""])))
     if len(values.words) != 1 or (shell := Path(values.words[0]).name.lower()) not in SHELLS:
         raise UsageError(f"name the shell: {either(SHELLS)}")
     return show(script(shell).rstrip())
@@ -33,29 +33,32 @@ def script(shell: str) -> str:
     return (Path(__file__).parent / f"shells/completion.{shell}").read_text()
 
 
-def answer(words: list[str]) -> list[str]:
-    """The lines for a shell; `words` follow `appswitch`, and the last one is not finished."""
-    *before, last = words
-    found, live = Candidates(COMMANDS if before in ([], ["help"]) else {}), set[str]()
+def complete(args: list[str]) -> list[str]:
+    """Return the lines for the completion script: the kind of completion, then any candidates.
+
+    `args` are the words after `appswitch`. The last one is being completed.
+    """
+    *before, last = args
+    matches, live = Candidates(COMMANDS if before in ([], ["help"]) else {}), set[str]()
     if before and before[0] in COMMANDS:
-        found, given = candidates.find(import_module(f"{__package__}.{before[0]}").COMMAND, before[1:], last)
-        if found.kind in (FILES, PROGRAMS):
-            return [found.kind]
-        if found.kind:
-            live = _live(found.kind, given)
+        matches, values = candidates.find(import_module(f"{__package__}.{before[0]}").COMMAND, before[1:], last)
+        if matches.kind in (FILES, PROGRAMS):
+            return [matches.kind]
+        if matches.kind:
+            live = _live_candidates(matches.kind, values)
     return ["words"] + [
-        f"{found.prefix}{word}\t{description}".rstrip("\t")
-        for word, description in (found.words | dict.fromkeys(sorted(live), "")).items()
-        if (found.prefix + word).startswith(last) and word.isprintable()
+        f"{matches.prefix}{word}\t{description}".rstrip("\t")
+        for word, description in (matches.words | dict.fromkeys(sorted(live), "")).items()
+        if (matches.prefix + word).startswith(last) and word.isprintable()
     ]
 
 
-def _live(kind: str, given: Values) -> set[str]:
-    """Nothing when no switch is up."""
+def _live_candidates(kind: str, values: Values) -> set[str]:
+    """Ask the switch for the current names, tags or hosts. Return an empty set if no switch is up."""
     try:
-        which_switch.choose("completion", given)
+        which_switch.choose("completion", values)
         queries = [ListMembers()] if kind == HOSTS else [ListPrograms(), ListServices()]
-        rows = [row for query in queries for row in ask(given, query)]
+        rows = [row for query in queries for row in ask(values, query)]
     except (SwitchError, UsageError):
         return set()
     if kind == TAGS:

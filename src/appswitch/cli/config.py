@@ -1,4 +1,4 @@
-"""`appswitch config show`: list each setting of `up` with its value and its source."""
+"""`appswitch config show`: lists each setting of `appswitch up` with its value and its source."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.switch.settings.spec import SETTINGS
 
-#: Only the table shows the defaults of these. In JSON they stay null, as released.
+#: Only the table shows the defaults of these settings. In JSON they stay null, as in released versions.
 _NULL_DEFAULTS = {"egress", "egress-gateway", "gateway-connections", "per-user", "socket-mode", "workers"}
 
 
@@ -25,23 +25,23 @@ def main(values: Values) -> int:
     config = collect(values, os.environ, uid)
     run_dir = client.home(values.one("--run-dir"), os.environ, uid)
     try:
-        last = startup.last_membership(config, run_dir, uid)
+        membership = startup.last_membership(config, run_dir, uid)
     except SwitchError as error:
         warn(str(error))
     else:
-        config = saved.merge(config, last.options if last else {}).config
+        config = saved.merge(config, membership.options if membership else {}).config
     startup.check_interfaces(config)
     origin = "environment APPSWITCH_RUN_DIR" if os.environ.get("APPSWITCH_RUN_DIR") else "default"
     origin = "flag --run-dir" if values.one("--run-dir") else origin
-    found: dict[str, tuple[object, str]] = {"run-dir": (str(run_dir), origin)}
+    entries: dict[str, tuple[object, str]] = {"run-dir": (str(run_dir), origin)}
     for setting, source in config.sources.items():
         texts = config.given.get(setting, () if setting.key in _NULL_DEFAULTS else setting.default)
         visible = ["(a secret)" if setting.parser.is_secret(text) else text for text in texts]
-        found[setting.key] = (visible if setting.many else next(iter(visible), None), source.description)
-    document = [{"name": key, "value": value, "from": source} for key, (value, source) in sorted(found.items())]
+        entries[setting.key] = (visible if setting.many else next(iter(visible), None), source.description)
+    document = [{"name": key, "value": value, "from": source} for key, (value, source) in sorted(entries.items())]
     effective = startup.with_host_defaults(config, uid).comparable()
     defaults = {key: effective[key][0] for key in _NULL_DEFAULTS}
-    rows = [(key, value or defaults.get(key), source) for key, (value, source) in sorted(found.items())]
+    rows = [(key, value or defaults.get(key), source) for key, (value, source) in sorted(entries.items())]
     return report(values, document, ("NAME", "VALUE", "FROM"), rows)
 
 

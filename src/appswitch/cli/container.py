@@ -1,4 +1,8 @@
-"""`appswitch container`: make the runtime known to a container engine, or take it out again."""
+"""`appswitch container`: registers AppSwitch's OCI runtime with a container engine, or unregisters it.
+
+The runtime wraps runc, and starts containers under the switch. This command installs its files, edits the engine's
+settings, and prints the difference.
+"""
 
 from __future__ import annotations
 
@@ -16,16 +20,18 @@ from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.model.identity import Refusal
 
-_WAIT, _WAIT_MOST = 20, 600
-_SCOPED = "Names are scoped by Compose project and Kubernetes namespace, and networks keep containers apart."
-_FLAT = "Names are flat: all projects and namespaces share them, across the engine's networks. See --names scoped."
+_DEFAULT_WAIT, _MAX_WAIT = 20, 600
+_SCOPED_NOTICE = "Names are scoped by Compose project and Kubernetes namespace, and networks keep containers apart."
+_FLAT_NOTICE = (
+    "Names are flat: all projects and namespaces share them, across the engine's networks. See --names scoped."
+)
 
 
 def main(values: Values) -> int:
     if len(values.words) != 2 or values.words[0] not in ("install", "uninstall") or values.words[1] not in ENGINES:
         raise UsageError(f"expected install or uninstall, and an engine: {', '.join(ENGINES)}")
     try:
-        _change(values, values.words[1], adding=values.words[0] == "install")
+        _configure_engine(values, values.words[1], adding=values.words[0] == "install")
     except Refusal as refusal:
         raise SwitchError(str(refusal)) from None
     except BrokenPipeError:
@@ -36,7 +42,8 @@ def main(values: Values) -> int:
     return 0
 
 
-def _change(values: Values, name: str, *, adding: bool) -> None:
+def _configure_engine(values: Values, name: str, *, adding: bool) -> None:
+    """Add the runtime to the settings of the engine `name`, or remove it, and print what has changed."""
     engine = ENGINES[name]
     file = Path(os.path.realpath(values.one("--config") or engine.file))
     folder = Path(os.path.realpath(values.one("--dir") or install.FOLDER))
@@ -46,7 +53,7 @@ def _change(values: Values, name: str, *, adding: bool) -> None:
         previous = installed(engine, before)
     except ValueError as error:
         raise SwitchError(f"{file} cannot be changed ({error}): fix it, then try again") from None
-    # Names stay as they are, also when the runtime moves to another folder.
+    # An existing installation keeps its naming mode (scoped or flat), even if the runtime moves to another folder.
     existing = next(filter(install.is_installed, [folder, *([Path(previous).parent] if previous else [])]), None)
     scoped = _wants_scoped_names(values, existing)
     contents = _runtime_files(values, folder, scoped=scoped) if adding else {}
@@ -55,7 +62,7 @@ def _change(values: Values, name: str, *, adding: bool) -> None:
     old, new = (data.decode().splitlines() for data in (before, after))
     print("\n".join(difflib.unified_diff(old, new, str(file), str(file), lineterm="")) or f"{file} is unchanged.")
     if adding:
-        print(_SCOPED if scoped else _FLAT)
+        print(_SCOPED_NOTICE if scoped else _FLAT_NOTICE)
         if existing and scoped != install.has_scoped_names(existing):
             print("Running containers keep their names until they are restarted.")
     if values.flag("--dry-run"):
@@ -81,9 +88,12 @@ def _wants_scoped_names(values: Values, existing: Path | None) -> bool:
 
 
 def _runtime_files(values: Values, folder: Path, *, scoped: bool) -> dict[Path, bytes]:
-    wait = math.ceil(values.seconds("--wait", _WAIT, _WAIT_MOST)) if values.one("--wait") else _WAIT
-    path, given = f"{os.environ.get('PATH') or os.defpath}:/usr/sbin", values.one("--runc")
-    runc = shutil.which(given or "runc", path=path) or shutil.which(given or "crun", path=path)
+    """Return the contents of the runtime's files by path. Raises SwitchError without runc, or if the switch is too
+    old.
+    """
+    wait = math.ceil(values.seconds("--wait", _DEFAULT_WAIT, _MAX_WAIT)) if values.one("--wait") else _DEFAULT_WAIT
+    path, runc_option = f"{os.environ.get('PATH') or os.defpath}:/usr/sbin", values.one("--runc")
+    runc = shutil.which(runc_option or "runc", path=path) or shutil.which(runc_option or "crun", path=path)
     if runc is None or os.path.basename(runc) == install.RUNTIME:
         raise SwitchError("runc is not found: install it or crun, or give its path with --runc")
     run_dir = client.home(values.one("--run-dir"), os.environ, 0)
@@ -106,7 +116,7 @@ COMMAND = Command(
         Option("--dir", "DIR", f"where to install the runtime (default: {install.FOLDER})"),
         Option("--names", "KIND", "scoped (by project and namespace) or flat (default: as installed, or else scoped)"),
         Option("--runc", "FILE", "the runc or crun that it calls (default: runc on the path, or else crun)"),
-        Option("--wait", "TIME", f"how long a container waits for a switch that is not up (default: {_WAIT}s)"),
+        Option("--wait", "TIME", f"how long a container waits for a switch that is not up (default: {_DEFAULT_WAIT}s)"),
         Option("--dry-run", help="show the change, and write nothing"),
         RUN_DIR,
     ),

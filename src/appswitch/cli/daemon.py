@@ -1,4 +1,8 @@
-"""`appswitch daemon`: the main process of systemd's unit. The switch runs beside it, and so outlives a restart."""
+"""`appswitch daemon`: the main process of the systemd unit.
+
+It starts the switch with `appswitch up`, and waits for a signal or for the switch to exit. The switch runs in separate
+processes, so it survives a restart of the unit.
+"""
 
 from __future__ import annotations
 
@@ -11,10 +15,10 @@ import subprocess
 import threading
 from pathlib import Path
 
+from appswitch.cli.autostart import own_command
 from appswitch.cli.main import warn
 from appswitch.cli.options import RUN_DIR, Command, Values
 from appswitch.cli.settings.sources import collect
-from appswitch.cli.starting import own_command
 from appswitch.control import client, last_failure, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
@@ -23,66 +27,71 @@ from appswitch.linux import journal, storage
 from appswitch.switch import logfile, membership
 from appswitch.switch.settings.spec import SWITCH_SETTINGS
 
-_RESTART = signal.SIGUSR2
-#: Among the numbers of signals: the switch has ended.
-_ENDED = 0
-_SIGNALS = {signal.SIGTERM, signal.SIGINT, _RESTART}
-_OLD_SETTINGS = (
+_RESTART_SIGNAL = signal.SIGUSR2
+#: This byte, written to the pipe of signal numbers, means that the switch has exited.
+_SWITCH_EXITED = 0
+_SIGNALS = {signal.SIGTERM, signal.SIGINT, _RESTART_SIGNAL}
+_OLD_SETTINGS_WARNING = (
     "programs are running, so the switch keeps its old settings: to apply new ones, stop the programs and restart "
     "the unit"
 )
 
 
 def main(values: Values) -> int:
-    manager = os.environ.pop("NOTIFY_SOCKET", "")
+    notify_socket = os.environ.pop("NOTIFY_SOCKET", "")
     run_dir = client.home(values.one("--run-dir"), os.environ, os.geteuid())
-    # A signal that comes during the start waits in the pipe.
-    signals, wake_up = os.pipe()
-    os.set_blocking(wake_up, False)
-    signal.set_wakeup_fd(wake_up)
-    for each in _SIGNALS:
-        signal.signal(each, lambda *_: None)
+    # A signal that arrives during startup is queued in the pipe.
+    signal_pipe, wakeup_fd = os.pipe()
+    os.set_blocking(wakeup_fd, False)
+    signal.set_wakeup_fd(wakeup_fd)
+    for handled in _SIGNALS:
+        signal.signal(handled, lambda *_: None)
     status = _start(values, run_dir)
     if journal.is_standard_error():
         logfile.copy_to_journal(run_dir.log)
     lock = os.open(run_dir.lock, os.O_RDONLY)
-    threading.Thread(target=_await_end, args=(lock, wake_up), daemon=True).start()
-    _notify(manager, f"READY=1\nSTATUS={status}")
-    [number] = os.read(signals, 1)
-    if number == _ENDED and (reason := last_failure.read(run_dir)):
+    threading.Thread(target=_wait_for_exit, args=(lock, wakeup_fd), daemon=True).start()
+    _notify(notify_socket, f"READY=1\nSTATUS={status}")
+    [signum] = os.read(signal_pipe, 1)
+    if signum == _SWITCH_EXITED and (reason := last_failure.read(run_dir)):
         log = run_dir.log if paths.is_lock(run_dir, lock) else run_dir.last_log
         raise SwitchError(f"the switch stopped because {reason}: see {log}")
-    if number == _ENDED and paths.is_lock(run_dir, lock):
+    if signum == _SWITCH_EXITED and paths.is_lock(run_dir, lock):
         raise SwitchError(f"the switch was killed: see {run_dir.log}, and restart its programs")
-    return 0 if number in (_RESTART, _ENDED) else _call(run_dir, "down", "--force")
+    return 0 if signum in (_RESTART_SIGNAL, _SWITCH_EXITED) else _run_appswitch(run_dir, "down", "--force")
 
 
 def _start(values: Values, run_dir: RunDir) -> str:
-    """Start the switch, or renew the one that is up. Returns a line for `systemctl status`."""
+    """Start the switch, or upgrade the running one. Return a line for `systemctl status`."""
     config = collect(values, os.environ, os.geteuid())
     given = {setting.key: texts for setting, texts in config.given.items()}
-    digest, note = hashlib.sha256(repr(given).encode()).hexdigest(), Path(run_dir.state, "settings-digest")
-    same = note.exists() and note.read_text() == digest  # a switch that somebody else has started has no note
-    outdated = not same and not _end_if_unused(run_dir)
-    if _call(run_dir, "up", "--upgrade", *_up_options(run_dir)) != 0:
+    digest, digest_file = hashlib.sha256(repr(given).encode()).hexdigest(), Path(run_dir.state, "settings-digest")
+    unchanged = (
+        digest_file.exists() and digest_file.read_text() == digest
+    )  # the file is missing if this command did not start the switch
+    outdated = not unchanged and not _stop_if_unused(run_dir)
+    if _run_appswitch(run_dir, "up", "--upgrade", *_up_options(run_dir)) != 0:
         raise SwitchError("the switch did not start: the previous line says why")
     if outdated:
-        warn(_OLD_SETTINGS)
-        return _OLD_SETTINGS
+        warn(_OLD_SETTINGS_WARNING)
+        return _OLD_SETTINGS_WARNING
     try:
-        storage.write_atomically(str(note), digest.encode())
+        storage.write_atomically(str(digest_file), digest.encode())
     except OSError as error:
-        warn(f"cannot write {note} ({error.strerror}): the next restart will assume that the settings have changed")
+        warn(
+            f"cannot write {digest_file} ({error.strerror}): the next restart will assume that the settings have changed"
+        )
     return f"up in {run_dir}"
 
 
 def _up_options(run_dir: RunDir) -> list[str]:
+    """Return the options for `appswitch up`, which depend on whether a switch is already running."""
     if (connection := client.connect(run_dir, uid=os.geteuid())) is not None:
         connection.close()
         return ["--keep-settings"]
     # A unit has its environment at every start, so a variable that is absent was removed on purpose.
-    last = membership.recall(membership.memory_path(run_dir, os.environ, os.geteuid()))
-    saved = last.options if last else {}
+    last_membership = membership.recall(membership.memory_path(run_dir, os.environ, os.geteuid()))
+    saved = last_membership.options if last_membership else {}
     return [
         f"--reset={name}"
         for name in sorted(setting.key for setting in SWITCH_SETTINGS)
@@ -90,7 +99,8 @@ def _up_options(run_dir: RunDir) -> list[str]:
     ]
 
 
-def _end_if_unused(run_dir: RunDir) -> bool:
+def _stop_if_unused(run_dir: RunDir) -> bool:
+    """Stop the switch unless programs are running under it. Return whether it is down now."""
     connection = client.connect(run_dir, uid=os.geteuid())
     if connection is not None:
         with connection:
@@ -102,21 +112,22 @@ def _end_if_unused(run_dir: RunDir) -> bool:
     return True
 
 
-def _call(run_dir: RunDir, *words: str) -> int:
-    """In a new process, for a newer version may be installed by now."""
-    return subprocess.run([*own_command(), *words, "--run-dir", run_dir.path]).returncode
+def _run_appswitch(run_dir: RunDir, *args: str) -> int:
+    """Run an `appswitch` command in a new process, because a newer version may have been installed meanwhile."""
+    return subprocess.run([*own_command(), *args, "--run-dir", run_dir.path]).returncode
 
 
-def _await_end(lock: int, wake_up: int) -> None:
+def _wait_for_exit(lock: int, wakeup_fd: int) -> None:
+    """Block until the switch releases its lock file, then wake the main thread."""
     fcntl.flock(lock, fcntl.LOCK_SH)
-    os.write(wake_up, bytes([_ENDED]))
+    os.write(wakeup_fd, bytes([_SWITCH_EXITED]))
 
 
-def _notify(manager: str, text: str) -> None:
-    """sd_notify(3)."""
-    if manager:
+def _notify(notify_socket: str, text: str) -> None:
+    """Send a state change to systemd, as sd_notify(3) does."""
+    if notify_socket:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
-            sock.sendto(text.encode(), "\0" + manager[1:] if manager.startswith("@") else manager)
+            sock.sendto(text.encode(), "\0" + notify_socket[1:] if notify_socket.startswith("@") else notify_socket)
 
 
 COMMAND = Command(

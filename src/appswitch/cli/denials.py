@@ -1,4 +1,4 @@
-"""`appswitch denials`: what policy refused."""
+"""`appswitch denials`: lists the connections that the access policy has denied."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from appswitch.cli.output import local_time
 from appswitch.control.requests import ListDenials
 
 
-def _rule(row: Row) -> str:
+def _rule_cell(row: Row) -> str:
     count = row.get("count", 1)
     return f"{row['rule']} ({count:,} times)" if count > 1 else str(row["rule"])
 
@@ -18,7 +18,7 @@ def _rule(row: Row) -> str:
 _COLUMNS = Columns(
     "TIME CLIENT PROGRAM SERVICE DESTINATION PORT RULE",
     "PROGRAM DESTINATION",
-    {"TIME": lambda row: local_time(row["time"]), "RULE": _rule},
+    {"TIME": lambda row: local_time(row["time"]), "RULE": _rule_cell},
 )
 
 

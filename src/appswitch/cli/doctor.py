@@ -1,4 +1,4 @@
-"""`appswitch doctor`: what is wrong here, and how to fix it."""
+"""`appswitch doctor`: runs the checks in `checks/`, and prints each finding with its fix."""
 
 from __future__ import annotations
 
@@ -29,6 +29,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GetStatus, ListMembers, ListServices
 from appswitch.launch import confine
 
+#: The name of each function is the `check` value in the output.
 _CHECKS = (
     *(host.kernel, generators.generators, host.permissions, host.switch, trial.run, host.disk, policy.policy),
     *(containers.containers, network.resolver, network.addresses, network.ports, network.tunnel),
@@ -40,16 +41,17 @@ def main(values: Values) -> int:
     if confine.is_nested():
         raise SwitchError("a program under AppSwitch does not see the host's network: run `appswitch doctor` outside")
     leave_out_features()
-    found = list(_findings(values))
+    findings = list(_run_checks(values))
     rows = []
-    for check, finding in found:
+    for check, finding in findings:
         rows += [(check, finding.state, finding.text), *([(" ", "fix", finding.mend)] if finding.mend else [])]
-    document = [{"check": check} | finding._asdict() for check, finding in found]
-    failed = report(values, document, ("CHECK", "STATE", "VALUE"), rows)
-    return failed or int(any(finding.state == PROBLEM for _, finding in found))
+    document = [{"check": check} | finding._asdict() for check, finding in findings]
+    exit_code = report(values, document, ("CHECK", "STATE", "VALUE"), rows)
+    return exit_code or int(any(finding.state == PROBLEM for _, finding in findings))
 
 
-def _findings(values: Values) -> Iterator[tuple[str, Finding]]:
+def _run_checks(values: Values) -> Iterator[tuple[str, Finding]]:
+    """Gather the settings and the switch's state, run all checks, and yield each finding with its check's name."""
     uid, option = os.geteuid(), values.one("--run-dir")
     facts = Facts(uid, client.home(option, os.environ, uid), None, {}, [], [])
     try:

@@ -1,4 +1,4 @@
-"""`appswitch down`: end the switch."""
+"""`appswitch down`: stops the switch (the per-host daemon), and reports any programs that keep running."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ def main(values: Values) -> int:
             connection.wait_end()
         except TimeoutError:
             raise SwitchError(f"the switch does not stop: see {connection.run_dir.log}") from None
-    left = reply["programs"]
-    if left:
-        line = f"The switch is down; {left} program{'s run' if left > 1 else ' runs'} on without network."
+    remaining = reply["programs"]
+    if remaining:
+        message = f"The switch is down; {remaining} program{'s run' if remaining > 1 else ' runs'} on without network."
         if os.path.isdir(connection.run_dir.standby):
-            line += f" The next `appswitch up` adopts {'them' if left > 1 else 'it'}."
+            message += f" The next `appswitch up` adopts {'them' if remaining > 1 else 'it'}."
         else:
-            line += f" No switch can adopt {'them' if left > 1 else 'it'}, and servers may spin:"
-            line += f" see {connection.run_dir}.log."
-        return tell(line)
+            message += f" No switch can adopt {'them' if remaining > 1 else 'it'}, and servers may spin:"
+            message += f" see {connection.run_dir}.log."
+        return tell(message)
     return tell("The switch is down.")
 
 

@@ -1,4 +1,4 @@
-"""`appswitch drain`: no new connections for a program or a host."""
+"""`appswitch drain`: stops sending new connections to a program or a host. The implementation is in draining.py."""
 
 from functools import partial
 

@@ -1,4 +1,7 @@
-"""What `drain`, `undrain` and `stop` share: which programs are meant, on which hosts."""
+"""The shared part of `drain`, `undrain` and `stop`: selects programs, and sends the request to their hosts.
+
+A drained program gets no new connections. A part is one entry of an application file, and is written `shop/api`.
+"""
 
 from __future__ import annotations
 
@@ -33,49 +36,54 @@ host."""
 
 
 class Selection(Fanout):
-    """The programs that a command line names. Raises UsageError or SwitchError."""
+    """The programs that a command line selects, and the action for them. Raises UsageError or SwitchError."""
 
     def __init__(self, values: Values, action: str, seconds: float = 0.0, grace: float = DEFAULT_GRACE) -> None:
-        self._request = _request(values, action, seconds)._replace(grace=grace)
+        self._request = _parse_request(values, action, seconds)._replace(grace=grace)
         super().__init__(values)
 
-    def carry_out(self) -> list[Row]:
-        """The programs that were meant, as they are now."""
-        request, given = self._request, self._values.one("--host")
-        # A program's number or pid means something else on every host.
-        everywhere = given is None and request.programs is None and request.pid is None
+    def execute(self) -> list[Row]:
+        """Send the request to the hosts concerned, and return the new state of each selected program."""
+        request, host_option = self._request, self._values.one("--host")
+        # Program numbers and PIDs are local to a host, so they are never sent to all hosts.
+        everywhere = host_option is None and request.programs is None and request.pid is None
         if request.name and app_tags.split(request.name)[1]:
-            rows = self._send_to_part(request.name, None if everywhere else [self.host(given)])
+            rows = self._send_to_part(request.name, None if everywhere else [self.resolve_host(host_option)])
         elif everywhere:
-            rows = self._rows(self.ask_all(_message(request), request.name))
+            rows = self._handled_rows(self.ask_all(_control_request(request), request.name))
         else:
-            rows = self.send(self.host(given), request)
+            rows = self.send(self.resolve_host(host_option), request)
         if not rows and not self.problems:
-            where = f" on {given}" if given not in (None, ".") else ""
+            where = f" on {host_option}" if host_option not in (None, ".") else ""
             raise SwitchError(
-                f"there is no such program{where}{self._hint()}: `appswitch services` and `appswitch ps` list them"
+                f"there is no such program{where}{self._name_hint()}: `appswitch services` and `appswitch ps` list them"
             )
         return rows
 
     def _send_to_part(self, label: str, hosts: list[str | None] | None) -> list[Row]:
-        """By program numbers, which older hosts understand too."""
+        """Send the request for a part's programs. They are selected by number, because older hosts do not know
+        parts.
+        """
         (name, part), wanted = app_tags.split(label), self._request.programs
         rows = []
         for host, numbers in self._find_part(label, hosts).items():
-            chosen = [number for number in numbers if wanted is None or number in wanted]
-            rows += self.send(host, self._request._replace(name=name, programs=chosen))
+            selected = [number for number in numbers if wanted is None or number in wanted]
+            rows += self.send(host, self._request._replace(name=name, programs=selected))
         return [row | {"part": part} for row in rows]
 
     def _find_part(self, label: str, hosts: list[str | None] | None) -> dict[str | None, list[int]]:
-        """The numbers of a part's programs on these hosts, or on all. Older hosts know parts only by their tags."""
+        """Return the numbers of a part's programs on `hosts` (None for all), found by their tags for older hosts'
+        sake.
+        """
         name, query = app_tags.split(label)[0], ListPrograms()
-        found: dict[str | None, list[int]] = {}
+        numbers: dict[str | None, list[int]] = {}
         for row in self.ask_all(query, name) if hosts is None else self.ask(hosts, query):
             if row["id"] is not None and app_tags.label(row["name"], app_tags.pairs(row["tags"])) == label:
-                found.setdefault(row["host"], []).append(row["id"])
-        return found
+                numbers.setdefault(row["host"], []).append(row["id"])
+        return numbers
 
-    def _hint(self) -> str:
+    def _name_hint(self) -> str:
+        """Return the part of the "no such program" error that repeats the name and suggests a similar one."""
         if not (name := self._request.name):
             return ""
         rows = [row for query in (ListServices(), ListPrograms()) for row in ask(self._values, query)]
@@ -83,9 +91,10 @@ class Selection(Fanout):
         return f" as {name!r}{suggestion(name, sorted(known))}"
 
     def send(self, host: str | None, request: Request) -> list[Row]:
-        return self._rows(self.ask([host], _message(request)))
+        return self._handled_rows(self.ask([host], _control_request(request)))
 
-    def _rows(self, answers: list[Row]) -> list[Row]:
+    def _handled_rows(self, answers: list[Row]) -> list[Row]:
+        """Return the rows of the programs that were handled, and record the skipped ones as problems."""
         rows = []
         for row in answers:
             if "skipped" in row:
@@ -95,7 +104,7 @@ class Selection(Fanout):
         return rows
 
     def report(self, rows: list[Row]) -> int:
-        """The exit code."""
+        """Print the rows and the problems, and return the exit code."""
         header = ("HOST", "PROGRAM", "NAME", "STATE", "REASON")
         cells = [(row["host"], row["program"], app_tags.row_label(row), row["state"], row["reason"]) for row in rows]
         code = report(self._values, rows, header, cells) if rows else 0
@@ -104,19 +113,19 @@ class Selection(Fanout):
 
 def main(action: str, values: Values) -> int:
     selection = Selection(values, action)
-    return selection.report(selection.carry_out())
+    return selection.report(selection.execute())
 
 
-def _message(request: Request) -> Drain:
+def _control_request(request: Request) -> Drain:
     action, name, programs, pid, seconds, grace = request
     return Drain(action=action, name=name, programs=programs, pid=pid, seconds=seconds, grace=grace, list_skipped=True)
 
 
-def _request(values: Values, action: str, seconds: float) -> Request:
+def _parse_request(values: Values, action: str, seconds: float) -> Request:
     if len(values.words) > 1:
         raise UsageError(f"unexpected argument {values.words[1]!r}: give only one name")
-    program, name = _number(values, "--program"), name_or_address(values.words[0]) if values.words else None
-    request = Request(action, name, None if program is None else [program], _number(values, "--pid"), seconds)
+    program, name = _number_option(values, "--program"), name_or_address(values.words[0]) if values.words else None
+    request = Request(action, name, None if program is None else [program], _number_option(values, "--pid"), seconds)
     if request.of_host and action == STOP:
         raise UsageError("missing program: give NAME, --program N or --pid PID (`appswitch down` stops the switch)")
     if request.of_host and not values.flag("--host"):
@@ -124,23 +133,23 @@ def _request(values: Values, action: str, seconds: float) -> Request:
     return request
 
 
-def name_or_address(word: str) -> str:
-    """A name, part or virtual IP in its canonical form. Raises UsageError if it is none of these."""
-    if word.isdecimal():
-        raise UsageError(f"{word} is not a name: write --program {word}, or --pid {word}")
+def name_or_address(text: str) -> str:
+    """Return a name, part or virtual IP in its canonical form. Raises UsageError if `text` is none of these."""
+    if text.isdecimal():
+        raise UsageError(f"{text} is not a name: write --program {text}, or --pid {text}")
     try:
-        return unpack(pack(word))
+        return unpack(pack(text))
     except ValueError:
-        name, part = app_tags.split(word.lower())
+        name, part = app_tags.split(text.lower())
         try:
-            return f"{check_name(name)}/{part}" if part else check_name(word)
+            return f"{check_name(name)}/{part}" if part else check_name(text)
         except Refusal as refusal:
             raise UsageError(str(refusal)) from None
 
 
-def _number(values: Values, option: str) -> int | None:
-    given = values.one(option)
-    number = None if given is None else whole(given, 1, 2**31)
-    if given is not None and number is None:
-        raise UsageError(f"{option} takes a number as `appswitch ps` shows it, not {given!r}")
+def _number_option(values: Values, option: str) -> int | None:
+    text = values.one(option)
+    number = None if text is None else whole(text, 1, 2**31)
+    if text is not None and number is None:
+        raise UsageError(f"{option} takes a number as `appswitch ps` shows it, not {text!r}")
     return number

@@ -1,4 +1,4 @@
-"""`appswitch events`: what came, went or changed."""
+"""`appswitch events`: lists the services, programs, hosts, policies and keys that were added, removed or changed."""
 
 from __future__ import annotations
 
@@ -9,17 +9,20 @@ from appswitch.cli.output import short_time
 from appswitch.control.requests import ListEvents
 from appswitch.model.event import KINDS
 
-_ACTIONS = {"came": "added", "went": "removed"}
+_ACTION_LABELS = {"came": "added", "went": "removed"}
 _COLUMNS = Columns(
     "TIME HOST KIND NAME ACTION DETAIL",
     "",
-    {"TIME": lambda row: short_time(row["time"]), "ACTION": lambda row: _ACTIONS.get(row["action"], row["action"])},
+    {
+        "TIME": lambda row: short_time(row["time"]),
+        "ACTION": lambda row: _ACTION_LABELS.get(row["action"], row["action"]),
+    },
 )
 
 
 def main(values: Values) -> int:
     request = ListEvents(
-        kinds=following.some_of(values, "--kind", KINDS),
+        kinds=following.parse_choices(values, "--kind", KINDS),
         name=values.one("--name"),
         all_hosts=not values.flag("--this-host"),
     )

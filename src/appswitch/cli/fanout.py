@@ -1,4 +1,4 @@
-"""Sending one request to several hosts, and keeping track of those that did not carry it out."""
+"""Sends one control request to several hosts of the cluster, and collects the failures. Used by `tag` and `drain`."""
 
 from __future__ import annotations
 
@@ -16,14 +16,18 @@ Row = dict[str, Any]
 
 
 class Fanout:
-    """`own`: this host's name, None outside a cluster. `all`: the hosts that may have programs, in reach or not."""
+    """Sends requests to the cluster's hosts through the local switch, and records failures in `problems`.
+
+    `local_host` is this host's name, or None outside a cluster. `all_hosts` may have programs, but need not be
+    reachable.
+    """
 
     def __init__(self, values: Values) -> None:
         self._values = values
         members = ask(values, ListMembers())
-        self._names = [member["name"] for member in members]
-        self.own: str | None = next((member["name"] for member in members if member["own"]), None)
-        self.all = [self.own] + [
+        self._member_names = [member["name"] for member in members]
+        self.local_host: str | None = next((member["name"] for member in members if member["own"]), None)
+        self.all_hosts = [self.local_host] + [
             member["name"]
             for member in members
             if not member["own"]
@@ -32,48 +36,48 @@ class Fanout:
         ]
         self.problems: list[str] = []
 
-    def host(self, given: str | None) -> str | None:
-        """The host that a value of --host means. Raises SwitchError if there is none."""
-        if given in self._names:
-            return given
-        if given is None or given == ".":
-            return self.own
-        hint = suggestion(given, self._names)
-        raise SwitchError(f"unknown member {given!r}{hint}: see `appswitch members`, or give . for this host")
+    def resolve_host(self, option: str | None) -> str | None:
+        """Return the host that a value of --host selects. Raises SwitchError if it is not a member."""
+        if option in self._member_names:
+            return option
+        if option is None or option == ".":
+            return self.local_host
+        hint = suggestion(option, self._member_names)
+        raise SwitchError(f"unknown member {option!r}{hint}: see `appswitch members`, or give . for this host")
 
     def ask_all(self, request: ControlRequest, name: str | None) -> list[Row]:
-        """Like `ask`, for every host. A restarted host that has not found its cluster yet knows no others to name."""
-        alone = self.own is not None and len(self.all) == 1
+        """Like `ask`, for all hosts. Record a problem if this host has restarted and does not know the others yet."""
+        alone = self.local_host is not None and len(self.all_hosts) == 1
         if alone and not ask(self._values, GetStatus()).get("policy", {}).get("synced", True):
             self.problems.append("no other host was asked: this one has not rejoined yet; see `appswitch status`")
-        return self.ask(self.all, request, name)
+        return self.ask(self.all_hosts, request, name)
 
     def ask(self, hosts: Sequence[str | None], request: ControlRequest, name: str | None = None) -> list[Row]:
-        """The rows that these hosts answer, each with its `host`. Failures are added to `problems`.
+        """Send the request to `hosts`, and return their rows, each with a `host` key. Add failures to `problems`.
 
-        With `name`, a host that declines is no problem if it has no program of that name or virtual IP.
+        If `name` is given, ignore a refusal from a host that has no program with that name or virtual IP.
         """
         answers: dict[str | None, list[Row]] = {}
-        if self.own in hosts:
+        if self.local_host in hosts:
             try:
-                answers[self.own] = ask(self._values, request)
+                answers[self.local_host] = ask(self._values, request)
             except SwitchError as error:
-                self.add_problem(self.own, str(error))
-        if others := [host for host in hosts if host is not None and host != self.own]:
+                self.add_problem(self.local_host, str(error))
+        if others := [host for host in hosts if host is not None and host != self.local_host]:
             try:
-                found = ask(self._values, AskHosts(hosts=others, request=request.message(), name=name))
+                reply = ask(self._values, AskHosts(hosts=others, request=request.message(), name=name))
             except SwitchError as error:
-                found = {"answers": {}, "problems": dict.fromkeys(others, str(error))}
-            answers |= found["answers"]
-            for host, text in sorted(found.get("warnings", {}).items()):
+                reply = {"answers": {}, "problems": dict.fromkeys(others, str(error))}
+            answers |= reply["answers"]
+            for host, text in sorted(reply.get("warnings", {}).items()):
                 warn(printable(f"{host}: {text}"))
-            for host, problem in sorted(found["problems"].items()):
+            for host, problem in sorted(reply["problems"].items()):
                 self.add_problem(host, problem)
         return [{"host": host} | row for host in hosts for row in answers.get(host, ())]
 
     def add_problem(self, host: str | None, text: str) -> None:
-        self.problems.append(text if host == self.own else printable(f"{host}: {text}"))
+        self.problems.append(text if host == self.local_host else printable(f"{host}: {text}"))
 
     def report_problems(self) -> int:
-        """Print them, and return the exit code."""
+        """Print the problems, and return the exit code."""
         return max([0, *(complain(problem, 1) for problem in self.problems)])

@@ -1,4 +1,4 @@
-"""`appswitch flows`: who has talked to whom, and who was refused."""
+"""`appswitch flows`: lists recent TCP connections and UDP conversations, with the verdict on each."""
 
 from __future__ import annotations
 
@@ -14,21 +14,24 @@ from appswitch.model.identity import DOMAIN
 from appswitch.model.service import program_of
 
 
-def _setup(row: Row) -> str | None:
-    taken = row["setup_us"]
-    if taken is None:
+def _setup_cell(row: Row) -> str | None:
+    """Format the time that the switch took to answer the connect()."""
+    micros = row["setup_us"]
+    if micros is None:
         return None
-    return f"{taken}us" if taken < 1000 else f"{taken / 1e3:.1f}ms" if taken < 1e6 else f"{taken / 1e6:.1f}s"
+    return f"{micros}us" if micros < 1000 else f"{micros / 1e3:.1f}ms" if micros < 1e6 else f"{micros / 1e6:.1f}s"
 
 
-def _instance(row: Row) -> str | None:
+def _instance_cell(row: Row) -> str | None:
+    """Format the server as PROGRAM or PROGRAM@HOST."""
     if row["instance"] is None:
         return None
     return str(program_of(row["instance"])) + (f"@{row['host']}" if row["host"] else "")
 
 
-def _name(given: str | None) -> str | None:
-    return given and re.sub(rf"\.{DOMAIN}(?=:|$)", "", given.strip().lower())
+def _normalize_name(name: str | None) -> str | None:
+    """Convert a value of --from or --to to lowercase, and remove AppSwitch's DNS suffix."""
+    return name and re.sub(rf"\.{DOMAIN}(?=:|$)", "", name.strip().lower())
 
 
 def main(values: Values) -> int:
@@ -41,15 +44,15 @@ def main(values: Values) -> int:
             "HOST": lambda row: row["client_host"],
             "SERVICE": lambda row: row["service"] or row.get("dns_name") or row["destination"],
             "PORT": lambda row: f"{row['port']}/{row['protocol']}" if row["port"] or row["verdict"] != FAILED else None,
-            "INSTANCE": _instance,
-            "SETUP": _setup,
+            "INSTANCE": _instance_cell,
+            "SETUP": _setup_cell,
             "RULE": lambda row: row["rule"] if all_rules or row["verdict"] != ALLOWED else None,
         },
     )
     request = ListFlows(
-        client=_name(values.one("--from")),
-        service=_name(values.one("--to")),
-        verdicts=following.some_of(values, "--verdict", VERDICTS),
+        client=_normalize_name(values.one("--from")),
+        service=_normalize_name(values.one("--to")),
+        verdicts=following.parse_choices(values, "--verdict", VERDICTS),
         all_hosts=all_hosts,
     )
     return following.main(values, columns, request)

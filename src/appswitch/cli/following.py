@@ -1,4 +1,4 @@
-"""What `flows`, `events` and `logs` share: the last so many, and then those that come."""
+"""The shared part of `flows`, `events` and `logs`: prints the last N entries and, with --follow, polls for new ones."""
 
 from __future__ import annotations
 
@@ -24,52 +24,54 @@ OPTIONS = (
     OUTPUT,
     RUN_DIR,
 )
-#: Seconds between two looks.
-EVERY = 0.25
+#: Seconds between two polls.
+POLL_INTERVAL = 0.25
 _MAX_SINCE = 1e12
 
 
-def last(values: Values, default: int) -> int:
-    given = values.one("--last")
-    number = default if given is None else whole(given.strip(), 0, LIMIT_MOST)
+def parse_last(values: Values, default: int) -> int:
+    """Return the value of --last, or `default`. Raises UsageError if it is out of range."""
+    text = values.one("--last")
+    number = default if text is None else whole(text.strip(), 0, LIMIT_MOST)
     if number is None:
-        raise UsageError(f"--last takes a number from 0 to {LIMIT_MOST}, not {given!r}")
+        raise UsageError(f"--last takes a number from 0 to {LIMIT_MOST}, not {text!r}")
     return number
 
 
-def some_of(values: Values, option: str, known: Sequence[str]) -> list[str]:
-    """The option's values, which may have commas between them."""
-    words = [word.strip().lower() for given in values.all(option) for word in given.split(",")]
-    for word in words:
-        if word not in known:
-            raise UsageError(f"{option} takes {either(known)}, not {word!r}{suggestion(word, known)}")
-    return words
+def parse_choices(values: Values, option: str, choices: Sequence[str]) -> list[str]:
+    """Return an option's values, split at commas. Raises UsageError if one is not among `choices`."""
+    items = [item.strip().lower() for text in values.all(option) for item in text.split(",")]
+    for item in items:
+        if item not in choices:
+            raise UsageError(f"{option} takes {either(choices)}, not {item!r}{suggestion(item, choices)}")
+    return items
 
 
 def main(values: Values, columns: Columns, request: HistoryQuery) -> int:
-    what, since, as_json = request.op, values.one("--since"), values.one("--output") == "json"
-    limit = last(values, LIMIT if since is None else LIMIT_MOST)
+    """Run a history query and print its entries. With --follow, continue from the reply's cursor until interrupted."""
+    kind, since, as_json = request.op, values.one("--since"), values.one("--output") == "json"
+    limit = parse_last(values, LIMIT if since is None else LIMIT_MOST)
     seconds = None if since is None else values.seconds("--since", 0, _MAX_SINCE)
-    found = ask(values, request | HistoryQuery(seconds=seconds, limit=limit))
-    if len(found[what]) == LIMIT_MOST:
-        found["warnings"].append(f"only the last {LIMIT_MOST:,} {what} are shown: use the options to narrow them down")
+    reply = ask(values, request | HistoryQuery(seconds=seconds, limit=limit))
+    if len(reply[kind]) == LIMIT_MOST:
+        reply["warnings"].append(f"only the last {LIMIT_MOST:,} {kind} are shown: use the options to narrow them down")
     if not values.flag(FOLLOW.name):
-        code = show(indented(found[what]) if as_json else columns.table(found[what], listing.width(values)))
-        for warning in found["warnings"]:
+        code = show(indented(reply[kind]) if as_json else columns.table(reply[kind], listing.width(values)))
+        for warning in reply["warnings"]:
             warn(warning)
         return code
-    table = output.GrowingTable(columns.header.split(), columns.spare.split(), listing.width(values))
-    told: list[str] = []
+    table = output.GrowingTable(columns.header.split(), columns.droppable.split(), listing.width(values))
+    last_warnings: list[str] = []
     while True:
-        for warning in found["warnings"]:
-            if warning not in told:
+        for warning in reply["warnings"]:
+            if warning not in last_warnings:
                 warn(warning)
-        told = found["warnings"]
-        if found["lost"]:
-            warn(f"{found['lost']:,} {what} were lost: they arrived faster than they were read")
-        text = "\n".join(map(json.dumps, found[what])) if as_json else table.more(columns.cells(found[what]))
+        last_warnings = reply["warnings"]
+        if reply["lost"]:
+            warn(f"{reply['lost']:,} {kind} were lost: they arrived faster than they were read")
+        text = "\n".join(map(json.dumps, reply[kind])) if as_json else table.add_rows(columns.cells(reply[kind]))
         if text and show(text):
             return 1
-        if not listing.pause(EVERY):
+        if not listing.pause(POLL_INTERVAL):
             return 0
-        found = ask(values, request | HistoryQuery(cursor=found["cursor"], limit=LIMIT_MOST))
+        reply = ask(values, request | HistoryQuery(cursor=reply["cursor"], limit=LIMIT_MOST))

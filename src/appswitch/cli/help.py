@@ -1,4 +1,4 @@
-"""The texts of `--help`, wrapped to fit a terminal. Man pages and the reference in docs/ are made of the same parts."""
+"""Formats the `--help` texts to fit a terminal. The man pages and the reference in docs/ use the same parts."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from itertools import groupby
 from appswitch.cli.options import Command, option_rows
 
 WIDTH = 80
-#: An option that is written longer than this gets a line of its own.
-_MAX_TERM = 26
+#: An option whose name and placeholder are longer than this gets a line of its own.
+_MAX_TERM_WIDTH = 26
 
 ABOUT = (
     "Gives unmodified programs their own name, virtual IP and tags, by which they find each other wherever they run."
 )
 FIRST_STEPS = ("appswitch run --name web -- python3 -m http.server 80", "appswitch run -- curl http://web/")
-#: The commands by task.
+#: The commands, grouped by task.
 GROUPS = {
     "Run programs": ("run", "app", "ps", "tag", "drain", "undrain", "stop"),
     "See services and traffic": ("services", "inspect", "flows", "events", "top", "ui"),
@@ -27,7 +27,7 @@ GROUPS = {
     "Run containers": ("container", "kubernetes"),
     "Other": ("apparmor", "completion", "version"),
 }
-#: By command: the words after its name.
+#: The arguments of each command's examples.
 EXAMPLES = {
     "run": (
         "--name web -- python3 -m http.server 80",
@@ -71,7 +71,7 @@ EXAMPLES = {
 
 
 def overview(commands: Mapping[str, str]) -> str:
-    """`commands`: what each is for."""
+    """Return the text of `appswitch --help`. `commands` maps each command to its summary."""
     lines = ["Usage: appswitch COMMAND ...", "", *_wrap(ABOUT), "", *(f"  {line}" for line in FIRST_STEPS)]
     width = max(map(len, commands))
     for title, names in GROUPS.items():
@@ -81,8 +81,8 @@ def overview(commands: Mapping[str, str]) -> str:
 
 def help_text(command: Command) -> str:
     rows = option_rows(command)
-    width = max(len(term) for term, _ in rows if len(term) <= _MAX_TERM)
-    lines = _wrap(f"Usage: appswitch {command.name} {command.usage}", later=" " * 4)
+    width = max(len(term) for term, _ in rows if len(term) <= _MAX_TERM_WIDTH)
+    lines = _wrap(f"Usage: appswitch {command.name} {command.usage}", indent=" " * 4)
     lines += ["", *_wrap(command.summary), "", "Examples:", *(f"  {line}" for line in examples(command))]
     lines += ["", "Options:", *_table(rows, width)]
     for verbatim, parts in blocks(command.details):
@@ -92,13 +92,14 @@ def help_text(command: Command) -> str:
 
 
 def examples(command: Command) -> list[str]:
-    return [f"appswitch {command.name} {words}".rstrip() for words in EXAMPLES[command.name]]
+    return [f"appswitch {command.name} {args}".rstrip() for args in EXAMPLES[command.name]]
 
 
 def blocks(text: str) -> Iterator[tuple[bool, list[str]]]:
-    """Split a command's details into indented blocks, which stay as they are, and paragraphs.
+    """Split a command's details into indented blocks and paragraphs. Yield whether each is verbatim, and its parts.
 
-    A paragraph's parts each begin on a new line. A part ends where a sentence ends a line of the source.
+    The parts of an indented block are its lines. A paragraph is split wherever a source line ends with a full stop, and
+    each part is printed on a new line.
     """
     for paragraph in text.split("\n\n"):
         for indented, lines in groupby(filter(None, paragraph.splitlines()), lambda line: line.startswith(" ")):
@@ -110,6 +111,7 @@ def blocks(text: str) -> Iterator[tuple[bool, list[str]]]:
 
 
 def _table(rows: Iterable[tuple[str, str]], width: int) -> Iterator[str]:
+    """Yield the lines of a two-column table whose first column is `width` wide."""
     margin = " " * (width + 4)
     for term, text in rows:
         if len(term) > width:
@@ -117,5 +119,5 @@ def _table(rows: Iterable[tuple[str, str]], width: int) -> Iterator[str]:
         yield from _wrap(text, margin if len(term) > width else f"  {term:<{width}}  ", margin)
 
 
-def _wrap(text: str, first: str = "", later: str = "") -> list[str]:
-    return textwrap.wrap(text, WIDTH, initial_indent=first, subsequent_indent=later, break_on_hyphens=False)
+def _wrap(text: str, first_indent: str = "", indent: str = "") -> list[str]:
+    return textwrap.wrap(text, WIDTH, initial_indent=first_indent, subsequent_indent=indent, break_on_hyphens=False)

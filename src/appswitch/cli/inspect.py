@@ -1,4 +1,4 @@
-"""`appswitch inspect`: all that is known of one service or program."""
+"""`appswitch inspect`: shows the identity, programs, listeners, connections and denials of one service or program."""
 
 from __future__ import annotations
 
@@ -16,25 +16,25 @@ from appswitch.model import app_tags
 def main(values: Values) -> int:
     if len(values.words) != 1:
         raise UsageError("inspect takes one NAME, virtual IP, program id, pid or instance")
-    found = ask(values, Inspect(target=values.words[0]))
-    for row in found["programs"]:
+    result = ask(values, Inspect(target=values.words[0]))
+    for row in result["programs"]:
         row["user"] = user_name(row["uid"])
         row["command"] = shlex.join(row["command"])
-    facts = [
-        ("name", app_tags.row_label(found)),
-        ("state", health(Counter(row.get("state", "up") for row in found["services"]))),
-        ("virtual ip", found["vip"]),
-        ("owner", ", ".join(map(user_name, found["owners"]))),
-        ("tags", [*found["tags"], *found.get("engine_tags", ())]),
-        ("programs", f"{len(found['programs'])} on this host"),
-        ("services", len(found["services"])),
-        ("connections", len(found["connections"])),
-        ("denials", len(found["denials"])),
+    summary = [
+        ("name", app_tags.row_label(result)),
+        ("state", health(Counter(row.get("state", "up") for row in result["services"]))),
+        ("virtual ip", result["vip"]),
+        ("owner", ", ".join(map(user_name, result["owners"]))),
+        ("tags", [*result["tags"], *result.get("engine_tags", ())]),
+        ("programs", f"{len(result['programs'])} on this host"),
+        ("services", len(result["services"])),
+        ("connections", len(result["connections"])),
+        ("denials", len(result["denials"])),
     ]
-    part = ("PART",) * any(row.get("part") for row in (*found["programs"], *found["services"]))
+    part_column = ("PART",) * any(row.get("part") for row in (*result["programs"], *result["services"]))
     programs = [
         (
-            *[row.get("part")] * len(part),
+            *[row.get("part")] * len(part_column),
             row["id"],
             row["pid"],
             row["user"],
@@ -43,11 +43,11 @@ def main(values: Values) -> int:
             age_since(row["since"]),
             row["command"],
         )
-        for row in found["programs"]
+        for row in result["programs"]
     ]
     services = [
         (
-            *[row.get("part")] * len(part),
+            *[row.get("part")] * len(part_column),
             row["port"],
             row["protocol"],
             row["host"],
@@ -60,34 +60,34 @@ def main(values: Values) -> int:
             row["weight"],
             age(row["since_s"]),
         )
-        for row in found["services"]
+        for row in result["services"]
     ]
-    troubled = dict.fromkeys(  # a program may listen on one port with IPv4 and with IPv6
+    not_up = dict.fromkeys(  # a program may listen on one port with IPv4 and with IPv6
         (row["port"], row["protocol"], row["host"], row["program"], row["state"], row.get("state_reason"))
-        for row in found["services"]
+        for row in result["services"]
         if row.get("state", "up") != "up"
     )
     connections = [
-        (row["program"], row["local"], row["peer"], row["side"], row["transport"]) for row in found["connections"]
+        (row["program"], row["local"], row["peer"], row["side"], row["transport"]) for row in result["connections"]
     ]
     denials = [
         (local_time(row["time"]), row["client"], row["service"], row["destination"], row["port"], row["rule"])
-        for row in found["denials"]
+        for row in result["denials"]
     ]
     return report_all(
         values,
-        found,
+        result,
         [
-            (("WHAT", "VALUE"), facts),
-            ((*part, "ID", "PID", "USER", "TAGS", "PORTS", "AGE", "COMMAND"), programs),
+            (("WHAT", "VALUE"), summary),
+            ((*part_column, "ID", "PID", "USER", "TAGS", "PORTS", "AGE", "COMMAND"), programs),
             (
                 (
-                    *(*part, "PORT", "PROTOCOL", "HOST", "PROGRAM", "BOUND", "ADDRESS"),
+                    *(*part_column, "PORT", "PROTOCOL", "HOST", "PROGRAM", "BOUND", "ADDRESS"),
                     *("PUBLISHED", "TRANSPORT", "BALANCE", "WEIGHT", "AGE"),
                 ),
                 services,
             ),
-            (("PORT", "PROTOCOL", "HOST", "PROGRAM", "STATE", "REASON"), list(troubled)),
+            (("PORT", "PROTOCOL", "HOST", "PROGRAM", "STATE", "REASON"), list(not_up)),
             (("PROGRAM", "LOCAL", "PEER", "SIDE", "TRANSPORT"), connections),
             (("TIME", "CLIENT", "SERVICE", "DESTINATION", "PORT", "RULE"), denials),
         ],

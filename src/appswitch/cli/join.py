@@ -1,4 +1,4 @@
-"""`appswitch join`: make a running switch a member of a cluster."""
+"""`appswitch join`: makes the running switch a member of the cluster that a token identifies."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ def main(values: Values) -> int:
         raise UsageError("give one token, as printed by `appswitch token`")
     cluster = collect(values, os.environ, os.geteuid()).cluster.request() | {"token": values.words[0]}
     with switch(values, own=True) as connection:
-        found = connection.request(JoinCluster(cluster=cluster))["result"]
-    line = f"This host is {found['name']} in the cluster {found['label']}."
-    return tell(" ".join([line, *filter(None, [found.get("remark")])]))
+        result = connection.request(JoinCluster(cluster=cluster))["result"]
+    message = f"This host is {result['name']} in the cluster {result['label']}."
+    return tell(" ".join([message, *filter(None, [result.get("remark")])]))
 
 
 COMMAND = Command(

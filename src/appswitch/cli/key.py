@@ -1,4 +1,4 @@
-"""`appswitch key`: the cluster's keys, listed and changed on all hosts."""
+"""`appswitch key`: lists the cluster's encryption keys, and adds, activates or removes one on all hosts."""
 
 from __future__ import annotations
 
@@ -11,34 +11,35 @@ from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, 
 from appswitch.cli.output import printable, report
 from appswitch.control.requests import ManageKeys
 
-_ACTIONS = {"list": (0, 0), "add": (0, 1), "use": (1, 1), "remove": (1, 1)}
+#: The minimum and maximum number of arguments of each subcommand.
+_ARG_COUNTS = {"list": (0, 0), "add": (0, 1), "use": (1, 1), "remove": (1, 1)}
 _FORCE = Option("--force", help="use or remove a key even if some hosts are not ready; they will need a new token")
-#: A key from standard input, which no list of processes shows.
+#: This argument reads the key from standard input, so that it does not appear in the process list.
 _STDIN = "-"
 
 
 def main(values: Values) -> int:
-    action, *words = values.words or [""]
-    least, most = _ACTIONS.get(action, (1, 0))
-    if not least <= len(words) <= most:
+    action, *args = values.words or [""]
+    min_args, max_args = _ARG_COUNTS.get(action, (1, 0))
+    if not min_args <= len(args) <= max_args:
         raise UsageError("missing subcommand: list, add [KEY], use NAME or remove NAME")
-    if words == [_STDIN]:
-        words = [sys.stdin.readline()]
-    request = ManageKeys(action=action, key=words[0] if words else None, force=values.flag("--force"))
+    if args == [_STDIN]:
+        args = [sys.stdin.readline()]
+    request = ManageKeys(action=action, key=args[0] if args else None, force=values.flag("--force"))
     with switch(values, own=True) as connection:
-        found = connection.request(request)["result"]
-    code = report(values, found, ("KEY", "DOES", "USED", "HOSTS", "MISSING"), [_row(key) for key in found])
-    missed = action != "list" and any(key["missing"] for key in found)
-    if unconfirmed := sorted({host for key in found for host in key.get("unconfirmed", ())}):
+        keys = connection.request(request)["result"]
+    code = report(values, keys, ("KEY", "DOES", "USED", "HOSTS", "MISSING"), [_row(key) for key in keys])
+    incomplete = action != "list" and any(key["missing"] for key in keys)
+    if unconfirmed := sorted({host for key in keys for host in key.get("unconfirmed", ())}):
         warn(printable(f"these hosts have not confirmed the change: {', '.join(unconfirmed)}; see `appswitch members`"))
-    return code or (3 if missed or unconfirmed else 0)
+    return code or (3 if incomplete or unconfirmed else 0)
 
 
 def _row(key: dict[str, Any]) -> tuple[object, ...]:
     missing = [f"{host['host']} ({host['state']})" for host in key["missing"]]
-    does = "encrypt, decrypt" if key["primary"] else "decrypt"
-    worn = f"{100 * key['worn']:.0f} %" if "worn" in key else None  # a switch of 0.1.0 does not tell
-    return (key["key"], does, worn, f"{key['hosts']}/{key['of']}", missing)
+    purpose = "encrypt, decrypt" if key["primary"] else "decrypt"
+    usage = f"{100 * key['worn']:.0f} %" if "worn" in key else None  # version 0.1.0 does not report key usage
+    return (key["key"], purpose, usage, f"{key['hosts']}/{key['of']}", missing)
 
 
 COMMAND = Command(

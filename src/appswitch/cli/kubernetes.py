@@ -1,4 +1,4 @@
-"""`appswitch kubernetes`: the two containers of the DaemonSet."""
+"""`appswitch kubernetes`: the entry points of the DaemonSet's two containers, the node agent and the installer."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from appswitch.kubernetes.state import State
 from appswitch.switch.settings.parsers import host_name
 from appswitch.switch.settings.spec import SETTINGS
 
-_CONTAINERD = "/run/containerd/containerd.sock"
+_CONTAINERD_SOCKET = "/run/containerd/containerd.sock"
 
 
 def main(values: Values) -> int:
@@ -27,10 +27,10 @@ def main(values: Values) -> int:
         raise UsageError("expected agent or install")
     if os.geteuid() != 0:
         raise SwitchError("this needs root, as containers do: run it with sudo, or in the DaemonSet")
-    return _agent(values) if values.words == ["agent"] else _install(values)
+    return _run_agent(values) if values.words == ["agent"] else _install(values)
 
 
-def _agent(values: Values) -> int:
+def _run_agent(values: Values) -> int:
     node, secret, address = values.one("--node"), values.one("--cluster-secret"), values.one("--node-address")
     if not node:
         raise UsageError("give this node's name with --node")
@@ -46,7 +46,7 @@ def _agent(values: Values) -> int:
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     run_dir = client.home(values.one("--run-dir"), os.environ, 0)
     server, name = api.Api(node, values.one("--kubeconfig")), None
-    with suppress(SwitchError):  # too long: the switch chooses one
+    with suppress(SwitchError):  # if the node's name is too long, the switch chooses a host name
         name = host_name(node)
     joiner = Joiner(server, secret, run_dir, {"interface": address, "name": name}) if secret else None
     state = State(node, ignore_other_policies=values.flag("--ignore-other-policies"))
@@ -55,6 +55,7 @@ def _agent(values: Values) -> int:
 
 
 def _install(values: Values) -> int:
+    """Install AppSwitch on the node. In the container, this re-executes the command on the host with --on-host."""
     names = (paths.ENVIRONMENT, *(setting.variable for setting in SETTINGS.values()))
     settings = {name: os.environ[name] for name in names if name in os.environ}
     if run_dir := values.one("--run-dir"):
@@ -62,7 +63,7 @@ def _install(values: Values) -> int:
     try:
         if not values.flag("--on-host"):
             install.move_to_host([*sys.argv[1:], "--on-host"], settings)
-        install.set_up(values.one("--containerd") or _CONTAINERD, settings)
+        install.set_up(values.one("--containerd") or _CONTAINERD_SOCKET, settings)
     except OSError as error:
         raise SwitchError(
             f"cannot install on the node ({error}): the container must be privileged and have `hostPID: true`, "
@@ -82,7 +83,7 @@ COMMAND = Command(
         Option("--node-address", "ADDR", "agent: where the other nodes' switches reach this one"),
         Option("--ignore-other-policies", help="agent: connect pods directly despite Calico's or Cilium's policies"),
         Option("--ready-file", "FILE", "agent: create it after the first sync"),
-        Option("--containerd", "SOCKET", f"install: containerd's socket on the node (default: {_CONTAINERD})"),
+        Option("--containerd", "SOCKET", f"install: containerd's socket on the node (default: {_CONTAINERD_SOCKET})"),
         Option("--on-host", help="install: the release is on the node already, and this runs there"),
         RUN_DIR,
     ),

@@ -1,4 +1,4 @@
-"""`appswitch leave`: take the switch out of its cluster."""
+"""`appswitch leave`: takes the switch out of its cluster. If the switch is down, it deletes the saved membership."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ _FORCE = Option("--force", help="leave even if this host is an admin, and so del
 
 def main(values: Values) -> int:
     uid = os.geteuid()
-    home = client.home(values.one("--run-dir"), os.environ, uid)
-    connection = client.connect(home, uid=uid)
+    run_dir = client.home(values.one("--run-dir"), os.environ, uid)
+    connection = client.connect(run_dir, uid=uid)
     if connection is not None:
         with connection:
             connection.request(LeaveCluster(force=values.flag("--force")))
         return tell("The switch has left its cluster.")
-    memory = membership.memory_path(home, os.environ, uid)
+    membership_file = membership.memory_path(run_dir, os.environ, uid)
     if not values.flag("--force"):
-        trust_file.check_dispensable(memory)
-    if membership.forget(memory) | trust_file.forget(memory):
+        trust_file.check_dispensable(membership_file)
+    if membership.forget(membership_file) | trust_file.forget(membership_file):
         return tell("The saved membership was removed: the next switch will not join a cluster.")
-    raise SwitchError(f"no switch is up in {home}, and no cluster membership is saved there")
+    raise SwitchError(f"no switch is up in {run_dir}, and no cluster membership is saved there")
 
 
 COMMAND = Command(

@@ -1,4 +1,6 @@
-"""What `services`, `ps` and `denials` share: --filter, --wide and --watch."""
+"""Prints the listings of `services`, `ps` and `denials` as a table or JSON, and handles --filter, --wide and
+--watch.
+"""
 
 from __future__ import annotations
 
@@ -30,28 +32,29 @@ OPTIONS = (
     OUTPUT,
     RUN_DIR,
 )
-#: The cells of programs and services that show an application's parts as `shop/api`.
+#: Cell functions that show a part of an application as `shop/api`, and hide the tags that mark it as a part.
 PART_CELLS: dict[str, Callable[[Row], object]] = {"NAME": app_tags.row_label, "TAGS": app_tags.shown_tags}
 #: The columns in which a filter for `shop` also matches `shop/api`.
-_LABELS = "NAME", "PEER_NAME", "CLIENT", "SERVICE"
-_EVERY = 1.0
-_CLEAR = "\x1b[H\x1b[J"
+_LABEL_COLUMNS = "NAME", "PEER_NAME", "CLIENT", "SERVICE"
+_WATCH_INTERVAL = 1.0
+_CLEAR_SCREEN = "\x1b[H\x1b[J"
 
 
 class Columns(NamedTuple):
-    """`header` and `spare` are names with spaces between. A narrow terminal loses the spare ones, in their order,
-    and the `optional` ones if they are empty. `order` sorts the rows of the table, but not those of JSON.
+    """The layout of a table. `header`, `droppable` and `optional` are column names separated by spaces.
 
-    A cell is the row's value under the column's name, unless `computed` has a function for it.
-    `usual`: columns that the table omits while all their cells have this value.
+    A narrow terminal loses the `droppable` columns, in that order, and the `optional` ones if they are empty. A cell is
+    the row's value under the column's lowercase name, unless `computed` has a function for it. `sort_key` sorts the
+    table, but not JSON. `defaults` pairs columns with values: such a column is omitted if all its cells have that
+    value.
     """
 
     header: str
-    spare: str
+    droppable: str
     computed: dict[str, Callable[[Row], object]]
     optional: str = ""
-    order: Callable[[Row], Any] | None = None
-    usual: tuple[tuple[str, str], ...] = ()
+    sort_key: Callable[[Row], Any] | None = None
+    defaults: tuple[tuple[str, str], ...] = ()
 
     def cell(self, row: Row, name: str) -> object:
         return self.computed[name](row) if name in self.computed else row[name.lower()]
@@ -61,79 +64,86 @@ class Columns(NamedTuple):
         return [[self.cell(row, name) for name in names] for row in rows]
 
     def table(self, rows: Sequence[Row], width: int | None) -> str:
-        omitted = [name for name, value in self.usual if all(self.cell(row, name) == value for row in rows)]
+        omitted = [name for name, value in self.defaults if all(self.cell(row, name) == value for row in rows)]
         names = [name for name in self.header.split() if name not in omitted]
-        ordered = sorted(rows, key=self.order) if self.order else rows
+        ordered = sorted(rows, key=self.sort_key) if self.sort_key else rows
         cells = [[self.cell(row, name) for name in names] for row in ordered]
-        fitted = output.narrowed(names, cells, self.spare.split(), width, self.optional.split())
+        fitted = output.fit_table(names, cells, self.droppable.split(), width, self.optional.split())
         return output.table(*fitted, width)
 
 
 def width(values: Values) -> int | None:
+    """Return the width that a table must fit, or None for no limit."""
     return None if values.flag(WIDE.name) else output.terminal_width()
 
 
-def selector(columns: Columns, filters: Sequence[str]) -> Callable[[Row], bool]:
-    """A row needs one of the values that are given for each column, and none that follows `!=`. UsageError."""
+def row_filter(columns: Columns, filters: Sequence[str]) -> Callable[[Row], bool]:
+    """Compile the --filter options into a predicate on rows. Raises UsageError if one is invalid.
+
+    In each filtered column, a row must match one of the `=` patterns and none of the `!=` patterns.
+    """
     names = [name.lower() for name in columns.header.split()]
-    wanted: dict[tuple[str, bool], list[str]] = {}
+    conditions: dict[tuple[str, bool], list[str]] = {}
     for text in filters:
         key, equals, pattern = (part.strip() for part in text.lower().partition("="))
         if not equals:
             raise UsageError(f"--filter takes COLUMN=VALUE, as in port=80, not {text!r}")
-        word = key.rstrip("! ")
-        name = next((name for name in names if name in (word, word + "s")), None)
+        column = key.rstrip("! ")
+        name = next((name for name in names if name in (column, column + "s")), None)
         if name is None:
-            raise UsageError(f"--filter supports {either(names)}, not {word!r}{suggestion(word, names)}")
-        wanted.setdefault((name.upper(), not key.endswith("!")), []).append(pattern.strip("'\"") or "-")
+            raise UsageError(f"--filter supports {either(names)}, not {column!r}{suggestion(column, names)}")
+        conditions.setdefault((name.upper(), not key.endswith("!")), []).append(pattern.strip("'\"") or "-")
 
-    def has(row: Row, name: str, patterns: list[str]) -> bool:
-        cell = row["tags"] if name == "TAGS" else columns.cell(row, name)  # also the tags that tables hide
+    def cell_matches(row: Row, name: str, patterns: list[str]) -> bool:
+        cell = row["tags"] if name == "TAGS" else columns.cell(row, name)  # includes the tags that tables hide
         texts = list(map(output.printable, cell if cell and isinstance(cell, list) else [cell]))
-        if name in _LABELS:
+        if name in _LABEL_COLUMNS:
             texts = [alias for text in texts for alias in app_tags.aliases(text)]
         return any(matches(pattern, *texts) for pattern in patterns)
 
-    return lambda row: all(has(row, name, patterns) == must for (name, must), patterns in wanted.items())
+    return lambda row: all(
+        cell_matches(row, name, patterns) == expected for (name, expected), patterns in conditions.items()
+    )
 
 
 def pause(seconds: float) -> bool:
-    """Wait; False as soon as nobody reads standard output any more."""
+    """Sleep for `seconds`. Return False immediately if the reader of standard output goes away."""
     poll = select.poll()
     poll.register(1, 0)
     return not poll.poll(seconds * 1000)
 
 
 def main(values: Values, columns: Columns, fetch: Callable[[], list[Row]], problems: Columns | None = None) -> int:
-    """`problems`: of a second table, for the rows that have something in its last column."""
-    wanted, watch = selector(columns, values.all("--filter")), values.flag("--watch")
+    """Print the rows from `fetch`, once or for --watch. `problems` lays out a second table, of rows with a PROBLEM."""
+    is_selected, watch = row_filter(columns, values.all("--filter")), values.flag("--watch")
     as_json = values.one("--output") == "json"
 
-    def text(rows: list[Row]) -> str:
+    def render(rows: list[Row]) -> str:
         if as_json:
             return json.dumps(rows) if watch else indented(rows)
         tables = [columns.table(rows, width(values))]
-        if problems and (troubled := [row for row in rows if problems.cell(row, "PROBLEM")]):
-            tables.append(problems.table(troubled, width(values)))
+        if problems and (problem_rows := [row for row in rows if problems.cell(row, "PROBLEM")]):
+            tables.append(problems.table(problem_rows, width(values)))
         return "\n\n".join(tables)
 
     if not watch:
-        return show(text(list(filter(wanted, fetch()))))
-    before = None
+        return show(render(list(filter(is_selected, fetch()))))
+    previous = None
     while True:
-        rows, code = list(filter(wanted, fetch())), 0
-        ageless = [row | {"since_s": None} for row in rows]
+        rows, code = list(filter(is_selected, fetch())), 0
+        without_age = [row | {"since_s": None} for row in rows]
         if os.isatty(1) and not as_json:
-            code = show(_CLEAR + _screenful(text(rows)))
-        elif ageless != before:
-            code = show(text(rows) + ("" if as_json else "\n"))
-        before = ageless
-        if code or not pause(_EVERY):
+            code = show(_CLEAR_SCREEN + _fit_screen(render(rows)))
+        elif without_age != previous:
+            code = show(render(rows) + ("" if as_json else "\n"))
+        previous = without_age
+        if code or not pause(_WATCH_INTERVAL):
             return code
 
 
-def _screenful(text: str) -> str:
-    lines, room = text.splitlines(), os.get_terminal_size(1).lines - 2
-    if room > 0 and len(lines) > room + 1:
-        lines[room:] = [f"… and {len(lines) - room} more lines: use --filter"]
+def _fit_screen(text: str) -> str:
+    """Truncate the text to the terminal's height."""
+    lines, max_lines = text.splitlines(), os.get_terminal_size(1).lines - 2
+    if max_lines > 0 and len(lines) > max_lines + 1:
+        lines[max_lines:] = [f"… and {len(lines) - max_lines} more lines: use --filter"]
     return "\n".join(lines)

@@ -1,4 +1,6 @@
-"""`appswitch logs`: what the switch's processes had to say. It reads the files, so a switch need not answer."""
+"""`appswitch logs`: prints the switch's log. It reads the files directly, so it works when the switch does not
+answer.
+"""
 
 from __future__ import annotations
 
@@ -20,16 +22,16 @@ from appswitch.switch import logfile
 
 
 def main(values: Values) -> int:
-    least = getattr(logging, (values.one("--level") or "debug").upper())
-    count, follow = following.last(values, sys.maxsize), values.flag("--follow")
-    path = _path(values)
+    min_level = getattr(logging, (values.one("--level") or "debug").upper())
+    count, follow = following.parse_last(values, sys.maxsize), values.flag("--follow")
+    path = _log_path(values)
     try:
-        for data in pieces(path):
-            found = [text for level, text in logfile.entries(data.decode(errors="replace")) if level >= least]
-            lines = [line for text in found[max(0, len(found) - count) :] for line in text.split("\n")]
+        for data in read_chunks(path):
+            entries = [text for level, text in logfile.entries(data.decode(errors="replace")) if level >= min_level]
+            lines = [line for text in entries[max(0, len(entries) - count) :] for line in text.split("\n")]
             if lines and show("\n".join(line and printable(line) for line in lines)):
                 return 1
-            if not follow or not pause(following.EVERY):
+            if not follow or not pause(following.POLL_INTERVAL):
                 return 0
             count = sys.maxsize
     except OSError as error:
@@ -40,12 +42,17 @@ def main(values: Values) -> int:
     return 0
 
 
-def _path(values: Values) -> str:
+def _log_path(values: Values) -> str:
+    """Return the path of the running switch's log, or else of the previous one's. Raises SwitchError without either."""
     option = values.one("--run-dir")
     run_dir = client.home(option, os.environ, os.geteuid())
-    roots = RunDir(paths.ROOTS)
-    if not paths.named(option, os.environ) and not os.path.exists(run_dir.control) and os.path.exists(roots.control):
-        run_dir = roots
+    system_dir = RunDir(paths.ROOTS)
+    if (
+        not paths.named(option, os.environ)
+        and not os.path.exists(run_dir.control)
+        and os.path.exists(system_dir.control)
+    ):
+        run_dir = system_dir
     if os.path.exists(run_dir.log) or (os.path.isdir(run_dir.path) and not os.access(run_dir.path, os.X_OK)):
         return run_dir.log
     if os.path.exists(run_dir.control):
@@ -56,22 +63,24 @@ def _path(values: Values) -> str:
     return run_dir.last_log
 
 
-def pieces(path: str) -> Iterator[bytes]:
-    """All of the log, then each time the whole lines that were added, also in a new file; until the log is removed."""
+def read_chunks(path: str) -> Iterator[bytes]:
+    """Yield the whole log, then on each step the complete lines added since. Follow rotation until the log is
+    removed.
+    """
     data = b""
     with suppress(FileNotFoundError), open(f"{path}.old", "rb") as old:
         data = old.read()
     with suppress(FileNotFoundError):
         while True:
             with open(path, "rb") as file:
-                while _is_at(file.fileno(), path):
+                while _is_same_file(file.fileno(), path):
                     lines, _, data = (data + file.read()).rpartition(b"\n")
                     yield lines
                 data += file.read()
     yield data
 
 
-def _is_at(fd: int, path: str) -> bool:
+def _is_same_file(fd: int, path: str) -> bool:
     try:
         return os.path.samestat(os.fstat(fd), os.stat(path))
     except FileNotFoundError:

@@ -1,4 +1,7 @@
-"""The `appswitch` command: picks the command's module and runs it; every failure is one sentence."""
+"""The entry point of `appswitch`: imports the command's module, runs it, and reports any failure in one line.
+
+It also has the functions with which all commands print results, errors and warnings.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.linux import arch, features
 from appswitch.text import diagnostics
 
-#: Command → what it is for. Each has its module here, with a `COMMAND`.
+#: The summary of each command. The module of the same name in this package defines its `COMMAND`.
 COMMANDS = {
     "run": "run a program with its own name, virtual IP and tags",
     "app": "run an application from app.toml or a Procfile",
@@ -53,8 +56,8 @@ COMMANDS = {
     "completion": "print a completion script for bash, zsh or fish",
     "version": "print the version",
 }
-#: What other tools call them.
-_ELSEWHERE = {
+#: Maps command names from other tools to their equivalents here, for suggestions.
+_SYNONYMS = {
     "start": "up",
     "exec": "run",
     "list": "ps",
@@ -64,31 +67,31 @@ _ELSEWHERE = {
     "dig": "resolve",
     "lookup": "resolve",
 }
-_DEBUG = f"{VARIABLES}DEBUG"
-#: Those that are no setting's.
+_DEBUG_VARIABLE = f"{VARIABLES}DEBUG"
+#: The APPSWITCH_ variables that do not belong to a setting.
 OTHER_VARIABLES = frozenset(
     {
         paths.ENVIRONMENT,
         features.ENVIRONMENT,
-        _DEBUG,
+        _DEBUG_VARIABLE,
         *(VARIABLES + name for name in ("CONFIG", "APP", "PART", "INSTANCE")),
     }
 )
 
 
 def _help(command: Command | None = None) -> int:
-    from appswitch.cli import help  # here, because `run` should not wait for it
+    from appswitch.cli import help  # imported late, to keep the start of `run` fast
 
     return show(help.overview(COMMANDS) if command is None else help.help_text(command))
 
 
-def main(loaded: Callable[[], None] = lambda: None) -> int:
-    """The console script. `loaded` is called when the command's module has been imported."""
-    # Ctrl-C ends us as it ends any program: nothing that we leave half done outlives us (130 in the shell).
+def main(on_loaded: Callable[[], None] = lambda: None) -> int:
+    """Run the command in sys.argv, and return its exit code. `on_loaded` is called once its module is imported."""
+    # Let Ctrl-C kill this process (130 in the shell). That is safe, because no half-done work outlives it.
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     _fill_standard_descriptors()
-    if isinstance(sys.stdout, io.TextIOWrapper):  # the locale's encoding may not have all that is printed
+    if isinstance(sys.stdout, io.TextIOWrapper):  # the locale's encoding may lack some printed characters
         sys.stdout.reconfigure(errors="backslashreplace")
     argv = sys.argv[1:]
     if argv[:1] == ["help"] and len(argv) > 1:
@@ -98,76 +101,82 @@ def main(loaded: Callable[[], None] = lambda: None) -> int:
     if argv[0] == "--version":
         argv[0] = "version"
     if argv[0] not in COMMANDS:
-        return complain(f"unknown command {argv[0]!r}{_hint(argv)}: see `appswitch --help`", 2)
+        return complain(f"unknown command {argv[0]!r}{_command_hint(argv)}: see `appswitch --help`", 2)
     if sys.platform != "linux" or not arch.SUPPORTED:
-        where = f"Linux on {' or '.join(arch.KNOWN)}"
-        return complain(f"AppSwitch needs {where}, and this is {sys.platform} on {arch.MACHINE}", _failure(argv[0]))
-    command: Command = __import__(f"{__package__}.{argv[0]}", fromlist=["COMMAND"]).COMMAND  # spares `run` importlib
-    loaded()
+        supported = f"Linux on {' or '.join(arch.KNOWN)}"
+        return complain(
+            f"AppSwitch needs {supported}, and this is {sys.platform} on {arch.MACHINE}", _failure_code(argv[0])
+        )
+    # Using __import__ saves `run` the time to import importlib.
+    command: Command = __import__(f"{__package__}.{argv[0]}", fromlist=["COMMAND"]).COMMAND
+    on_loaded()
     try:
         values = options.read(command, argv[1:])
         if values is None:
             return _help(command)
-        _tell_mistyped_variables(command)
-        if remark := which_switch.choose(command.name, values):
-            complain(remark, 0)
+        _warn_of_unknown_variables(command)
+        if notice := which_switch.choose(command.name, values):
+            complain(notice, 0)
         return command.main(values)
     except UsageError as error:
         if command.name == "up" and str(error) == "unknown option -d":
             return complain(f"{error}: to start an application, use `appswitch app up -d`", command.wrong)
         return complain(f"{error}; see `appswitch {command.name} --help`", command.wrong)
     except SwitchError as error:
-        return complain(str(error), _failure(command.name))
+        return complain(str(error), _failure_code(command.name))
     except Exception as error:
-        if os.environ.get(_DEBUG):
+        if os.environ.get(_DEBUG_VARIABLE):
             raise
-        what = f"{type(error).__name__}: {error}"
+        reason = f"{type(error).__name__}: {error}"
         return complain(
-            f"`appswitch {command.name}` failed unexpectedly ({what}): please report it, with what {_DEBUG}=1 shows",
-            _failure(command.name),
+            f"`appswitch {command.name}` failed unexpectedly ({reason}): please report it, with what {_DEBUG_VARIABLE}=1 shows",
+            _failure_code(command.name),
         )
 
 
-def _failure(command: str) -> int:
-    """The exit code when AppSwitch itself cannot do what was asked."""
+def _failure_code(command: str) -> int:
+    """Return the exit code for a failure of AppSwitch itself."""
     return 125 if command == "run" else 1
 
 
-def _tell_mistyped_variables(command: Command) -> None:
-    """Not by `run`, whose standard error is its program's; the `up` that it starts does."""
-    there = {name for name in os.environ if name.startswith(VARIABLES)} - OTHER_VARIABLES
-    if there and command.name != "run":
+def _warn_of_unknown_variables(command: Command) -> None:
+    """Warn of unknown APPSWITCH_ variables. `run` leaves this to `up`, because its stderr belongs to the program."""
+    names = {name for name in os.environ if name.startswith(VARIABLES)} - OTHER_VARIABLES
+    if names and command.name != "run":
         from appswitch.switch.settings.spec import SETTINGS  # imported late, because few users set any
 
         known = OTHER_VARIABLES | {setting.variable for setting in SETTINGS.values()}
-        for name in sorted(there - known):
-            rest = name.removeprefix(VARIABLES)
-            # Kubernetes sets these for a service that is named appswitch.
-            if rest != "SERVICE_HOST" and not f"{rest}_".startswith(("PORT_", "SERVICE_PORT_")):
+        for name in sorted(names - known):
+            suffix = name.removeprefix(VARIABLES)
+            # Kubernetes sets these variables for a Service named appswitch.
+            if suffix != "SERVICE_HOST" and not f"{suffix}_".startswith(("PORT_", "SERVICE_PORT_")):
                 hint = options.suggestion(name, known, VARIABLES)
                 warn(f"unknown variable {name}{hint}: see `appswitch config --help`")
 
 
 def _fill_standard_descriptors() -> None:
-    """What the caller has closed must not become a socket or file of ours, for we write to 1 and 2; gone at exec."""
-    for number in range(3):
+    """Open /dev/null, until exec, on any closed descriptor 0 to 2, so that output cannot go to a socket opened
+    later.
+    """
+    for fd in range(3):
         try:
-            os.fstat(number)
+            os.fstat(fd)
         except OSError:
-            os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)  # the lowest number that is free
+            os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)  # takes the lowest free number
 
 
-def _hint(argv: Sequence[str]) -> str:
+def _command_hint(argv: Sequence[str]) -> str:
+    """Return a suggestion for an unknown command, or ""."""
     command = next((word for word in argv if word in COMMANDS), None)
     if argv[0].startswith("-") and command:
         return f" (options come after the command, as in `appswitch {command} {argv[0]} …`)"
-    if argv[0] in _ELSEWHERE:
-        return f" (did you mean {_ELSEWHERE[argv[0]]}?)"
+    if argv[0] in _SYNONYMS:
+        return f" (did you mean {_SYNONYMS[argv[0]]}?)"
     return options.suggestion(argv[0], COMMANDS)
 
 
 def leave_out_features() -> None:
-    """Do without the kernel's features that the environment names, for tests. SwitchError when there are no such."""
+    """Disable the kernel features that the environment lists, for tests. Raises SwitchError if one is unknown."""
     try:
         features.leave_out(os.environ.get(features.ENVIRONMENT, ""))
     except ValueError as error:
@@ -175,7 +184,7 @@ def leave_out_features() -> None:
 
 
 def tell(text: str) -> int:
-    """Say what was done; it is done, whether or not anybody can read that."""
+    """Print a confirmation of a completed action. Return 0 even if printing fails, because the action has succeeded."""
     try:
         print(text, flush=True)
     except OSError:
@@ -184,30 +193,30 @@ def tell(text: str) -> int:
 
 
 def show(text: str) -> int:
-    """Print to standard output, whose reader may have gone."""
+    """Print a command's result to standard output. Return the exit code, which is 1 if printing fails."""
     try:
         if sys.stdout is None:  # closed by the caller
             raise OSError(errno.EBADF, os.strerror(errno.EBADF))
         print(text, flush=True)
     except OSError as error:
-        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # or Python complains when it ends
-        gone = isinstance(error, BrokenPipeError)
-        return 1 if gone else complain(f"cannot write to standard output: {error.strerror}", 1)
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # otherwise Python's flush at exit reports the error again
+        reader_closed = isinstance(error, BrokenPipeError)
+        return 1 if reader_closed else complain(f"cannot write to standard output: {error.strerror}", 1)
     return 0
 
 
-def complain(sentence: str, code: int) -> int:
-    """Say what is wrong on standard error; returns `code`."""
+def complain(message: str, exit_code: int) -> int:
+    """Print an error or notice to standard error, and return `exit_code`."""
     try:
-        os.write(2, diagnostics.line(sentence))
+        os.write(2, diagnostics.line(message))
     except OSError:
         pass
-    return code
+    return exit_code
 
 
-def warn(sentence: str) -> None:
-    """Say on standard error what is not as it should be, though what was asked is done."""
-    complain(diagnostics.warning(sentence), 0)
+def warn(message: str) -> None:
+    """Print a warning to standard error."""
+    complain(diagnostics.warning(message), 0)
 
 
 if __name__ == "__main__":

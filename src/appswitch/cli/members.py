@@ -1,4 +1,4 @@
-"""`appswitch members`: the hosts of the cluster."""
+"""`appswitch members`: lists the hosts of the cluster, or removes one from a secure cluster."""
 
 from __future__ import annotations
 
@@ -25,16 +25,16 @@ def main(values: Values) -> int:
 
 
 def _remove(values: Values, name: str) -> int:
-    done = secure.request(values, ManageTrust(action="remove", name=name, force=values.flag("--force")))
-    revoked = " The token that it joined with is revoked." if done["revoked"] else ""
-    tell(printable(f"Removed {done['name']}.{revoked}"))
-    secure.replace_keys(values, f"appswitch members remove {done['name']}")
-    return secure.report_unconfirmed(done["unconfirmed"], "may still talk to it")
+    result = secure.request(values, ManageTrust(action="remove", name=name, force=values.flag("--force")))
+    revoked = " The token that it joined with is revoked." if result["revoked"] else ""
+    tell(printable(f"Removed {result['name']}.{revoked}"))
+    secure.replace_keys(values, f"appswitch members remove {result['name']}")
+    return secure.report_unconfirmed(result["unconfirmed"], "may still talk to it")
 
 
 def _list(values: Values) -> int:
-    found = ask(values, ListMembers())
-    if not found and values.one("--output") != "json":
+    members = ask(values, ListMembers())
+    if not members and values.one("--output") != "json":
         return show("This switch is not in a cluster.")
     rows = [
         (
@@ -47,26 +47,29 @@ def _list(values: Values) -> int:
             row["version"],
             row["kind"],
             [f"{key}={value}" for key, value in row["tags"].items()],
-            "groups only" if row.get("groups_only") else _policy(row),
+            "groups only" if row.get("groups_only") else _policy_cell(row),
             row.get("gateway"),
         )
-        for row in found
+        for row in members
     ]
-    if any(row.get("policy") for row in found) and any(row.get("groups_only") for row in found):
+    if any(row.get("policy") for row in members) and any(row.get("groups_only") for row in members):
         warn("a host supports only groups: between it and the others, the policy and the groups must both allow")
-    if not any(row.get("tunnel") for row in found):
-        return report(values, found, _HEADER, rows)
+    if not any(row.get("tunnel") for row in members):
+        return report(values, members, _HEADER, rows)
     return report(
-        values, found, (*_HEADER, "TUNNEL"), [(*cells, _tunnel(row)) for cells, row in zip(rows, found, strict=True)]
+        values,
+        members,
+        (*_HEADER, "TUNNEL"),
+        [(*cells, _tunnel_cell(row)) for cells, row in zip(rows, members, strict=True)],
     )
 
 
-def _tunnel(row: dict[str, Any]) -> str | None:
-    found = row["tunnel"]
-    return f"{found['state']}{',admin' if found['admin'] else ''}" if found else None
+def _tunnel_cell(row: dict[str, Any]) -> str | None:
+    tunnel = row["tunnel"]
+    return f"{tunnel['state']}{',admin' if tunnel['admin'] else ''}" if tunnel else None
 
 
-def _policy(row: dict[str, Any]) -> str | None:
+def _policy_cell(row: dict[str, Any]) -> str | None:
     return f"{row['policy'] or '-'} (error: see status)" if row.get("policy_error") else row.get("policy")
 
 

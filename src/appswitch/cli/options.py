@@ -1,6 +1,6 @@
-"""Command lines: what a command takes, and reading it.
+"""Defines `Command`, the description of a command, and parses its arguments with `text.command_line`.
 
-Small, and without named tuples, because `appswitch run` waits for its import.
+The module is small and avoids named tuples, because `appswitch run` waits for its import.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -14,15 +14,15 @@ from appswitch.text.command_line import UsageError as UsageError
 from appswitch.text.command_line import Values as Values
 from appswitch.text.command_line import either as either
 
-#: What the names of AppSwitch's variables in the environment begin with.
+#: The prefix of AppSwitch's environment variables.
 VARIABLES = "APPSWITCH_"
 
 
 class Command:
-    """`usage` is what follows the command's name; `words`: whether words may follow the options.
+    """A command's help texts, options and main function. `usage` is the synopsis after the command's name.
 
-    `mixed`: whether options may follow words, too. `starts_command`: whether the last of the words so far begins
-    another program's command line, which ends the options.
+    `takes_args` allows positional arguments, and `mixed` allows options after them. `starts_command` gets the arguments
+    so far, and returns whether the last one starts another program's command line, which ends the options.
     """
 
     def __init__(
@@ -34,7 +34,7 @@ class Command:
         main: Callable[[Values], int],
         details: str = "",
         words: bool = False,
-        # Exit code for a wrong command line.
+        # The exit code for an invalid command line.
         wrong: int = 2,
         mixed: bool = False,
         starts_command: Callable[[list[str]], bool] = lambda words: False,
@@ -49,20 +49,20 @@ OUTPUT = Option("--output", "FORMAT", "table or json (default: table)", ("table"
 
 
 def all_options(command: Command) -> tuple[Option, ...]:
-    """Its own options, and those that come by themselves."""
+    """Return the command's own options and the implicit ones: --help, and --switch wherever --run-dir is accepted."""
     return (*command.options, *([SWITCH] if RUN_DIR in command.options else []), HELP)
 
 
 def read(command: Command, argv: Sequence[str]) -> Values | None:
-    """The command line's values; None when help was asked for. UsageError when it is wrong.
+    """Parse a command's arguments. Return None if help was requested. Raises UsageError if they are invalid.
 
-    Options end at the first other word (unless the command takes them mixed), or at `--`.
+    Options end at `--`, or at the first positional argument unless the command is `mixed`.
     """
     options = all_options(command)
     try:
         values = parse(options, argv, mixed=command.mixed, starts_command=command.starts_command)
     except UnknownOption as error:
-        if not error.name.startswith("--"):  # any letter is like some short option
+        if not error.name.startswith("--"):  # any single letter resembles some short option, so suggest none
             raise
         known = [name for option in options for name in (option.name, option.short) if name]
         raise UsageError(f"{error}{suggestion(error.name, known)}") from None
@@ -72,19 +72,19 @@ def read(command: Command, argv: Sequence[str]) -> Values | None:
 
 
 def suggestion(word: str, known: Iterable[str], prefix: str = "") -> str:
-    """` (did you mean …?)` if one of the known words is like it, else nothing; `prefix`: what all begin with."""
-    from appswitch.text.similar import similar_names  # only mistakes should pay for importing difflib
+    """Return ` (did you mean …?)` if a known word resembles `word`, or else "". A common `prefix` is not compared."""
+    from appswitch.text.similar import similar_names  # imported late, because difflib is slow to load
 
-    rests = {name.removeprefix(prefix).lower(): name for name in known}
-    like = similar_names(word.removeprefix(prefix)[:80].lower(), rests)
-    return f" (did you mean {rests[like[0]]}?)" if like else ""
+    by_suffix = {name.removeprefix(prefix).lower(): name for name in known}
+    similar = similar_names(word.removeprefix(prefix)[:80].lower(), by_suffix)
+    return f" (did you mean {by_suffix[similar[0]]}?)" if similar else ""
 
 
 def option_rows(command: Command) -> list[tuple[str, str]]:
-    """How each option is written, and what it does."""
-    shown = []
+    """Return the syntax and the description of each option, for help texts."""
+    rows = []
     for option in all_options(command):
         names = f"{option.short}, {option.name}" if option.short else option.name
         value = f"[={option.metavar}]" if option.optional else f" {option.metavar}"
-        shown.append((f"{names}{value}".rstrip(), option.help + (" (repeatable)" if option.many else "")))
-    return shown
+        rows.append((f"{names}{value}".rstrip(), option.help + (" (repeatable)" if option.many else "")))
+    return rows

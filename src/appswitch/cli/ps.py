@@ -1,4 +1,4 @@
-"""`appswitch ps`: the programs under the switch, or their connections."""
+"""`appswitch ps`: lists the programs under this host's switch, their connections, or the listeners on one port."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from appswitch.model.address import pack, unpack
 from appswitch.model.identity import behind
 from appswitch.text.number import whole
 
-_PROGRAMS = Columns(
+_PROGRAM_COLUMNS = Columns(
     "ID PID USER NAME VIP TAGS PORTS GENERATOR AGE COMMAND",
     "USER VIP AGE PID",
     PART_CELLS
@@ -23,59 +23,63 @@ _PROGRAMS = Columns(
         "GENERATOR": lambda row: row.get("generator") or "seccomp",
         "AGE": lambda row: age_since(row["since"]),
     },
-    usual=(("GENERATOR", "seccomp"),),
+    defaults=(("GENERATOR", "seccomp"),),
 )
-_PROBLEMS = Columns("ID PID PROBLEM", "", {"PROBLEM": lambda row: row.get("problem")})
-_AT_PORT = Columns("PORT PROTOCOL PID USER NAME VIP BOUND PUBLISHED COMMAND", "BOUND VIP USER PUBLISHED", PART_CELLS)
+_PROBLEM_COLUMNS = Columns("ID PID PROBLEM", "", {"PROBLEM": lambda row: row.get("problem")})
+_PORT_COLUMNS = Columns(
+    "PORT PROTOCOL PID USER NAME VIP BOUND PUBLISHED COMMAND", "BOUND VIP USER PUBLISHED", PART_CELLS
+)
+#: These keys come first in each JSON object.
 _FIRST_KEYS = dict.fromkeys(("id", "pid", "uid", "user"))
 
 
 def main(values: Values) -> int:
     if (port := values.one("--port")) is not None:
-        return listing.main(values, _AT_PORT, lambda: _at_port(values, port))
+        return listing.main(values, _PORT_COLUMNS, lambda: _fetch_listeners(values, port))
     if values.flag("--connections"):
-        return _connections(values)
-    return listing.main(values, _PROGRAMS, lambda: _programs(values), _PROBLEMS)
+        return _list_connections(values)
+    return listing.main(values, _PROGRAM_COLUMNS, lambda: _fetch_programs(values), _PROBLEM_COLUMNS)
 
 
-def _connections(values: Values) -> int:
-    names: dict[str, set[str]] = {}
+def _list_connections(values: Values) -> int:
+    """List the open connections, with a row for each end (client or server side) that is on this host."""
+    names_by_vip: dict[str, set[str]] = {}
 
-    def read() -> list[Row]:
+    def fetch() -> list[Row]:
         ends: list[Row] = ask(values, ListPrograms(connections=True))
-        names.clear()
+        names_by_vip.clear()
         if ends and (values.one("--output") != "json" or values.flag("--filter")):
             for row in (*ask(values, ListServices()), *ask(values, ListPrograms())):
                 if row["name"]:
-                    names.setdefault(row["vip"], set()).add(row["name"])
+                    names_by_vip.setdefault(row["vip"], set()).add(row["name"])
         return ends
 
     def peer_name(end: Row) -> list[str]:
         if end.get("peer_part"):
             return [end["peer_part"]]
         address = behind(pack(end["peer"].rpartition(":")[0].strip("[]")))
-        return sorted(names.get(unpack(address), ())) if end["transport"] != "ingress" else []
+        return sorted(names_by_vip.get(unpack(address), ())) if end["transport"] != "ingress" else []
 
     header = "PROGRAM NAME LOCAL PEER SIDE TRANSPORT PEER_NAME"
     columns = Columns(header, "TRANSPORT PROGRAM LOCAL", PART_CELLS | {"PEER_NAME": peer_name})
-    return listing.main(values, columns, read)
+    return listing.main(values, columns, fetch)
 
 
-def _programs(values: Values) -> list[Row]:
+def _fetch_programs(values: Values) -> list[Row]:
     return [_FIRST_KEYS | row for row in listings.programs(ask(values, ListPrograms()))]
 
 
-def _at_port(values: Values, text: str) -> list[Row]:
-    """Who listens there."""
+def _fetch_listeners(values: Values, text: str) -> list[Row]:
+    """Return the processes that listen on the port in `text`, or are published at it."""
     port = whole(text, 1, 65535)
     if port is None:
         raise UsageError(f"--port takes a port from 1 to 65535, not {text!r}")
     if values.flag("--connections"):
         raise UsageError("--port and --connections are mutually exclusive")
-    found = ask(values, ListPrograms(port=port))
-    if any("protocol" not in row for row in found):
+    rows = ask(values, ListPrograms(port=port))
+    if any("protocol" not in row for row in rows):
         raise SwitchError("the switch runs an older version without --port: try `appswitch up --upgrade`")
-    return listings.programs(found)
+    return listings.programs(rows)
 
 
 COMMAND = Command(

@@ -1,4 +1,6 @@
-"""`appswitch resolve`: what a connect() would come to, and why."""
+"""`appswitch resolve`: shows where a connect() to a name would go, and which policy rule decides, without
+connecting.
+"""
 
 from __future__ import annotations
 
@@ -17,23 +19,23 @@ def main(values: Values) -> int:
     tags = values.all("--tag")
     if values.flag("--as") and tags:
         raise UsageError("--as and --tag are mutually exclusive: a program has its own tags")
-    found = ask(values, ResolveTarget(target=values.words[0], as_=values.one("--as"), tags=tags, uid=os.geteuid()))
-    ports = found["ports"]
-    client = found["client"]
+    result = ask(values, ResolveTarget(target=values.words[0], as_=values.one("--as"), tags=tags, uid=os.geteuid()))
+    ports = result["ports"]
+    client = result["client"]
     unnamed = f"program {client['program']}" if client["program"] else "a program without a name"
-    who = app_tags.row_label(client) or unnamed
-    facts = [
-        ("name", found["name"]),
-        ("virtual ip", found["vip"]),
-        ("client", f"{who}, {', '.join(client['tags']) or 'no tags'}"),
-        *((f"port {port['port']}", _verdict(port)) for port in ports),
+    client_name = app_tags.row_label(client) or unnamed
+    summary = [
+        ("name", result["name"]),
+        ("virtual ip", result["vip"]),
+        ("client", f"{client_name}, {', '.join(client['tags']) or 'no tags'}"),
+        *((f"port {port['port']}", _format_verdict(port)) for port in ports),
     ]
     if not ports:
-        facts.append(("ports", "none: it has no listener"))
+        summary.append(("ports", "none: it has no listener"))
     instances = [
         (
             port["port"],
-            place,
+            position,
             row["program"],
             row["host"],
             row["transport"],
@@ -41,17 +43,17 @@ def main(values: Values) -> int:
             row["weight"],
         )
         for port in ports
-        for place, row in enumerate(port["instances"], 1)
+        for position, row in enumerate(port["instances"], 1)
     ]
     header = ("PORT", "ORDER", "PROGRAM", "HOST", "TRANSPORT", "ADDRESS", "WEIGHT")
-    report_all(values, found, [(("WHAT", "VALUE"), facts), (header, instances)])
+    report_all(values, result, [(("WHAT", "VALUE"), summary), (header, instances)])
     return 0 if any(port["error"] is None for port in ports) else 1
 
 
-def _verdict(port: dict[str, str]) -> str:
+def _format_verdict(port: dict[str, str]) -> str:
     decision = port["decision"] + (" and audited" if port.get("audit") else "")
-    how = f"{decision}: {port['rule']}" + (f" ({port['error']})" if port["error"] else "")
-    return f"{how}, {port['balance']}" if port["balance"] else how
+    text = f"{decision}: {port['rule']}" + (f" ({port['error']})" if port["error"] else "")
+    return f"{text}, {port['balance']}" if port["balance"] else text
 
 
 COMMAND = Command(

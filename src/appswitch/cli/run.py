@@ -1,4 +1,9 @@
-"""`appswitch run`: become a program under the switch. Imports nothing beyond the standard library but our own."""
+"""`appswitch run`: registers a program with the switch, confines this process, and executes the program in it.
+
+Confining means entering a network namespace and having network calls trapped, so that the switch answers them. The
+"generator" is the mechanism that traps them: seccomp, ptrace or kernel (BPF). Every start waits for this module's
+imports, so it uses no third-party package, and imports rarely needed modules late.
+"""
 
 from __future__ import annotations
 
@@ -25,12 +30,13 @@ if TYPE_CHECKING:
     from appswitch.launch.check_runner import Runner
     from appswitch.linux.user import User
 
-_OURS, _NOT_EXECUTABLE, _NOT_FOUND = 125, 126, 127
+_EXIT_FAILURE, _EXIT_NOT_EXECUTABLE, _EXIT_NOT_FOUND = 125, 126, 127
 #: Seconds that a switch may take to start.
-_START = 120.0
-_TRIES = 3
+_START_TIMEOUT = 120.0
+_MAX_ATTEMPTS = 3
 _KERNEL = "kernel"
-_MANAGED = "app.managed=true"
+#: Marks a program that `appswitch app` has started.
+_MANAGED_TAG = "app.managed=true"
 
 
 def main(values: Values) -> int:
@@ -40,7 +46,7 @@ def main(values: Values) -> int:
         raise SwitchError("AppSwitch needs Linux: run it there")
     argv = values.words
     leave_out_features()
-    user = _user(values.one("--user"))
+    user = _find_user(values.one("--user"))
     try:
         path = confine.find_program(argv[0], os.environ)
         confine.check_nested()
@@ -53,40 +59,42 @@ def main(values: Values) -> int:
             request.user = user.uid
         if values.flag("--trace") and values.one("--generator") == _KERNEL:
             raise UsageError("--trace cannot show calls that the kernel generator answers: use `appswitch flows`")
-        runner = _runner(spec)
-        switch, ours = _register(values.one("--run-dir"), request, user)
-        for sentence in ours.get("warnings", ()):
-            warn(sentence)
+        runner = _health_runner(spec)
+        switch, registration = _register(values.one("--run-dir"), request, user)
+        for warning in registration.get("warnings", ()):
+            warn(warning)
         with switch, ExitStack() as stack:
             environment = confine.inherited_environment()
-            enter = partial(_enter, switch, ours, spec, values.one("--trace"), [runner.fd] if runner else [])
+            attach = partial(
+                _confine_and_attach, switch, registration, spec, values.one("--trace"), [runner.fd] if runner else []
+            )
             if spec.generator == _KERNEL:
-                enter(partial(_confine_for_kernel, stack, user))  # it takes root
+                attach(partial(_confine_for_kernel, stack, user))  # needs root, so it precedes the change of user
             if user is not None:
-                environment = _become(user, environment)
-                path = confine.find_program(argv[0], os.environ)  # by this user's rights
+                environment = _become_user(user, environment)
+                path = confine.find_program(argv[0], os.environ)  # search again, with the new user's permissions
             _check_readable(path, switch)
             if spec.generator != _KERNEL:
-                enter(lambda plan: confine.confine(plan, ptrace_filter))
+                attach(lambda plan: confine.confine(plan, ptrace_filter))
             if runner is not None:
                 runner.start(environment)
             confine.become(path, argv, environment)
     except confine.NotFound as error:
         hint = ": options go before the program" if "--" in argv and "/" not in argv[0] else ""
-        return complain(f"{error}{hint}", _NOT_FOUND)
+        return complain(f"{error}{hint}", _EXIT_NOT_FOUND)
     except confine.NotExecutable as error:
-        return complain(str(error), _NOT_EXECUTABLE)
+        return complain(str(error), _EXIT_NOT_EXECUTABLE)
     except confine.LaunchError as error:
-        return complain(str(error), _OURS)
+        return complain(str(error), _EXIT_FAILURE)
 
 
-def _user(text: str | None) -> User | None:
-    """Whom --user names. SwitchError."""
+def _find_user(text: str | None) -> User | None:
+    """Look up the value of --user. Raises SwitchError if the user is unknown or the caller is not root."""
     if text is None:
         return None
     if os.geteuid() != 0:
         raise SwitchError("only root can run a program as another user: leave --user out, or run this as root")
-    from appswitch.linux import user  # here, for hardly a run needs it
+    from appswitch.linux import user
 
     try:
         return user.find(text)
@@ -94,46 +102,46 @@ def _user(text: str | None) -> User | None:
         raise SwitchError(f"--user: {error.args[0]}") from None
 
 
-def _become(who: User, environment: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
-    """Be this user from now on; the program's environment. SwitchError."""
+def _become_user(account: User, environment: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
+    """Switch this process to `account`, and return the program's environment. Raises SwitchError if that fails."""
     from appswitch.linux import user
 
     try:
-        user.become(who)
+        user.become(account)
     except OSError as error:
         raise SwitchError(
-            f"cannot become user {who.uid} ({error.strerror}): root needs CAP_SETUID and CAP_SETGID for --user, "
+            f"cannot become user {account.uid} ({error.strerror}): root needs CAP_SETUID and CAP_SETGID for --user, "
             "and a container needs a mapping for that user"
         ) from None
-    return user.environment(who, environment)
+    return user.environment(account, environment)
 
 
-def _runner(spec: ProgramSpec) -> Runner | None:
-    """For --health cmd:COMMAND."""
+def _health_runner(spec: ProgramSpec) -> Runner | None:
+    """Return the runner of the health check for --health cmd:COMMAND, or None without that option."""
     command = run_arguments.health_command(spec)
     if command is None:
         return None
-    from appswitch.launch.check_runner import Runner  # here, for few programs have one
+    from appswitch.launch.check_runner import Runner
 
     return Runner(command)
 
 
 def _register(run_dir: str | None, request: RegisterProgram, user: User | None) -> tuple[Connection, wire.Message]:
-    """(the switch, the identity that it gave); begun anew when the switch's supervisor dies over it."""
-    for _ in range(_TRIES):
+    """Register the program, and return the connection and the reply. Retry if the switch's supervisor dies."""
+    for _ in range(_MAX_ATTEMPTS):
         switch = find_or_start_switch(run_dir, request)
         try:
-            _check_master(switch, user)
+            _check_switch_owner(switch, user)
             client.require(switch.run_dir, capabilities.needed_to_run(request.message()))
             return switch, switch.request(request)
         except client.Ended as error:
             switch.close()
-            ended = error
-    raise ended
+            last_error = error
+    raise last_error
 
 
-def _check_master(switch: Connection, user: User | None) -> None:
-    """Whoever runs a switch steers its programs: root's must not be a user's, whatever that switch may say."""
+def _check_switch_owner(switch: Connection, user: User | None) -> None:
+    """Raise SwitchError unless the switch runs as root or as the program's user, because it controls the program."""
     uid = os.geteuid() if user is None else user.uid
     if switch.uid not in (0, uid):
         raise SwitchError(
@@ -142,60 +150,60 @@ def _check_master(switch: Connection, user: User | None) -> None:
         )
 
 
-def _enter(
+def _confine_and_attach(
     switch: Connection,
-    ours: wire.Message,
+    registration: wire.Message,
     spec: ProgramSpec,
     trace_to: str | None,
-    runner: list[int],
-    confined: Callable[[Plan], confine.Handover],
+    runner_fds: list[int],
+    confine_process: Callable[[Plan], confine.Handover],
 ) -> None:
-    """Become trapped, and wait until a worker has taken this program over."""
+    """Confine this process, hand its descriptors to the switch, and wait until a worker has adopted it."""
     plan = Plan(
         user=os.geteuid() != 0,
-        addresses=ours["addresses"],
-        nameserver=ours["nameserver"],
-        resolv_conf=ours["resolv_conf"],
-        aside=os.path.join(os.path.dirname(ours["resolv_conf"]), "stats"),  # the counters of the switch's processes
-        source4=source4(ours["addresses"][0]),
+        addresses=registration["addresses"],
+        nameserver=registration["nameserver"],
+        resolv_conf=registration["resolv_conf"],
+        aside=os.path.join(os.path.dirname(registration["resolv_conf"]), "stats"),  # the switch's counter files
+        source4=source4(registration["addresses"][0]),
         hostname=spec.hostname or "",
     )
-    trace = _trace(trace_to, switch.uid)
-    handover = confined(plan)
-    counts = handover.counts | {"trace": len(trace), "runner": len(runner)}
-    switch.request(AttachDescriptors(device=handover.device, fds=counts), handover.fds + trace + runner)
+    trace_fds = _open_trace(trace_to, switch.uid)
+    handover = confine_process(plan)
+    counts = handover.counts | {"trace": len(trace_fds), "runner": len(runner_fds)}
+    switch.request(AttachDescriptors(device=handover.device, fds=counts), handover.fds + trace_fds + runner_fds)
 
 
 def _confine_for_kernel(stack: ExitStack, user: User | None, plan: Plan) -> confine.Handover:
-    """`stack` cleans up after a failed start."""
-    from appswitch.launch import kernel_generator  # here, for few programs use it
+    """Confine this process for the kernel generator. `stack` cleans up if the start fails."""
+    from appswitch.launch import kernel_generator
 
     return stack.enter_context(kernel_generator.confined(plan, user.uid if user else 0))
 
 
-def _trace(wanted: str | None, uid: int) -> list[int]:
-    """A descriptor for the lines of a trace, if there is to be one: of standard error, or of a file.
+def _open_trace(path: str | None, uid: int) -> list[int]:
+    """Open the output of --trace, and return a list with its descriptor, or an empty list without --trace.
 
-    `uid`: who is to write them.
+    An empty `path` means standard error. `uid` is the switch's user, who will write the trace.
     """
-    if wanted is None:
+    if path is None:
         return []
-    from appswitch.trap.tracing.sink import check as check_sink  # here, for few programs are traced
+    from appswitch.trap.tracing.sink import check as check_sink
 
-    how = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
+    flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
     try:
-        if not wanted and sys.stderr is None:  # closed when we were started, and another file by now
+        if not path and sys.stderr is None:  # it was closed at startup, so descriptor 2 is another file
             raise OSError(errno.EBADF, os.strerror(errno.EBADF))
-        return [check_sink(os.open(wanted, how, 0o666) if wanted else os.dup(2), uid)]
+        return [check_sink(os.open(path, flags, 0o666) if path else os.dup(2), uid)]
     except OSError as error:
-        where = wanted or "standard error"
+        target = path or "standard error"
         raise SwitchError(
-            f"the trace cannot be written to {where} ({error.strerror}): name a file with --trace=FILE"
+            f"the trace cannot be written to {target} ({error.strerror}): name a file with --trace=FILE"
         ) from None
 
 
 def _check_readable(path: str, switch: Connection) -> None:
-    """The kernel hides a program whose file its user cannot read from everybody but root (ptrace(2))."""
+    """Raise LaunchError for an unreadable executable, whose process only root's switch can access (ptrace(2))."""
     if switch.uid != 0 and not os.access(path, os.R_OK):
         raise confine.LaunchError(
             f"you cannot read {path}, so your own switch cannot serve it: make it readable, or run it under "
@@ -204,25 +212,26 @@ def _check_readable(path: str, switch: Connection) -> None:
 
 
 def find_or_start_switch(run_dir: str | None, request: RegisterProgram | None = None) -> Connection:
-    """The switch to run under; started in the background when none is up, unless it would refuse the request."""
+    """Connect to the switch. If none is up, start one in the background, unless it would refuse `request`."""
     uid = os.geteuid()
-    found = client.find(run_dir, os.environ, uid)
-    if found is not None:
-        return found
+    connection = client.find(run_dir, os.environ, uid)
+    if connection is not None:
+        return connection
     home = client.home(run_dir, os.environ, uid)
     if request is not None:
-        if _MANAGED in (request.tags or ()):  # a new switch would lack the settings of the one that was stopped
+        if _MANAGED_TAG in (request.tags or ()):  # a new switch would lack the stopped switch's settings
             raise SwitchError("the switch is down: start it with `appswitch up`")
-        _check(request)
-    _start(home.path)
-    found = client.connect(home, uid=uid)
-    if found is None:
+        _validate(request)
+    _start_switch(home.path)
+    connection = client.connect(home, uid=uid)
+    if connection is None:
         raise SwitchError(f"a switch was started but has exited: see {home.log}")
-    return found
+    return connection
 
 
-def _check(request: RegisterProgram) -> None:
-    from appswitch.model.identity import Refusal  # here, for a switch that is up does it
+def _validate(request: RegisterProgram) -> None:
+    """Validate the request as a switch would, so that none is started in vain. Raises SwitchError."""
+    from appswitch.model.identity import Refusal
     from appswitch.switch.program_request import check_request
 
     try:
@@ -231,25 +240,25 @@ def _check(request: RegisterProgram) -> None:
         raise SwitchError(str(refusal)) from None
 
 
-def _start(run_dir: str) -> None:
-    """`appswitch up`, in a process of its own."""
-    import subprocess  # here, for most runs need not wait for it
+def _start_switch(run_dir: str) -> None:
+    """Run `appswitch up` in a child process, and pass on its warnings. Raises SwitchError if it fails."""
+    import subprocess
 
-    from appswitch.cli.starting import launch, own_command
+    from appswitch.cli.autostart import launch, own_command
 
     command = [*own_command(), "up", "--run-dir", run_dir]
     try:
-        done, told = launch(command, run_dir, _START)
+        result, notice = launch(command, run_dir, _START_TIMEOUT)
     except (OSError, subprocess.TimeoutExpired) as error:
         raise SwitchError(f"no switch is up and none could be started ({error}): try `appswitch up`") from None
-    said = [line.removeprefix("appswitch: ") for line in done.stderr.decode(errors="replace").splitlines()]
-    failure = said.pop() if done.returncode != 0 and said else ""
-    for warning in said:
+    messages = [line.removeprefix("appswitch: ") for line in result.stderr.decode(errors="replace").splitlines()]
+    failure = messages.pop() if result.returncode != 0 and messages else ""
+    for warning in messages:
         complain(warning, 0)
-    if done.returncode != 0:
+    if result.returncode != 0:
         raise SwitchError(failure or "no switch is up and none could be started: try `appswitch up`")
-    if told:
-        complain(told, 0)
+    if notice:
+        complain(notice, 0)
 
 
 COMMAND = Command(
@@ -292,5 +301,5 @@ address then belong to that user, who needs no access to the switch.
 
 Exit code: that of CMD; 125 if AppSwitch itself failed; 126 if CMD cannot be executed; 127 if it is not found.""",
     words=True,
-    wrong=_OURS,
+    wrong=_EXIT_FAILURE,
 )

@@ -1,4 +1,4 @@
-"""What the commands for a secure cluster share."""
+"""Helpers for `trust`, `token` and `members`, the commands that manage a secure cluster (certificates and a tunnel)."""
 
 from __future__ import annotations
 
@@ -13,21 +13,25 @@ from appswitch.cli.output import printable
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ManageKeys, ManageTrust
 
-#: Seconds for connections that are being set up the old way.
+#: Seconds to let handshakes finish that began before a change of key or address.
 SETTLE_TIME = 1.5
-UNCONFIRMED = 3
+EXIT_UNCONFIRMED = 3
 
 
 def request(values: Values, request: ManageTrust | ManageKeys) -> Any:
-    """Return the result from this user's own switch. Raises SwitchError."""
+    """Send a request to this user's own switch, and return the result. Raises SwitchError."""
     with switch(values, own=True) as connection:
         return connection.request(request)["result"]
 
 
 def replace_keys(values: Values, command: str) -> None:
-    """Leave the cluster with one new key. Hosts that are away get it when they return. Raises SwitchError."""
+    """Replace all cluster keys with one new key. Hosts that are down get it when they return.
+
+    Raises SwitchError if a step fails. Its message asks the user to repeat `command`.
+    """
 
     def change(action: str, key: str | None = None) -> list[str]:
+        """Apply a key action, and return the names of the cluster's keys, the primary first."""
         return [row["key"] for row in request(values, ManageKeys(action=action, key=key, force=True))]
 
     try:
@@ -43,7 +47,7 @@ def replace_keys(values: Values, command: str) -> None:
 
 
 def report_unconfirmed(hosts: Mapping[str, str], effect: str) -> int:
-    """Returns the exit code."""
-    for name, why in hosts.items():
-        warn(printable(f"{name} has not confirmed ({why}), and {effect} until it reaches another member"))
-    return UNCONFIRMED if hosts else 0
+    """Warn of each host that has not confirmed a change, and return the exit code. `hosts` maps names to reasons."""
+    for name, reason in hosts.items():
+        warn(printable(f"{name} has not confirmed ({reason}), and {effect} until it reaches another member"))
+    return EXIT_UNCONFIRMED if hosts else 0

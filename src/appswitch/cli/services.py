@@ -1,4 +1,4 @@
-"""`appswitch services`: what can be connected to."""
+"""`appswitch services`: lists the listeners and UDP ports of all hosts, with their addresses and health."""
 
 from __future__ import annotations
 
@@ -13,11 +13,14 @@ from appswitch.model import app_tags
 
 
 def _published(row: Row) -> list[str]:
+    """Return the outside addresses of a service, on its own host and at gateways."""
     return [*row["published"], *(address for gateway in row.get("gateways", ()) for address in gateway["addresses"])]
 
 
-def _problem(row: Row) -> str:
-    return "; ".join(f"gateway {one['host']}: {one['problem']}" for one in row.get("gateways", ()) if one["problem"])
+def _gateway_problems(row: Row) -> str:
+    return "; ".join(
+        f"gateway {each['host']}: {each['problem']}" for each in row.get("gateways", ()) if each["problem"]
+    )
 
 
 def _by_name(row: Row) -> tuple[bool, str]:
@@ -29,22 +32,22 @@ COLUMNS = Columns(
     "BALANCE BOUND ADDRESS PROGRAM AGE VIP PROTOCOL",
     {
         **PART_CELLS,
-        "STATE": lambda row: row.get("state", "up"),  # a switch of version 0.1.0 tells none
+        "STATE": lambda row: row.get("state", "up"),  # version 0.1.0 reports no state
         "PUBLISHED": _published,
         "AGE": lambda row: age(row["since_s"]),
         "REASON": lambda row: row.get("state_reason"),
     },
     optional="HOST TAGS PUBLISHED REASON",
-    order=_by_name,
+    sort_key=_by_name,
 )
-_PROBLEMS = Columns("NAME PORT PROBLEM", "", PART_CELLS | {"PROBLEM": _problem}, order=_by_name)
+_PROBLEM_COLUMNS = Columns("NAME PORT PROBLEM", "", PART_CELLS | {"PROBLEM": _gateway_problems}, sort_key=_by_name)
 
 
 def main(values: Values) -> int:
-    question = ListServices()
+    request = ListServices()
     if values.one("--output") == "json" and not values.flag("--filter") and not values.flag("--watch"):
-        return show(ask_for_json(values, question))  # with thousands of rows it counts that nobody decodes them
-    return listing.main(values, COLUMNS, lambda: ask(values, question), _PROBLEMS)
+        return show(ask_for_json(values, request))  # not decoding the JSON saves time with thousands of rows
+    return listing.main(values, COLUMNS, lambda: ask(values, request), _PROBLEM_COLUMNS)
 
 
 COMMAND = Command(

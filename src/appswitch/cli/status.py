@@ -1,4 +1,4 @@
-"""`appswitch status`: how the switch fares."""
+"""`appswitch status`: shows the switch's version, cluster, processes, problems and counters."""
 
 from __future__ import annotations
 
@@ -13,11 +13,21 @@ from appswitch.switch.unserved_programs import REMEDY
 from appswitch.table import counters
 from appswitch.trap import core
 
-#: Without --all: so many counters, and so many programs of each list.
-_COUNTERS, _PROGRAMS = 6, 3
-#: Counters of the usual work: those that are shown, after all that tell of trouble, and those that only --all shows.
-_WORK = "unix", "tcp", "remote", "egress", "arrived", "exposed", "gateway_in", "gateway_out", "conversations"
-_DETAILS = {
+#: Without --all, at most this many counters and programs with problems are shown.
+_MAX_COUNTERS, _MAX_PROGRAMS = 6, 3
+#: Counters of normal traffic are listed after those that indicate trouble. Detail counters appear only with --all.
+_TRAFFIC_COUNTERS = (
+    "unix",
+    "tcp",
+    "remote",
+    "egress",
+    "arrived",
+    "exposed",
+    "gateway_in",
+    "gateway_out",
+    "conversations",
+)
+_DETAIL_COUNTERS = {
     *("traps", "accepted", "core_calls", "core_arrivals", "dns_answered", "dns_forwarded", "dns_cached"),
     *("gossip_sent", "gossip_received", "gossip_compared", "gossip_whole", "serf_sent", "serf_received"),
     *("serf_messages", "datagrams", "udp_sent", "udp_arrived", "udp_asked", "offloaded", "datagrams_offloaded"),
@@ -26,73 +36,87 @@ _DETAILS = {
 
 
 def main(values: Values) -> int:
-    found, everything = listings.status(ask(values, GetStatus())), values.flag("--all")
+    status, show_all = listings.status(ask(values, GetStatus())), values.flag("--all")
     rows: list[tuple[str, object]] = [
-        ("version", capabilities.release(found)),
-        *([("core", core.describe(found["core"]["reason"]))] if "core" in found else []),
-        *([("launcher", f"has started {found['launched']} programs")] if "launched" in found else []),
-        ("run dir", found["run_dir"]),
+        ("version", capabilities.release(status)),
+        *([("core", core.describe(status["core"]["reason"]))] if "core" in status else []),
+        *([("launcher", f"has started {status['launched']} programs")] if "launched" in status else []),
+        ("run dir", status["run_dir"]),
         (
             "log",
-            found.get("log", f"{found['run_dir']}/switch.log") or ("standard error, because it runs in the foreground"),
+            status.get("log", f"{status['run_dir']}/switch.log")
+            or ("standard error, because it runs in the foreground"),
         ),
-        ("up for", age(found["uptime_s"])),
-        ("cluster", _cluster(found["cluster"])),
-        *([("serf", _serf(found["cluster"]["serf"]))] if found["cluster"] and found["cluster"].get("serf") else []),
-        *([("key", _key(found["cluster"]["key"]))] if found["cluster"] and found["cluster"].get("key") else []),
-        *([("gateway", _gateway(found["gateway"]))] if found.get("gateway") else []),
-        ("programs", found["programs"]),
-        ("services", found["services"]),
-        ("restarts", found["restarts"]),
+        ("up for", age(status["uptime_s"])),
+        ("cluster", _format_cluster(status["cluster"])),
+        *(
+            [("serf", _format_serf(status["cluster"]["serf"]))]
+            if status["cluster"] and status["cluster"].get("serf")
+            else []
+        ),
+        *(
+            [("key", _format_key(status["cluster"]["key"]))]
+            if status["cluster"] and status["cluster"].get("key")
+            else []
+        ),
+        *([("gateway", _format_gateway(status["gateway"]))] if status.get("gateway") else []),
+        ("programs", status["programs"]),
+        ("services", status["services"]),
+        ("restarts", status["restarts"]),
     ]
-    if everything:
-        rows += [(process["role"], f"pid {process['pid']}") for process in found["processes"]]
+    if show_all:
+        rows += [(process["role"], f"pid {process['pid']}") for process in status["processes"]]
     else:
-        roles = [process["role"] for process in found["processes"]]
+        roles = [process["role"] for process in status["processes"]]
         others = [role for role in roles if not role.startswith("worker")]
         rows.append(("processes", f"{', '.join(others)}, workers: {len(roles) - len(others)}"))
-    rows += [(f"no {row['feature']}", f"{row['without']} ({row['since']})") for row in found.get("missing", [])]
-    wrong = [(f"fenced: program {row['program']}", _fenced(row)) for row in found["fenced"]]
-    wrong += [(f"unserved: pid {row['pid']}", f"{row['command']}: {REMEDY}") for row in found["unserved"]]
-    if len(wrong) > _PROGRAMS and not everything:
-        wrong[_PROGRAMS:] = [("…", f"{len(wrong) - _PROGRAMS} more programs: see --all")]
-    wrong += [("problem", sentence) for sentence in found.get("problems", [])]
-    rows += wrong or [("problems", "none" if "problems" in found else "this switch's version does not report it")]
-    return report(values, found, ("WHAT", "VALUE"), [*rows, *_counters(found["counters"], everything)])
+    rows += [(f"no {row['feature']}", f"{row['without']} ({row['since']})") for row in status.get("missing", [])]
+    problems = [(f"fenced: program {row['program']}", _format_fenced(row)) for row in status["fenced"]]
+    problems += [(f"unserved: pid {row['pid']}", f"{row['command']}: {REMEDY}") for row in status["unserved"]]
+    if len(problems) > _MAX_PROGRAMS and not show_all:
+        problems[_MAX_PROGRAMS:] = [("…", f"{len(problems) - _MAX_PROGRAMS} more programs: see --all")]
+    problems += [("problem", problem) for problem in status.get("problems", [])]
+    rows += problems or [("problems", "none" if "problems" in status else "this switch's version does not report it")]
+    return report(values, status, ("WHAT", "VALUE"), [*rows, *_counter_rows(status["counters"], show_all)])
 
 
-def _counters(counts: dict[str, int], everything: bool) -> list[tuple[str, str]]:
-    moved = [name for name in counters.MEANING if counts.get(name)]
-    telling = sorted((name for name in moved if name not in _DETAILS), key=lambda name: (name in _WORK, -counts[name]))
-    shown = list(counters.MEANING) if everything else telling[:_COUNTERS]
+def _counter_rows(counts: dict[str, int], show_all: bool) -> list[tuple[str, str]]:
+    """Return the table rows of the most important nonzero counters, or of all counters."""
+    nonzero = [name for name in counters.MEANING if counts.get(name)]
+    ranked = sorted(
+        (name for name in nonzero if name not in _DETAIL_COUNTERS),
+        key=lambda name: (name in _TRAFFIC_COUNTERS, -counts[name]),
+    )
+    shown = list(counters.MEANING) if show_all else ranked[:_MAX_COUNTERS]
     rows = [(name, f"{counts.get(name, 0)} {counters.MEANING[name]}") for name in shown]
-    if len(moved) > len(shown):
-        rows.append(("other counters", f"{len(moved) - len(shown)} have changed: see --all"))
+    if len(nonzero) > len(shown):
+        rows.append(("other counters", f"{len(nonzero) - len(shown)} have changed: see --all"))
     return rows
 
 
-def _gateway(found: dict[str, Any]) -> str:
-    where = f" at {', '.join(found['addresses'])}; ports: {len(found['ports'])}" if found["addresses"] else ""
-    return " and ".join(found["roles"]) + where
+def _format_gateway(gateway: dict[str, Any]) -> str:
+    where = f" at {', '.join(gateway['addresses'])}; ports: {len(gateway['ports'])}" if gateway["addresses"] else ""
+    return " and ".join(gateway["roles"]) + where
 
 
-def _fenced(row: dict[str, Any]) -> str:
+def _format_fenced(row: dict[str, Any]) -> str:
+    """Describe a fenced program: one that has stalled a worker, and was given a worker of its own."""
     return f"{row['name'] or 'without a name'}, pid {row['pid']}, user {row['uid']}: {row['reason']}"
 
 
-def _serf(found: dict[str, Any]) -> str:
-    return f"port {found['port']}, " + (
-        "encrypted" if found["encrypted"] else ("unencrypted: anyone who reaches it can join")
+def _format_serf(serf: dict[str, Any]) -> str:
+    return f"port {serf['port']}, " + (
+        "encrypted" if serf["encrypted"] else ("unencrypted: anyone who reaches it can join")
     )
 
 
-def _key(found: dict[str, Any]) -> str:
-    line = f"{found['name']}, {100 * found['worn']:.0f} % worn"
-    return line if found["worn"] < 0.5 else (f"{line}: if it is not rotated automatically, see `appswitch key --help`")
+def _format_key(key: dict[str, Any]) -> str:
+    line = f"{key['name']}, {100 * key['worn']:.0f} % worn"
+    return line if key["worn"] < 0.5 else (f"{line}: if it is not rotated automatically, see `appswitch key --help`")
 
 
-def _cluster(found: dict[str, Any] | None) -> str:
-    return f"{found['label']}, as {found['name']} at {found['address'] or 'no address'}" if found else "none"
+def _format_cluster(cluster: dict[str, Any] | None) -> str:
+    return f"{cluster['label']}, as {cluster['name']} at {cluster['address'] or 'no address'}" if cluster else "none"
 
 
 COMMAND = Command(

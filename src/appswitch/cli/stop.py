@@ -1,4 +1,6 @@
-"""`appswitch stop`: drain programs, then end them."""
+"""`appswitch stop`: has the switch drain programs (no new connections) and terminate them, and waits until they
+exit.
+"""
 
 from __future__ import annotations
 
@@ -12,34 +14,34 @@ from appswitch.model import app_tags
 from appswitch.model.draining import LONGEST, SHOW, STOP, Request
 from appswitch.model.states import DEFAULT_GRACE, STOPPING
 
-_ASK_EVERY = 0.1
+_POLL_INTERVAL = 0.1
 
 
 def main(values: Values) -> int:
     drain, timeout = values.seconds("--drain", 10.0, LONGEST), values.seconds("--timeout", 30.0, LONGEST)
     selection = Selection(values, STOP, drain, timeout / 2 or DEFAULT_GRACE)
-    rows, latest = selection.carry_out(), time.monotonic() + drain + timeout
+    rows, deadline = selection.execute(), time.monotonic() + drain + timeout
     outcome: list[Row] = []
     for host in dict.fromkeys(row["host"] for row in rows):
-        outcome += _await_end(selection, [row for row in rows if row["host"] == host], latest)
+        outcome += _wait_for_exit(selection, [row for row in rows if row["host"] == host], deadline)
     for row in outcome:
         if row["state"] != "ended":
-            why = "give it time, or kill it" if row["state"] == STOPPING else "it was undrained"
+            advice = "give it time, or kill it" if row["state"] == STOPPING else "it was undrained"
             label = app_tags.row_label(row)
-            selection.add_problem(row["host"], f"{label} (program {row['program']}) has not exited: {why}")
+            selection.add_problem(row["host"], f"{label} (program {row['program']}) has not exited: {advice}")
     return selection.report(outcome)
 
 
-def _await_end(selection: Selection, rows: list[Row], latest: float) -> list[Row]:
-    """What has become of these programs of one host."""
-    request, problems = Request(SHOW, programs=[row["program"] for row in rows]), len(selection.problems)
+def _wait_for_exit(selection: Selection, rows: list[Row], deadline: float) -> list[Row]:
+    """Poll one host until its programs in `rows` have exited or the deadline passes. Return their last states."""
+    request, problem_count = Request(SHOW, programs=[row["program"] for row in rows]), len(selection.problems)
     while True:
-        time.sleep(_ASK_EVERY)
-        left = {row["program"]: row for row in selection.send(rows[0]["host"], request)}
-        if len(selection.problems) > problems:
+        time.sleep(_POLL_INTERVAL)
+        remaining = {row["program"]: row for row in selection.send(rows[0]["host"], request)}
+        if len(selection.problems) > problem_count:
             return rows
-        if time.monotonic() >= latest or all(row["state"] != STOPPING for row in left.values()):
-            return [left.get(row["program"], row | {"state": "ended"}) for row in rows]
+        if time.monotonic() >= deadline or all(row["state"] != STOPPING for row in remaining.values()):
+            return [remaining.get(row["program"], row | {"state": "ended"}) for row in rows]
 
 
 COMMAND = Command(

@@ -1,4 +1,4 @@
-"""`appswitch tag`: new tags for a program that runs."""
+"""`appswitch tag`: changes the tags (KEY=VALUE labels that policies match) of running programs, on one or all hosts."""
 
 from __future__ import annotations
 
@@ -19,34 +19,35 @@ from appswitch.model.policy.groups import group_typo_warnings
 def main(values: Values) -> int:
     if len(values.words) < 2:
         raise UsageError("tag takes a PROGRAM, and then KEY=VALUE to set a tag or KEY- to remove one")
-    target, *words = values.words
+    target, *changes = values.words
     host, everywhere = values.one("--host"), values.flag("--all-hosts")
     if everywhere and (host is not None or target.isdecimal()):
         raise UsageError("--all-hosts takes a name or a virtual IP, and no --host")
     fanout = Fanout(values)
     if everywhere:
         name = name_or_address(target)
-        found = fanout.ask_all(ChangeTags(target=name, changes=words, missing_ok=True), app_tags.split(name)[0])
-        if not found and not fanout.problems:
+        rows = fanout.ask_all(ChangeTags(target=name, changes=changes, missing_ok=True), app_tags.split(name)[0])
+        if not rows and not fanout.problems:
             raise SwitchError(
                 f"no program {name!r} runs on any host: `appswitch services` and `appswitch ps` list them"
             )
     else:
-        found = fanout.ask([fanout.host(host)], ChangeTags(target=target, changes=words))
-        if host is None and len(fanout.all) > 1:
+        rows = fanout.ask([fanout.resolve_host(host)], ChangeTags(target=target, changes=changes))
+        if host is None and len(fanout.all_hosts) > 1:
             _warn_of_other_hosts(values, target)
-    if not found:
+    if not rows:
         return fanout.report_problems()
-    for sentence in group_typo_warnings(word.partition("=")[0] for word in words if "=" in word):
-        warn(sentence)
+    for warning in group_typo_warnings(change.partition("=")[0] for change in changes if "=" in change):
+        warn(warning)
     header = ("HOST", "ID", "NAME", "TAGS") if everywhere else ("ID", "NAME", "TAGS")
-    shown = [row | {"name": app_tags.row_label(row), "tags": app_tags.shown_tags(row)} for row in found]
-    code = report(values, found, header, [[row[column.lower()] for column in header] for row in shown])
+    table_rows = [row | {"name": app_tags.row_label(row), "tags": app_tags.shown_tags(row)} for row in rows]
+    code = report(values, rows, header, [[row[column.lower()] for column in header] for row in table_rows])
     return max(code, fanout.report_problems())
 
 
 def _warn_of_other_hosts(values: Values, target: str) -> None:
-    with suppress(SwitchError):  # an older switch cannot tell
+    """Warn if the target also runs on other hosts, where its tags have not changed."""
+    with suppress(SwitchError):  # an older switch does not support this query
         if hosts := ask(values, FindHosts(name=target.lower())):
             warn(printable(f"{target} keeps its tags on {', '.join(hosts)}: add --all-hosts to change them there"))
 

@@ -1,4 +1,4 @@
-"""`appswitch token`: what a new host needs to join."""
+"""`appswitch token`: creates, lists and revokes the tokens with which new hosts join the cluster."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from appswitch.control.requests import GetToken, ManageTrust
 from appswitch.text import duration
 from appswitch.text.number import whole
 
-_LIMITS = (
+_LIMIT_OPTIONS = (
     Option("--ttl", "TIME", "how long it is valid, at most 10 years (default: 24h)"),
     Option("--uses", "N", "how many hosts it admits (default: any number)"),
     Option("--host", "PATTERN", "the names that those hosts may have, such as 'web-*' (default: any)"),
 )
 _MAX_TTL, _MAX_USES = 3650 * 86400.0, 1_000_000
-_PATTERN = re.compile(r"[a-z0-9._*?-]{1,63}")
+_HOST_PATTERN = re.compile(r"[a-z0-9._*?-]{1,63}")
 
 
 def main(values: Values) -> int:
-    limits = _limits(values)
+    limits = _parse_limits(values)
     match values.words:
         case [] | ["create"]:
             text = secure.request(values, ManageTrust(action="token", **limits)) if limits else ask(values, GetToken())
@@ -36,56 +36,58 @@ def main(values: Values) -> int:
             return show(text)
         case ["list"] if not limits:
             return _list(values)
-        case ["revoke", given] if not limits:
-            id_ = _id_of(given)
+        case ["revoke", id_or_token] if not limits:
+            id_ = _token_id(id_or_token)
             secure.request(values, ManageTrust(action="revoke", id=id_))
             return tell(f"Token {id_} is revoked. Hosts that have joined with it stay members.")
     raise UsageError("give only options to create a token; or list; or revoke ID")
 
 
-def _limits(values: Values) -> dict[str, Any]:
-    found: dict[str, Any] = {}
+def _parse_limits(values: Values) -> dict[str, Any]:
+    """Return the request fields for --ttl, --uses and --host. Raises UsageError if a value is invalid."""
+    limits: dict[str, Any] = {}
     if (ttl := values.one("--ttl")) is not None:
         try:
-            found["ttl"] = float(duration.parse(ttl, 1, _MAX_TTL))
+            limits["ttl"] = float(duration.parse(ttl, 1, _MAX_TTL))
         except ValueError as error:
             raise UsageError(f"--ttl {error}") from None
     if (uses := values.one("--uses")) is not None:
-        found["uses"] = whole(uses, 1, _MAX_USES)
-        if found["uses"] is None:
+        limits["uses"] = whole(uses, 1, _MAX_USES)
+        if limits["uses"] is None:
             raise UsageError(f"--uses takes a number from 1 to {_MAX_USES}, not {uses[:80]!r}")
     if (hosts := values.one("--host")) is not None:
-        if not _PATTERN.fullmatch(hosts.lower()):
+        if not _HOST_PATTERN.fullmatch(hosts.lower()):
             raise UsageError(f"--host takes a host's name, or a pattern with * and ?, not {hosts[:80]!r}")
-        found["hosts"] = hosts.lower()
-    return found
+        limits["hosts"] = hosts.lower()
+    return limits
 
 
-def _id_of(given: str) -> str:
-    if not given.strip().lower().startswith(token.SECURE_PREFIX):
-        return given.strip().lower()
+def _token_id(id_or_token: str) -> str:
+    """Return a token's ID, given either that ID or the whole token."""
+    if not id_or_token.strip().lower().startswith(token.SECURE_PREFIX):
+        return id_or_token.strip().lower()
     try:
-        return hashlib.sha256(token.decode(given).secret).hexdigest()[:12]
+        return hashlib.sha256(token.decode(id_or_token).secret).hexdigest()[:12]
     except token.TokenError as error:
         raise UsageError(str(error)) from None
 
 
 def _list(values: Values) -> int:
-    found = secure.request(values, ManageTrust(action="tokens"))
-    for row in found:
+    tokens = secure.request(values, ManageTrust(action="tokens"))
+    for row in tokens:
         row["expires"] = datetime.datetime.fromtimestamp(row["expires"], datetime.UTC).isoformat(timespec="seconds")
     rows = [
         (row["id"], row["state"], row["expires"], f"{row['uses']}/{row['max_uses'] or 'any'}", row["hosts"])
-        for row in found
+        for row in tokens
     ]
-    return report(values, found, ("ID", "STATE", "EXPIRES", "USES", "HOSTS"), rows)
+    return report(values, tokens, ("ID", "STATE", "EXPIRES", "USES", "HOSTS"), rows)
 
 
 COMMAND = Command(
     "token",
     "[list | revoke ID] [OPTIONS]",
     "Print a token that a new host needs to join this switch's cluster.",
-    (*_LIMITS, OUTPUT, RUN_DIR),
+    (*_LIMIT_OPTIONS, OUTPUT, RUN_DIR),
     main,
     """
     A$ appswitch up --node-interface eth0 --secure

@@ -1,4 +1,4 @@
-"""`appswitch top`: the services, the busiest first."""
+"""`appswitch top`: shows the traffic of each service, busiest first, as a live screen or as one snapshot."""
 
 from __future__ import annotations
 
@@ -12,39 +12,39 @@ from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, 
 from appswitch.cli.output import report
 from appswitch.control.requests import GetTraffic
 
-#: Seconds that rates and times are of.
-USUAL, LONGEST = 10, 3600
+#: The default and maximum period over which rates and latencies are computed, in seconds.
+DEFAULT_PERIOD, MAX_PERIOD = 10, 3600
 
 
 def main(values: Values) -> int:
-    seconds = round(values.seconds("--seconds", USUAL, LONGEST))
+    seconds = round(values.seconds("--seconds", DEFAULT_PERIOD, MAX_PERIOD))
     if seconds < 1:
-        raise UsageError(f"--seconds takes a time from 1s to {LONGEST}s, not {values.one('--seconds')!r}")
-    read = partial(ask, values, GetTraffic(seconds=seconds, all_hosts=values.flag("--all-hosts")))
-    found, order = read(), values.one("--sort") or top_table.USUAL_ORDER
+        raise UsageError(f"--seconds takes a time from 1s to {MAX_PERIOD}s, not {values.one('--seconds')!r}")
+    fetch = partial(ask, values, GetTraffic(seconds=seconds, all_hosts=values.flag("--all-hosts")))
+    traffic, order = fetch(), values.one("--sort") or top_table.DEFAULT_ORDER
     on_terminal = os.isatty(0) and os.isatty(1) and os.environ.get("TERM") not in ("dumb", "unknown")
     if on_terminal and not values.flag("--output"):
-        from appswitch.cli import top_screen  # here, for one look needs no Rich
+        from appswitch.cli import top_screen  # imported late, because a snapshot does not need Rich
 
-        top_screen.run(found, read, top_screen.Screen(order, seconds))
+        top_screen.run(traffic, fetch, top_screen.Screen(order, seconds))
         return 0
-    for sentence in found["warnings"]:
-        warn(sentence)
-    loads = top_table.in_order(found["services"], order)
-    document = found | {"services": loads} if values.flag("--sort") else found
+    for warning in traffic["warnings"]:
+        warn(warning)
+    loads = top_table.sort_rows(traffic["services"], order)
+    document = traffic | {"services": loads} if values.flag("--sort") else traffic
     columns = top_table.COLUMNS.values()
     rows = [[*(column.cell(load) for column in columns), top_table.state(load)] for load in loads]
     return report(values, document, [*(column.title for column in columns), "STATE"], rows)
 
 
-_ORDERS = tuple(top_table.COLUMNS)
+_SORT_COLUMNS = tuple(top_table.COLUMNS)
 COMMAND = Command(
     "top",
     "[OPTIONS]",
     "Show services by host: connections and refusals per second, open connections, and connect latency.",
     (
-        Option("--sort", "COLUMN", f"{either(_ORDERS)} (default: {top_table.USUAL_ORDER})", _ORDERS),
-        Option("--seconds", "TIME", f"compute rates and latency over this period (default: {USUAL})"),
+        Option("--sort", "COLUMN", f"{either(_SORT_COLUMNS)} (default: {top_table.DEFAULT_ORDER})", _SORT_COLUMNS),
+        Option("--seconds", "TIME", f"compute rates and latency over this period (default: {DEFAULT_PERIOD})"),
         Option("--all-hosts", "", "count the clients of all hosts, not only this one's"),
         OUTPUT,
         RUN_DIR,

@@ -1,4 +1,4 @@
-"""The columns of `appswitch top`, and its orders."""
+"""The columns of `appswitch top`: how each is formatted and sorted. The live screen and the snapshot both use them."""
 
 from __future__ import annotations
 
@@ -10,55 +10,56 @@ from appswitch.cli.output import health, printable
 Row = dict[str, Any]
 
 
-def rate(value: float) -> str:
+def format_rate(value: float) -> str:
     if 0 < value < 0.1:
         return "<0.1"
     return f"{value:.1f}" if 0 < value < 100 else f"{value:.0f}"
 
 
-def _duration(microseconds: int) -> str:
+def _format_duration(microseconds: int) -> str:
     if microseconds < 1000:
         return f"{microseconds}us"
     return f"{microseconds / 1e3:.1f}ms" if microseconds < 1e6 else f"{microseconds / 1e6:.1f}s"
 
 
 class Column(NamedTuple):
-    """`number` writes its value; a column without it holds text."""
+    """A column that shows the row's value under `key`. `format_number` is None for a text column."""
 
     title: str
     key: str
-    number: Callable[[Any], str] | None = None
+    format_number: Callable[[Any], str] | None = None
 
     def cell(self, row: Row) -> str:
         value = (self.key == "name" and row.get("dns_name")) or row[self.key]
-        return printable(value) if value is None or self.number is None else self.number(value)
+        return printable(value) if value is None or self.format_number is None else self.format_number(value)
 
 
-#: By the names that `--sort` takes.
+#: The columns, by the names that `--sort` accepts.
 COLUMNS = {
     "name": Column("SERVICE", "name"),
     "host": Column("HOST", "host"),
-    "connects": Column("CONNECTS/S", "connects_per_s", rate),
-    "refusals": Column("REFUSALS/S", "refusals_per_s", rate),
+    "connects": Column("CONNECTS/S", "connects_per_s", format_rate),
+    "refusals": Column("REFUSALS/S", "refusals_per_s", format_rate),
     "open": Column("OPEN", "open", str),
-    "median": Column("MEDIAN", "setup_median_us", _duration),
-    "p99": Column("P99", "setup_p99_us", _duration),
+    "median": Column("MEDIAN", "setup_median_us", _format_duration),
+    "p99": Column("P99", "setup_p99_us", _format_duration),
 }
-USUAL_ORDER = "connects"
+DEFAULT_ORDER = "connects"
 
 
 def state(row: Row) -> str:
-    """The STATE cell. A switch of version 0.2.0 reports no states."""
+    """Return the STATE cell. A switch of version 0.2.0 reports no states."""
     return printable(health(row.get("states", {})))
 
 
-def is_troubled(row: Row) -> bool:
+def is_degraded(row: Row) -> bool:
+    """Return whether any instance of the service is not up."""
     return any(name != "up" for name in row.get("states", ()))
 
 
-def in_order(rows: list[Row], order: str) -> list[Row]:
-    """Text by the alphabet, numbers from the largest."""
+def sort_rows(rows: list[Row], order: str) -> list[Row]:
+    """Sort the rows by the column `order`: text alphabetically, and numbers in descending order."""
     column = COLUMNS[order]
-    if column.number is None:
+    if column.format_number is None:
         return sorted(rows, key=column.cell)
     return sorted(rows, key=lambda row: (-(row[column.key] or 0), -row["refusals"], -row["open"]))

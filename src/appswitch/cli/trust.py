@@ -1,4 +1,8 @@
-"""`appswitch trust`: convert a cluster to a secure one, and manage its authority."""
+"""`appswitch trust`: converts a running cluster to a secure one, and exports or imports its certificate authority.
+
+In a secure cluster each host has a certificate, and traffic between hosts uses a WireGuard tunnel. The conversion has
+three stages: hosts enroll (`init`), move their traffic into the tunnel, and then reject all other traffic (`enforce`).
+"""
 
 from __future__ import annotations
 
@@ -21,10 +25,10 @@ from appswitch.text import saved_text
 
 _FORCE = Option("--force", help="enforce even if some hosts are not ready; those without a certificate are cut off")
 _ENCRYPTING, _ENFORCED = 1, 2
-#: Seconds for the hosts to complete a step.
-_TIMEOUT = 15.0
-_MAX_FILE = 16 << 10
-_STAGES = {
+#: Seconds to wait for the hosts to complete a step.
+_STEP_TIMEOUT = 15.0
+_MAX_FILE_SIZE = 16 << 10
+_STAGE_MESSAGES = {
     "off": "This host is not in a secure cluster.",
     "enrolling": "Hosts are getting their certificates; traffic is not encrypted yet. Next: `appswitch trust enforce`.",
     "encrypting": "The conversion is not complete: repeat `appswitch trust enforce` on the admin host.",
@@ -35,55 +39,57 @@ _STAGES = {
 def main(values: Values) -> int:
     match values.words:
         case [] | ["status"]:
-            return _show(values, _status(values))
+            return _print_status(values, _fetch_status(values))
         case ["init"]:
             secure.request(values, ManageTrust(action="init"))
-            _wait(lambda: all(_is_settled(host) for host in _status(values)["hosts"]))
-            found = _status(values)
-            waiting = any(host["state"] == "waiting" for host in found["hosts"])
-            return _show(values, found) or (secure.UNCONFIRMED if waiting else 0)
+            _wait_until(lambda: all(_is_settled(host) for host in _fetch_status(values)["hosts"]))
+            status = _fetch_status(values)
+            waiting = any(host["state"] == "waiting" for host in status["hosts"])
+            return _print_status(values, status) or (secure.EXIT_UNCONFIRMED if waiting else 0)
         case ["enforce"]:
             return _enforce(values)
         case ["export", path]:
             return _export(values, path)
         case ["import", path]:
-            secure.request(values, ManageTrust(action="import", pem=_read(path)))
+            secure.request(values, ManageTrust(action="import", pem=_read_authority(path)))
             return tell("This host is an admin now.")
     raise UsageError("unknown subcommand: give none, init, enforce, export FILE or import FILE")
 
 
-def _status(values: Values) -> Any:
+def _fetch_status(values: Values) -> Any:
     return ask(values, GetTrustStatus())
 
 
 def _is_settled(host: dict[str, Any]) -> bool:
+    """Return whether a host's enrollment is over, successfully or not."""
     return bool(host["state"] == "removed" or host["tunnel"] == "up" or host["problems"])
 
 
-def _show(values: Values, found: dict[str, Any]) -> int:
+def _print_status(values: Values, status: dict[str, Any]) -> int:
     if values.one("--output") == "json":
-        return report(values, found, (), [])
-    for host in found["hosts"] or [{"name": "this host", "problems": found["problems"]}]:
+        return report(values, status, (), [])
+    for host in status["hosts"] or [{"name": "this host", "problems": status["problems"]}]:
         for problem in host["problems"]:
             warn(printable(f"{host['name']}: {problem}"))
-    if found["stage"] == "off":
-        return show(_STAGES["off"])
-    show(f"{_STAGES[found['stage']]}\nAuthority: {found['authority']}")
-    if found["stage"] == "enforced" and (count := found["clear_connections"]):
+    if status["stage"] == "off":
+        return show(_STAGE_MESSAGES["off"])
+    show(f"{_STAGE_MESSAGES[status['stage']]}\nAuthority: {status['authority']}")
+    if status["stage"] == "enforced" and (count := status["clear_connections"]):
         show(f"Connections of this host that are older than the tunnel, and stay unencrypted until they close: {count}")
     rows = [
         (host["name"], host["state"] + (",admin" if host["admin"] else ""), host["tunnel"], host["fingerprint"])
-        for host in found["hosts"]
+        for host in status["hosts"]
     ]
-    return report(values, found, ("HOST", "STATE", "TUNNEL", "FINGERPRINT"), rows)
+    return report(values, status, ("HOST", "STATE", "TUNNEL", "FINGERPRINT"), rows)
 
 
 def _enforce(values: Values) -> int:
-    force, checked = values.flag("--force"), secure.request(values, ManageTrust(action="check"))
-    if checked["stage"] != "enforced":
-        if checked["obstacles"] and not force:
+    """Move all hosts' traffic into the tunnel, make them reject other traffic, and replace the cluster's keys."""
+    force, readiness = values.flag("--force"), secure.request(values, ManageTrust(action="check"))
+    if readiness["stage"] != "enforced":
+        if readiness["obstacles"] and not force:
             raise SwitchError(
-                printable(f"nothing was changed, because {'; '.join(checked['obstacles'])}: ")
+                printable(f"nothing was changed, because {'; '.join(readiness['obstacles'])}: ")
                 + "see `appswitch trust`; upgrade or start those hosts, open their ports, or add --force"
             )
         members = [row for row in ask(values, ListMembers()) if row["kind"] == "switch"]
@@ -91,23 +97,25 @@ def _enforce(values: Values) -> int:
         for row in (row for row in members if not row["tunnel"]):
             warn(printable(f"{row['name']} has no certificate: to return, it needs `appswitch leave` and a new token"))
         secure.request(values, ManageTrust(action="advance", stage=_ENCRYPTING))
-        if not _wait(lambda: secure.request(values, ManageTrust(action="check"))["moved"]) and not force:
+        if not _wait_until(lambda: secure.request(values, ManageTrust(action="check"))["moved"]) and not force:
             raise SwitchError("some hosts have not moved their services into the tunnel yet: repeat this command")
         time.sleep(secure.SETTLE_TIME)
         secure.request(values, ManageTrust(action="advance", stage=_ENFORCED))
-        _wait(lambda: live <= _in_tunnel(values))
+        _wait_until(lambda: live <= _hosts_in_tunnel(values))
     unconfirmed = secure.request(values, ManageTrust(action="spread"))
     secure.replace_keys(values, "appswitch trust enforce")
-    return _show(values, _status(values)) or secure.report_unconfirmed(unconfirmed, "is cut off")
+    return _print_status(values, _fetch_status(values)) or secure.report_unconfirmed(unconfirmed, "is cut off")
 
 
-def _in_tunnel(values: Values) -> set[str]:
+def _hosts_in_tunnel(values: Values) -> set[str]:
+    """Return the names of the live hosts that already use their tunnel address."""
     rows = ask(values, ListMembers())
     return {row["name"] for row in rows if row["state"] == "alive" and tunnel.has(row["address"])}
 
 
-def _wait(is_done: Callable[[], object]) -> bool:
-    deadline = time.monotonic() + _TIMEOUT
+def _wait_until(is_done: Callable[[], object]) -> bool:
+    """Poll until `is_done` returns a true value. Return False on a timeout."""
+    deadline = time.monotonic() + _STEP_TIMEOUT
     while not is_done():
         if time.monotonic() > deadline:
             return False
@@ -116,6 +124,7 @@ def _wait(is_done: Callable[[], object]) -> bool:
 
 
 def _export(values: Values, path: str) -> int:
+    """Write the authority's certificate and private key to a new file of mode 0600, or to standard output."""
     text = secure.request(values, ManageTrust(action="export"))
     if path == "-":
         return show(text.rstrip())
@@ -132,10 +141,10 @@ def _export(values: Values, path: str) -> int:
     return tell(f"The authority is saved in {path}. Anyone who has that file controls the cluster.")
 
 
-def _read(path: str) -> str:
+def _read_authority(path: str) -> str:
     try:
         with open(sys.stdin.fileno() if path == "-" else path, "rb", closefd=path != "-") as file:
-            text = saved_text.decode(file.read(_MAX_FILE))
+            text = saved_text.decode(file.read(_MAX_FILE_SIZE))
     except OSError as error:
         raise SwitchError(f"cannot read {path} ({error.strerror}): check its path and permissions") from None
     except saved_text.NotText:

@@ -1,4 +1,4 @@
-"""`appswitch ui`: the map of who talks to whom, in a browser."""
+"""`appswitch ui`: serves a live map of the traffic between services on loopback, and opens it in a browser."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ from appswitch.ui.site import MapSite
 
 def main(values: Values) -> int:
     text = values.one("--port")
-    wanted = 0 if text is None else whole(text.strip(), 1, 65535)
-    if wanted is None:
+    requested_port = 0 if text is None else whole(text.strip(), 1, 65535)
+    if requested_port is None:
         raise UsageError(f"--port takes a port from 1 to 65535, not {text!r}")
     client = Client(values.one("--run-dir"))
-    client.status()
-    named = paths.named(values.one("--run-dir"), {})
-    with _listen(wanted) as listener:
+    client.status()  # fails early if no switch is up
+    run_dir = paths.named(values.one("--run-dir"), {})
+    with _listen(requested_port) as listener:
         port = listener.getsockname()[1]
         site: MapSite = MapSite(
             client,
-            ["--run-dir", named.path] if named else [],
+            ["--run-dir", run_dir.path] if run_dir else [],
             lambda: tell(f"A browser has opened it. For another: {site.link(port)}"),
         )
         link = site.link(port)

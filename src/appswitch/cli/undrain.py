@@ -1,4 +1,4 @@
-"""`appswitch undrain`: new connections for what was drained."""
+"""`appswitch undrain`: sends new connections to drained programs again. The implementation is in draining.py."""
 
 from functools import partial
 

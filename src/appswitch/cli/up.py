@@ -1,4 +1,4 @@
-"""`appswitch up`: start the switch."""
+"""`appswitch up`: starts the switch, the per-host daemon. `settings/already_up.py` handles a switch that is running."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import os
 import time
 from dataclasses import replace
 
-from appswitch.cli import starting
+from appswitch.cli import autostart
 from appswitch.cli.main import leave_out_features, tell
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.settings import already_up, saved, startup
@@ -44,57 +44,55 @@ def main(values: Values) -> int:
     lock = _lock_or_none(run_dir, uid)
     if lock is None:
         return already_up.main(values, run_dir, config)
-    line = f"The switch is up in {run_dir}."
+    message = f"The switch is up in {run_dir}."
     try:
         daemon.check_address_space()
-        last = startup.last_membership(config, run_dir, uid)
-        last_options = last.options if last else {}
+        last_membership = startup.last_membership(config, run_dir, uid)
+        last_options = last_membership.options if last_membership else {}
         merged = saved.merge(config, last_options, values.all("--reset"))
         config = merged.config
-        switch = startup.with_cluster(startup.standalone(config, run_dir, uid), config)
-        switch = replace(switch, missing=_missing(uid), options=merged.options)
+        settings = startup.with_cluster(startup.standalone(config, run_dir, uid), config)
+        settings = replace(settings, missing=_missing_features(uid), options=merged.options)
     except BaseException:
         remove_run_dir(run_dir, lock)
         raise
-    if switch.cluster is not None:
-        line += f" This host is {switch.cluster.name} in the cluster {switch.cluster.label}."
-        if switch.cluster.secure or switch.cluster.enrollment:
-            line += " Its traffic to other hosts is encrypted."
+    if settings.cluster is not None:
+        message += f" This host is {settings.cluster.name} in the cluster {settings.cluster.label}."
+        if settings.cluster.secure or settings.cluster.enrollment:
+            message += " Its traffic to other hosts is encrypted."
     else:
         already_up.warn_of_cluster_flags(values)
-    line = " ".join([line, *saved.summary(merged, last_options)])
-    if last is not None and last.drained:
-        line += " This host is still drained: to undo that, run `appswitch undrain --host .`."
-    if switch.cluster is not None and switch.cluster.serf is not None and not switch.cluster.serf.keys:
-        line += f" Serf's gossip is unencrypted: anyone who reaches port {switch.cluster.serf.port} can join."
-    if guards := [name for name, _ in switch.missing if FEATURES[name].guard]:
-        line += (
-            f" This kernel lacks features that confine hostile programs ({', '.join(guards)}): see `appswitch status`."
-        )
-    left = len(unserved_programs.living(run_dir))
+    message = " ".join([message, *saved.summary(merged, last_options)])
+    if last_membership is not None and last_membership.drained:
+        message += " This host is still drained: to undo that, run `appswitch undrain --host .`."
+    if settings.cluster is not None and settings.cluster.serf is not None and not settings.cluster.serf.keys:
+        message += f" Serf's gossip is unencrypted: anyone who reaches port {settings.cluster.serf.port} can join."
+    if missing_guards := [name for name, _ in settings.missing if FEATURES[name].guard]:
+        message += f" This kernel lacks features that confine hostile programs ({', '.join(missing_guards)}): see `appswitch status`."
+    unserved_count = len(unserved_programs.living(run_dir))
     if remark := address_range.remark(
-        switch.network,
+        settings.network,
         address_range.taken(),
         asked=SwitchSpec.network in config.given,
-        cluster=switch.cluster is not None,
+        cluster=settings.cluster is not None,
     ):
-        line += f" {remark}"
-    if logout := starting.at_logout(run_dir.path):
-        line += f" {logout}."
+        message += f" {remark}"
+    if warning := autostart.logout_warning(run_dir.path):
+        message += f" {warning}."
     level = getattr(logging, config.log_level.upper())
     if not values.flag("--foreground"):
-        daemon.serve_in_background(switch, lock, level)
-        if switch.rejoining:
+        daemon.serve_in_background(settings, lock, level)
+        if settings.rejoining:
             already_up.warn_if_isolated(run_dir)
-        if switch.gateway.wanted:
+        if settings.gateway.wanted:
             already_up.warn_if_no_gateway(run_dir)
-        return tell(line + unserved_programs.remark(run_dir, left))
+        return tell(message + unserved_programs.remark(run_dir, unserved_count))
 
-    def ready() -> None:
-        tell(line + unserved_programs.remark(run_dir, left))
+    def on_ready() -> None:
+        tell(message + unserved_programs.remark(run_dir, unserved_count))
 
     try:
-        daemon.serve(switch, lock, level, ready)
+        daemon.serve(settings, lock, level, on_ready)
     except SwitchError:
         remove_run_dir(run_dir, lock)
         raise
@@ -107,26 +105,26 @@ def _check_usage(values: Values) -> None:
             raise UsageError(f"--keep-settings and {option.name} are mutually exclusive")
 
 
-def _missing(uid: int) -> tuple[tuple[str, str], ...]:
+def _missing_features(uid: int) -> tuple[tuple[str, str], ...]:
     """Return the features that this kernel lacks. Raises SwitchError if the switch cannot work without one of them."""
     if confine.is_nested():
         raise SwitchError("a switch cannot run inside a program that is under AppSwitch: start it outside")
     try:
-        found = probe.missing()
+        missing = probe.missing()
     except OSError as error:
         raise SwitchError(
             f"cannot start a process ({error.strerror}): stop some other processes, then try again"
         ) from None
-    if (refusal := found.get(features.ACCESS)) is not None:
+    if (refusal := missing.get(features.ACCESS)) is not None:
         raise SwitchError(refusal)
-    for name, without in found.items():
+    for name, consequence in missing.items():
         if FEATURES[name].needed:
-            raise SwitchError(f"this kernel has no {name} ({FEATURES[name].since}): {without}")
-    if (refusal := found.get(features.USER_NAMESPACES)) is not None:
+            raise SwitchError(f"this kernel has no {name} ({FEATURES[name].since}): {consequence}")
+    if (refusal := missing.get(features.USER_NAMESPACES)) is not None:
         if uid != 0:
             raise SwitchError(refusal)
-        found[features.USER_NAMESPACES] = f"{FEATURES[features.USER_NAMESPACES].without}: {refusal}"
-    return tuple(found.items())
+        missing[features.USER_NAMESPACES] = f"{FEATURES[features.USER_NAMESPACES].without}: {refusal}"
+    return tuple(missing.items())
 
 
 def _lock_or_none(run_dir: RunDir, uid: int) -> int | None:

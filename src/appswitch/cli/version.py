@@ -1,4 +1,4 @@
-"""`appswitch version`."""
+"""`appswitch version`: prints the version, and whether the optional C core and C launcher are in use."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ def main(values: Values) -> int:
     leave_out_features()
     reason = launcher.why_not()
     if values.one("--output") == "json":
-        used = {"compiled": reason is None, "reason": reason}
-        return show(json.dumps({"version": __version__, "core": core.document(), "launcher": used}))
-    for_people = f"\ncore: {core.describe(core.unavailable_reason())}\nlauncher: {core.describe(reason)}"
-    return show(f"appswitch {__version__}{for_people if os.isatty(1) else ''}")  # scripts rely on one line
+        launcher_status = {"compiled": reason is None, "reason": reason}
+        return show(json.dumps({"version": __version__, "core": core.document(), "launcher": launcher_status}))
+    details = f"\ncore: {core.describe(core.unavailable_reason())}\nlauncher: {core.describe(reason)}"
+    return show(f"appswitch {__version__}{details if os.isatty(1) else ''}")  # scripts rely on one line
 
 
 COMMAND = Command(

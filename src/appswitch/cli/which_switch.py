@@ -1,4 +1,4 @@
-"""Root's switch or a user's own: what `--switch` means, and what a user is told when both are up."""
+"""Chooses between root's system-wide switch and a user's own: handles `--switch`, and words the related notices."""
 
 from __future__ import annotations
 
@@ -9,55 +9,55 @@ from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 
-#: Whoever runs one of these may miss a service of the other switch.
-_TELLING = ("run", "resolve", "status", "services")
+#: These commands print a notice if both switches are up, because the user may miss a service of the other one.
+_COMMANDS_WITH_NOTICE = ("run", "resolve", "status", "services")
 
 
 def choose(command: str, values: Values) -> str:
-    """Turn --switch into --run-dir. Returns what the user should know, if anything. UsageError, SwitchError."""
-    wanted, uid = values.one(SWITCH.name), os.geteuid()
-    if wanted is None:
-        chosen = values.flag(RUN_DIR.name) or os.environ.get(paths.ENVIRONMENT)
-        return remark(uid) if command in _TELLING and not chosen else ""
+    """Translate --switch into --run-dir, and return a notice for the user or "". Raises UsageError or SwitchError."""
+    choice, uid = values.one(SWITCH.name), os.geteuid()
+    if choice is None:
+        is_explicit = values.flag(RUN_DIR.name) or os.environ.get(paths.ENVIRONMENT)
+        return shadowing_notice(uid) if command in _COMMANDS_WITH_NOTICE and not is_explicit else ""
     if values.flag(RUN_DIR.name):
         raise UsageError("--switch and --run-dir are mutually exclusive: both choose the switch")
-    if wanted == "system" and uid != 0:
-        if reason := barred(uid):
+    if choice == "system" and uid != 0:
+        if reason := access_denial(uid):
             raise SwitchError(reason)
         if not _is_up(RunDir(paths.ROOTS), uid):
             raise SwitchError("root's switch is not up: run `sudo appswitch up`, or use --switch own")
-    values.put(RUN_DIR.name, paths.ROOTS if wanted == "system" else paths.own(os.environ, uid).path)
+    values.put(RUN_DIR.name, paths.ROOTS if choice == "system" else paths.own(os.environ, uid).path)
     return ""
 
 
-def remark(uid: int) -> str:
-    """A sentence when this user's own switch hides root's, else nothing."""
-    roots, own = RunDir(paths.ROOTS), paths.own(os.environ, uid)
-    if uid == 0 or not os.path.exists(roots.control) or not _is_up(own, uid):
+def shadowing_notice(uid: int) -> str:
+    """Return a notice if this user's own switch hides root's, or else ""."""
+    system_dir, own_dir = RunDir(paths.ROOTS), paths.own(os.environ, uid)
+    if uid == 0 or not os.path.exists(system_dir.control) or not _is_up(own_dir, uid):
         return ""
-    other = barred(uid)
-    if not other and _is_up(roots, uid):
-        other = f"you can also use root's switch in {roots}: --switch system uses that"
-    return other and f"this is your own switch in {own} (--switch own hides this line); {other}"
+    detail = access_denial(uid)
+    if not detail and _is_up(system_dir, uid):
+        detail = f"you can also use root's switch in {system_dir}: --switch system uses that"
+    return detail and f"this is your own switch in {own_dir} (--switch own hides this line); {detail}"
 
 
-def barred(uid: int) -> str:
-    """A sentence when root has a switch that does not admit this user, else nothing."""
+def access_denial(uid: int) -> str:
+    """Return an explanation if root has a switch that this user may not connect to, or else ""."""
     control = RunDir(paths.ROOTS).control
     if uid == 0 or not os.path.exists(control) or os.access(control, os.W_OK):
         return ""
-    import grp  # here, for most runs do not come so far
+    import grp  # imported late, because most runs return earlier
 
-    mend = (
+    fix = (
         "root can restart it with `appswitch down` and `appswitch up --socket-group GROUP`, and add you to that "
         "group; then log in again"
     )
     try:
         if gid := os.stat(control).st_gid:
-            mend = f"ask root to add you to the group {grp.getgrgid(gid).gr_name}, then log in again"
+            fix = f"ask root to add you to the group {grp.getgrgid(gid).gr_name}, then log in again"
     except (OSError, KeyError):
         pass
-    return f"you have no access to root's switch in {paths.ROOTS}, so you do not see its services: {mend}"
+    return f"you have no access to root's switch in {paths.ROOTS}, so you do not see its services: {fix}"
 
 
 def _is_up(run_dir: RunDir, uid: int) -> bool:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.cli.completion import answer
+from appswitch.cli.completion import complete
 from appswitch.cli.main import COMMANDS
 from support import modes
 from support.command import installed_command
@@ -31,7 +31,7 @@ def live(appswitch_command: Callable[[modes.Person], Path]) -> Iterator[Switch]:
 
 
 def offered(line: str) -> list[str]:
-    kind, *lines = answer(line.split(" "))
+    kind, *lines = complete(line.split(" "))
     return [line.partition("\t")[0] for line in lines] if kind == "words" else [f"<{kind}>"]
 
 

@@ -1,4 +1,4 @@
-"""A switch that `run` starts is in nobody else's service or session (cli/starting.py)."""
+"""A switch that `run` starts is in nobody else's service or session (cli/autostart.py)."""
 
 import contextlib
 import os

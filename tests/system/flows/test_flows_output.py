@@ -5,7 +5,7 @@ import os
 import pytest
 
 from appswitch.cli import following, logs
-from appswitch.cli.listing import selector
+from appswitch.cli.listing import row_filter
 from appswitch.cli.options import UsageError, Values
 from appswitch.cli.output import GrowingTable
 from appswitch.cli.services import COLUMNS
@@ -30,13 +30,13 @@ ROWS = [WEB, WEB | {"name": "web-2", "port": 81, "address": None}, WEB | {"name"
     ],
 )
 def test_filters(filters, ports):
-    assert [row["port"] for row in filter(selector(COLUMNS, filters), ROWS)] == ports
+    assert [row["port"] for row in filter(row_filter(COLUMNS, filters), ROWS)] == ports
 
 
 def test_mistakes_are_told():
     for text, said in (("web", "COLUMN=VALUE"), ("nmae=web", "did you mean name")):
         with pytest.raises(UsageError, match=said):
-            selector(COLUMNS, [text])
+            row_filter(COLUMNS, [text])
     for text in ("-1m", "1y", "", "9" * 99 + "s"):
         with pytest.raises(UsageError, match="--since takes a number of seconds, or a time such as"):
             following.main(Values({"--since": [text]}, []), COLUMNS, ListFlows())
@@ -53,7 +53,7 @@ def test_what_matters_stays_at_80_columns(name):
 
 def test_a_followed_table_repeats_its_header_only_when_columns_move():
     table = GrowingTable(["A", "RULE"], [], 80)
-    said = [table.more(rows) for rows in ([], [], [["a", "a long \x1b"]], [["aa", "b"]])]
+    said = [table.add_rows(rows) for rows in ([], [], [["a", "a long \x1b"]], [["aa", "b"]])]
     assert said == ["A  RULE", "", "a  a long \\x1b", "A   RULE\naa  b"]
 
 
@@ -62,7 +62,7 @@ def test_the_log_is_followed_into_its_next_file(tmp_path):
     (tmp_path / "log.old").write_text("1\n")
     with log.open("wb", 0) as first:
         first.write(b"2\n3")
-        pieces = logs.pieces(str(log))
+        pieces = logs.read_chunks(str(log))
         assert next(pieces) == b"1\n2"
         first.write(b"3\n")
     os.replace(log, f"{log}.old")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from appswitch.cli.starting import is_removed_at_logout
+from appswitch.cli.autostart import is_removed_at_logout
 from appswitch.linux.control_groups import Group
 
 

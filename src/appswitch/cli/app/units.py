@@ -18,9 +18,9 @@ from appswitch.app.readiness import Observation
 from appswitch.app.runner import rules
 from appswitch.app.state import StateDir
 from appswitch.cli.app import copy as app_copy
+from appswitch.cli.autostart import own_command
 from appswitch.cli.main import complain, tell
 from appswitch.cli.options import UsageError, Values
-from appswitch.cli.starting import own_command
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from appswitch import __version__
-from appswitch.cli import starting, which_switch
+from appswitch.cli import autostart, which_switch
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Facts, Finding, of_sentence
 from appswitch.control import capabilities
 from appswitch.control.errors import SwitchError
@@ -42,9 +42,9 @@ def permissions(facts: Facts) -> Iterator[Finding]:
         yield Finding(PROBLEM, f"{folder} belongs to another user", "choose another directory with --run-dir")
     else:
         yield Finding(OK, f"you may use {folder}")
-    if other := which_switch.barred(facts.uid):
+    if other := which_switch.access_denial(facts.uid):
         yield of_sentence(NOTE, other)
-    if logout := starting.at_logout(facts.run_dir.path):
+    if logout := autostart.logout_warning(facts.run_dir.path):
         yield of_sentence(NOTE, logout)
 
 

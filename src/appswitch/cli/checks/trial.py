@@ -10,7 +10,7 @@ import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
-from appswitch.cli import starting
+from appswitch.cli import autostart
 from appswitch.cli.checks import OK, PROBLEM, Facts, Finding, of_sentence
 from appswitch.cli.options import VARIABLES
 from appswitch.linux import features
@@ -72,7 +72,7 @@ def _appswitch(environ: Mapping[str, str], command: str, run_dir: str, *words: s
     """Returns the command's error, or nothing if it succeeds."""
     try:
         done = subprocess.run(
-            [*starting.own_command(), command, "--run-dir", run_dir, *words],
+            [*autostart.own_command(), command, "--run-dir", run_dir, *words],
             env=environ,
             stdin=subprocess.DEVNULL,
             capture_output=True,

@@ -1,0 +1,116 @@
+"""Starts a switch on behalf of `appswitch run` when none is up.
+
+Other programs will depend on that switch, so it must not stop with the caller's systemd unit or inherit the caller's
+limits. It gets a systemd scope or a cgroup of its own where possible. Otherwise the user is warned.
+"""
+
+from __future__ import annotations
+
+import os
+import pwd
+import resource
+import shutil
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+
+from appswitch.cli import which_switch
+from appswitch.control import paths
+from appswitch.linux import control_groups
+
+_LINGER_DIR = "/var/lib/systemd/linger"
+_LIMITS = (resource.RLIMIT_CPU, resource.RLIMIT_FSIZE, resource.RLIMIT_AS, resource.RLIMIT_DATA)
+
+
+def own_command() -> list[str]:
+    """Return the argv that runs this installation's `appswitch`. -P keeps the current directory off sys.path."""
+    script = sys.argv[0]
+    is_our_script = os.path.basename(script) == "appswitch" and os.access(script, os.R_OK)
+    return [sys.executable, "-P", *([script] if is_our_script else ["-m", "appswitch.cli.main"])]
+
+
+def launch(command: Sequence[str], run_dir: str, timeout: float) -> tuple[subprocess.CompletedProcess[bytes], str]:
+    """Run `command`, which starts a switch in `run_dir`. Return its result, and a notice for the user or "".
+
+    Raises OSError if it cannot be run, and subprocess.TimeoutExpired if it does not finish.
+    """
+    group, uid = control_groups.own(), os.geteuid()
+    unit = group.unit if group is not None else None
+    result, detached = None, False
+    if uid != 0 and unit is not None and (systemd_run := shutil.which("systemd-run")) is not None:
+        scope = [systemd_run, "--user", "--scope", "--quiet", "--collect", f"--unit=appswitch-{os.getpid()}", "--"]
+        result = _run([*scope, *command], timeout)
+        detached = result.returncode == 0 or result.stderr.startswith(b"appswitch: ")
+    if result is None or not detached:
+        result = _run(command, timeout, group, run_dir)
+        detached = group is not None and control_groups.has_own(group, run_dir)
+    if result.returncode != 0:
+        return result, ""
+    notices = [
+        _unit_warning(unit) if unit is not None and not detached else "",
+        logout_warning(run_dir),
+        which_switch.access_denial(uid) if run_dir == paths.own(os.environ, uid).path else "",
+    ]
+    return result, "; ".join(filter(None, notices))
+
+
+def _run(
+    command: Sequence[str], timeout: float, group: control_groups.Group | None = None, run_dir: str = ""
+) -> subprocess.CompletedProcess[bytes]:
+    """Run the command without the caller's limits. If permitted, move it from `group` to the switch's own cgroup."""
+
+    def prepare() -> None:
+        _reset_limits()
+        if group is not None and group.path != "/":
+            control_groups.enter_own(group, run_dir)
+
+    return subprocess.run(
+        command,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.PIPE,
+        timeout=timeout,
+        preexec_fn=prepare,
+    )
+
+
+def _reset_limits() -> None:
+    """Lift the caller's resource limits, niceness and OOM score as far as permitted, so the switch is free of them."""
+    for kind in _LIMITS:
+        for limit in (resource.RLIM_INFINITY, resource.getrlimit(kind)[1]):
+            with suppress(OSError, ValueError):
+                resource.setrlimit(kind, (limit, limit))
+                break
+    with suppress(OSError):
+        os.setpriority(os.PRIO_PROCESS, 0, min(0, os.getpriority(os.PRIO_PROCESS, 0)))
+    with suppress(OSError), open("/proc/self/oom_score_adj", "w") as oom_score:
+        oom_score.write("0")
+
+
+def is_removed_at_logout(run_dir: str, environ: Mapping[str, str], uid: int) -> bool:
+    """Return whether the directory is removed with the user's last session (XDG Base Directory Specification)."""
+    runtime_dir = environ.get("XDG_RUNTIME_DIR", "")
+    if not os.path.isabs(runtime_dir) or not run_dir.startswith(os.path.normpath(runtime_dir) + "/"):
+        return False
+    try:
+        return not os.path.exists(f"{_LINGER_DIR}/{pwd.getpwuid(uid).pw_name}")
+    except KeyError:
+        return True
+
+
+def _unit_warning(unit: str) -> str:
+    return (
+        f"the switch was started within {unit} and stops with it, which leaves its programs without network: run "
+        "`appswitch up` first, outside of that"
+    )
+
+
+def logout_warning(run_dir: str) -> str:
+    """Return a warning if the run directory is removed when this user logs out, or else ""."""
+    if not is_removed_at_logout(run_dir, os.environ, os.geteuid()):
+        return ""
+    return (
+        f"{run_dir} is removed when you log out, which leaves running programs without network: `loginctl "
+        "enable-linger` prevents that"
+    )
