@@ -1,13 +1,11 @@
-"""Containers: what the switch adds to runc's work (docs/containers.md).
+"""Runs containers under the switch, by adding to what runc does (docs/containers.md).
 
-An engine calls `appswitch-runc` (native/container), which asks `switch.container_runtime`. That uses these:
+An engine (Docker, Podman or containerd) calls our runc wrapper `appswitch-runc` (native/container). The wrapper asks
+`switch.container_runtime`, which uses these modules:
+- `command_line` parses the engine's request to runc, and `engines` reads what the engine knows about the container.
+- `options` derives its name, tags and options from that, and `placement` fits it among the running containers.
+- `spec` and `profile` modify its OCI configuration and its seccomp profile.
+- `init` talks to `appswitch-init`, which runs before the container's program. `network` sets up its network namespace.
 
-command_line   what the engine wants of runc
-engines        what Docker, Podman and Kubernetes know of a container
-wishes         its name, tags and options, decided from that
-spec, profile  the changes to its OCI configuration and its seccomp profile
-init           the exchange with `appswitch-init`, which runs before its program
-network        its two network namespaces, and its hosts file
-
-`install` and `engine_settings` make the runtime known to an engine.
+`install` and `engine_settings` register the wrapper as a runtime of an engine.
 """

@@ -1,4 +1,4 @@
-"""Read a bbolt database, in which Docker and Podman keep their state, while its owner holds the lock."""
+"""Reads a bbolt database, in which Docker and Podman keep their state, while its owner holds the file lock."""
 
 from __future__ import annotations
 
@@ -7,49 +7,53 @@ from collections.abc import Iterator
 from pathlib import Path
 
 _MAGIC, _VERSION = 0xED0CDAED, 2
-#: After a page's header: magic, version, page size, the root page, the transaction.
+#: A meta page, after the page header: magic, version, page size, root page and transaction ID.
 _META = struct.Struct("=16xIII4xQ24xQ")
-_PAGE, _BRANCH, _LEAF, _BUCKET = map(struct.Struct, ("=8xHH4x", "=8xQ", "=4xIII", "=Q8x"))
+_PAGE_HEADER, _BRANCH_ELEMENT, _LEAF_ELEMENT, _BUCKET_HEADER = map(struct.Struct, ("=8xHH4x", "=8xQ", "=4xIII", "=Q8x"))
 _IS_BRANCH = 1
 _MAX_ATTEMPTS = 20
 
 
 def read(path: Path, *buckets: str) -> dict[bytes, bytes]:
-    """Return the keys and values of a nested bucket; nothing if it does not exist. Raises OSError or ValueError."""
+    """Return the keys and values of a nested bucket, or {} if it does not exist. Raises OSError or ValueError."""
     try:
         for _ in range(_MAX_ATTEMPTS):
             with path.open("rb", buffering=0) as file:
                 data = file.read()
-                size = _META.unpack_from(data)[2]
+                page_size = _META.unpack_from(data)[2]
                 file.seek(0)
                 # A transaction's pages are only reused after the next one has changed one of the two meta pages.
-                if file.read(2 * size) == data[: 2 * size]:
-                    return _bucket(memoryview(data), size, buckets)
+                if file.read(2 * page_size) == data[: 2 * page_size]:
+                    return _read_bucket(memoryview(data), page_size, buckets)
     except (struct.error, RecursionError):
         raise ValueError(f"{path} is damaged") from None
     raise ValueError(f"{path} keeps changing")
 
 
-def _bucket(data: memoryview, size: int, names: tuple[str, ...]) -> dict[bytes, bytes]:
-    magic, version, _, root, _ = max((_META.unpack_from(data, at) for at in (0, size)), key=lambda meta: meta[-1])
+def _read_bucket(data: memoryview, page_size: int, names: tuple[str, ...]) -> dict[bytes, bytes]:
+    """Read a nested bucket, starting from the meta page with the latest transaction."""
+    magic, version, _, root, _ = max(
+        (_META.unpack_from(data, position) for position in (0, page_size)), key=lambda meta: meta[-1]
+    )
     if (magic, version) != (_MAGIC, _VERSION):
         raise ValueError("the database has an unknown format")
-    page = data[root * size :]
+    page = data[root * page_size :]
     for name in names:
-        value = dict(_items(data, size, page)).get(name.encode())
+        value = dict(_items(data, page_size, page)).get(name.encode())
         if value is None:
             return {}
-        (root,) = _BUCKET.unpack_from(value)
-        page = data[root * size :] if root else value[_BUCKET.size :]  # a small bucket is stored inline
-    return {key: bytes(value) for key, value in _items(data, size, page)}
+        (root,) = _BUCKET_HEADER.unpack_from(value)
+        page = data[root * page_size :] if root else value[_BUCKET_HEADER.size :]  # a small bucket is stored inline
+    return {key: bytes(value) for key, value in _items(data, page_size, page)}
 
 
-def _items(data: memoryview, size: int, page: memoryview) -> Iterator[tuple[bytes, memoryview]]:
-    flags, count = _PAGE.unpack_from(page)
-    for at in range(_PAGE.size, _PAGE.size + count * _LEAF.size, _LEAF.size):
+def _items(data: memoryview, page_size: int, page: memoryview) -> Iterator[tuple[bytes, memoryview]]:
+    """Yield the keys and values of the B+tree below this page."""
+    flags, count = _PAGE_HEADER.unpack_from(page)
+    for position in range(_PAGE_HEADER.size, _PAGE_HEADER.size + count * _LEAF_ELEMENT.size, _LEAF_ELEMENT.size):
         if flags & _IS_BRANCH:
-            yield from _items(data, size, data[_BRANCH.unpack_from(page, at)[0] * size :])
+            yield from _items(data, page_size, data[_BRANCH_ELEMENT.unpack_from(page, position)[0] * page_size :])
         else:
-            offset, key_size, value_size = _LEAF.unpack_from(page, at)
-            value_at = at + offset + key_size
-            yield bytes(page[at + offset : value_at]), page[value_at : value_at + value_size]
+            offset, key_size, value_size = _LEAF_ELEMENT.unpack_from(page, position)
+            value_start = position + offset + key_size
+            yield bytes(page[position + offset : value_start]), page[value_start : value_start + value_size]

@@ -1,4 +1,4 @@
-"""Which bridge of the host each address of a container is plugged into (rtnetlink(7))."""
+"""Finds the host's bridge that each address of a container is connected to, using rtnetlink(7)."""
 
 from __future__ import annotations
 
@@ -11,14 +11,17 @@ from appswitch.linux import netlink, other_namespace
 from appswitch.linux import netlink_frames as frames
 
 _RTM_GETLINK, _RTM_GETADDR = 18, 22
-_LINK, _ADDRESS = struct.Struct("=4xi8x"), struct.Struct("=B3xi")
+_IFINFOMSG, _IFADDRMSG = struct.Struct("=4xi8x"), struct.Struct("=B3xi")
 _IFLA_IFNAME, _IFLA_LINK, _IFLA_MASTER, _IFLA_LINKINFO = 3, 5, 10, 18
 _INFO_KIND, _INFO_SLAVE_DATA, _BRPORT_ISOLATED = 1, 5, 33
 _IFA_ADDRESS, _IFA_LOCAL = 1, 2
 
 
-class Port(NamedTuple):
-    """`kind`: of the container's device. `bridge`: "" if there is none. `isolated`: the flag of bridge(8)."""
+class BridgePort(NamedTuple):
+    """How a container's network device is connected to the host.
+
+    `kind` is the device type, such as "veth". `bridge` is "" if there is none. `isolated` is the flag of bridge(8).
+    """
 
     kind: str = ""
     bridge: str = ""
@@ -26,6 +29,8 @@ class Port(NamedTuple):
 
 
 class _Link(NamedTuple):
+    """A network device. `peer` and `master` are the interface indexes of its veth peer and its bridge, or 0."""
+
     name: str
     kind: str
     peer: int
@@ -33,42 +38,44 @@ class _Link(NamedTuple):
     isolated: bool
 
 
-def ports(pid: int) -> dict[str, Port]:
-    """Return the port of each address in the process's network namespace. Raises OSError."""
+def ports(pid: int) -> dict[str, BridgePort]:
+    """Return the bridge port of each address in the process's network namespace. Raises OSError."""
     with other_namespace.of_process(pid):
         inside, addresses = _links(), _addresses()
     outside = _links()
-    found = {}
+    by_address = {}
     for address, index in addresses.items():
         if (link := inside.get(index)) is None:
             continue
-        found[address] = Port(link.kind)
+        by_address[address] = BridgePort(link.kind)
         peer = outside.get(link.peer)
         if link.kind == "veth" and peer and peer.peer == index:
             master = outside.get(peer.master)
             if master and master.kind == "bridge":
-                found[address] = Port(link.kind, master.name, peer.isolated)
-    return found
+                by_address[address] = BridgePort(link.kind, master.name, peer.isolated)
+    return by_address
 
 
 def _links() -> dict[int, _Link]:
-    found = {}
-    for body in netlink.query(_RTM_GETLINK, frames.DUMP, bytes(_LINK.size)):
-        fields = frames.attributes(body, _LINK.size)
+    """Return the devices of the current network namespace, by interface index."""
+    links = {}
+    for body in netlink.query(_RTM_GETLINK, frames.DUMP, bytes(_IFINFOMSG.size)):
+        fields = frames.attributes(body, _IFINFOMSG.size)
         info = frames.attributes(fields.get(_IFLA_LINKINFO, b""), 0)
         texts = fields[_IFLA_IFNAME], info.get(_INFO_KIND, b"")
         name, kind = (text.rstrip(b"\0").decode(errors="replace") for text in texts)
         peer, master = (int.from_bytes(fields.get(key, b""), sys.byteorder) for key in (_IFLA_LINK, _IFLA_MASTER))
         isolated = any(frames.attributes(info.get(_INFO_SLAVE_DATA, b""), 0).get(_BRPORT_ISOLATED, b""))
-        found[_LINK.unpack_from(body)[0]] = _Link(name, kind, peer, master, isolated)
-    return found
+        links[_IFINFOMSG.unpack_from(body)[0]] = _Link(name, kind, peer, master, isolated)
+    return links
 
 
 def _addresses() -> dict[str, int]:
-    found = {}
-    for body in netlink.query(_RTM_GETADDR, frames.DUMP, bytes(_ADDRESS.size)):
-        family, index = _ADDRESS.unpack_from(body)
+    """Return the interface index of each IP address in the current network namespace."""
+    indexes = {}
+    for body in netlink.query(_RTM_GETADDR, frames.DUMP, bytes(_IFADDRMSG.size)):
+        family, index = _IFADDRMSG.unpack_from(body)
         if family in (socket.AF_INET, socket.AF_INET6):
-            fields = frames.attributes(body, _ADDRESS.size)
-            found[socket.inet_ntop(family, fields.get(_IFA_LOCAL) or fields[_IFA_ADDRESS])] = index
-    return found
+            fields = frames.attributes(body, _IFADDRMSG.size)
+            indexes[socket.inet_ntop(family, fields.get(_IFA_LOCAL) or fields[_IFA_ADDRESS])] = index
+    return indexes

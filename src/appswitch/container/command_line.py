@@ -1,4 +1,4 @@
-"""runc's command line, as far as the switch needs it (runc(8)). Pure."""
+"""Parses the parts of runc's command line (runc(8)) that the switch needs when an engine calls the runtime. Pure."""
 
 from __future__ import annotations
 
@@ -7,17 +7,18 @@ from typing import NamedTuple
 
 from appswitch.model.identity import Refusal
 
-_SHORT = {"-b": "--bundle", "-p": "--process"}
-_WITH_VALUE = {
+_SHORT_OPTIONS = {"-b": "--bundle", "-p": "--process"}
+_OPTIONS_WITH_VALUE = {
     *("--log", "--log-format", "--root", "--criu", "--rootless", "--bundle", "--process", "--preserve-fds"),
     *("--console-socket", "--pid-file", "--pidfd-socket", "--cgroup"),
 }
 
 
 class CommandLine(NamedTuple):
-    """`root`: runc's state, if given. `process`: the file that describes an exec.
+    """A parsed runc command.
 
-    `first_fd`: the first descriptor for us. `signal`: that of a kill.
+    `root` is runc's state directory, if given. `process` is the file that describes an exec. `first_fd` is the first
+    descriptor number after those that the engine passes to the container. `signal` is the argument of `kill`.
     """
 
     command: str
@@ -29,19 +30,19 @@ class CommandLine(NamedTuple):
     signal: str = ""
 
 
-def parse(words: Sequence[str]) -> CommandLine:
-    """From the words after the program's name. Refusal."""
-    options, others, rest = {}, [], iter(words)
-    for word in rest:
-        name, equals, value = word.partition("=")
-        name = _SHORT.get(name, name)
-        if name in _WITH_VALUE:
+def parse(argv: Sequence[str]) -> CommandLine:
+    """Parse the arguments after the program's name. Raises Refusal if they are not understood."""
+    options, positional, rest = {}, [], iter(argv)
+    for arg in rest:
+        name, equals, value = arg.partition("=")
+        name = _SHORT_OPTIONS.get(name, name)
+        if name in _OPTIONS_WITH_VALUE:
             options[name] = value if equals else next(rest, "")
-        elif not word.startswith("-"):
-            others.append(word)
+        elif not arg.startswith("-"):
+            positional.append(arg)
     process, preserved = options.get("--process", ""), options.get("--preserve-fds", "0")
-    signal = others.pop() if others[:1] == ["kill"] and len(others) == 3 else ""
-    if len(others) != 2 or not preserved.isdecimal() or (others[0] == "exec" and not process):
+    signal = positional.pop() if positional[:1] == ["kill"] and len(positional) == 3 else ""
+    if len(positional) != 2 or not preserved.isdecimal() or (positional[0] == "exec" and not process):
         raise Refusal("the runtime does not know this command line: call it through Docker, Podman or containerd")
     root, bundle = options.get("--root", ""), options.get("--bundle", ".")
-    return CommandLine(others[0], others[1], root, bundle, process, 3 + int(preserved), signal)
+    return CommandLine(positional[0], positional[1], root, bundle, process, 3 + int(preserved), signal)

@@ -1,4 +1,4 @@
-"""A container's Compose project and service, from its labels. Pure."""
+"""Derives a container's Compose project and service from its labels. Pure."""
 
 from __future__ import annotations
 
@@ -10,15 +10,19 @@ from appswitch.model.containers.container import PROJECT
 from appswitch.model.identity import Refusal
 
 _PREFIX = "com.docker.compose."
-#: Compose sets one of these on each container. An image that it has built has the project's and service's labels too.
-_MARKS = (_PREFIX + "config-hash", _PREFIX + "image", _PREFIX + "slug", "io.podman.compose.config-hash")
+#: Compose sets one of these labels on each container. The project and service labels prove nothing, because images that
+#: Compose has built carry them too.
+_MARKER_LABELS = (_PREFIX + "config-hash", _PREFIX + "image", _PREFIX + "slug", "io.podman.compose.config-hash")
 
 
-def applied(facts: Facts) -> Facts:
-    """Add project and service if Compose has made the container. Raises Refusal if its image may claim that."""
+def with_project(facts: Facts) -> Facts:
+    """Add the project and service to the facts if Compose created the container.
+
+    Raises Refusal if the image's labels are unknown, because the image could then have forged the project.
+    """
     labels = facts.labels
     project, service = labels.get(_PREFIX + "project"), labels.get(_PREFIX + "service")
-    if not (project and service and _has_mark(labels, facts.image_labels or {})):
+    if not (project and service and _has_marker(labels, facts.image_labels or {})):
         return facts
     if facts.image_labels is None:
         raise Refusal(
@@ -30,5 +34,6 @@ def applied(facts: Facts) -> Facts:
     return replace(facts, name=service, owner=PROJECT + project, project=project)
 
 
-def _has_mark(labels: Mapping[str, str], image_labels: Mapping[str, str]) -> bool:
-    return any(labels.get(key) and labels[key] != image_labels.get(key) for key in _MARKS)
+def _has_marker(labels: Mapping[str, str], image_labels: Mapping[str, str]) -> bool:
+    """Return whether a Compose marker label is set on the container itself, and not inherited from its image."""
+    return any(labels.get(key) and labels[key] != image_labels.get(key) for key in _MARKER_LABELS)

@@ -1,6 +1,7 @@
-"""What an engine knows of a container. Only annotations reach a runtime: the rest is read from the engine's files.
+"""Detects which engine created a container, and collects what that engine knows about it.
 
-The engine is recognized by the location of its files, never by annotations: an image may bring its own.
+Engines pass only annotations to a runtime, so the rest is read from their files. The engine is recognized by the
+location of those files, never by annotations, because an image can supply annotations of its own.
 """
 
 from __future__ import annotations
@@ -20,15 +21,17 @@ _CRI_NAMESPACE, _DOCKER_NAMESPACE = "k8s.io", "moby"
 
 
 def facts(container: str, bundle: Path, config: Document) -> Facts | None:
-    """Return None for the container that only holds a pod's namespaces. Raises Refusal."""
-    found = _of_engine(container, bundle, config)
-    if found is None:
+    """Return the container's facts, or None for a pod's pause container. Raises Refusal if they cannot be read."""
+    engine_facts = _engine_facts(container, bundle, config)
+    if engine_facts is None:
         return None
     namespaces = {each["type"] for each in (config.get("linux") or {}).get("namespaces") or ()}
-    return compose.applied(replace(found, host_network=found.host_network or "network" not in namespaces))
+    return compose.with_project(
+        replace(engine_facts, host_network=engine_facts.host_network or "network" not in namespaces)
+    )
 
 
-def _of_engine(container: str, bundle: Path, config: Document) -> Facts | None:
+def _engine_facts(container: str, bundle: Path, config: Document) -> Facts | None:
     annotations = config.get("annotations") or {}
     if bundle.parent.name == _CRI_NAMESPACE:
         if annotations.get(_CRI + "container-type") == "sandbox":

@@ -1,4 +1,4 @@
-"""What an engine knows of a container."""
+"""The engine-independent description of a container. `engines` collects it, and `options` derives options from it."""
 
 from __future__ import annotations
 
@@ -8,30 +8,32 @@ from dataclasses import dataclass, field
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    #: Its Compose service, or the engine's name for it.
+    """What an engine knows about a container. The fields are stored by name in its bundle between create and start."""
+
+    #: The name of its Compose service, or else the engine's name for the container.
     name: str
     annotations: Mapping[str, str] = field(default_factory=dict)
-    #: They include the image's.
+    #: The container's labels, including those inherited from its image.
     labels: Mapping[str, str] = field(default_factory=dict)
-    #: Those of `labels` that the image has too, with the same value. None if that is not known.
+    #: The entries of `labels` that the image has too, with the same value. None if the image cannot be read.
     image_labels: Mapping[str, str] | None = None
     #: "pod NAMESPACE/NAME", or "project NAME" if `name` is that of a Compose service.
     owner: str = ""
-    #: Ports that the engine publishes, as 80/tcp.
+    #: The ports that the engine publishes, such as 80/tcp.
     published: Sequence[str] = ()
-    #: Ports that it leaves to us.
+    #: The ports that the switch must publish instead of the engine, as values of --expose.
     expose: Sequence[str] = ()
-    #: Its networks do not lead outside.
+    #: True if none of its networks has a route to the outside.
     internal: bool = False
-    #: Where the engine keeps files that the container may write.
+    #: The engine's folder for files that the container may write.
     folder: str = ""
     stop_signal: str = ""
-    #: Its Compose project, also of a container of `compose run`.
+    #: Its Compose project. This is also set for a container of `compose run`.
     project: str = ""
-    #: It is on the host's network, whatever its OCI configuration says.
+    #: True if it is on the host's network, even if its OCI configuration does not show that.
     host_network: bool = False
     #: "docker", "podman", "cri", or "" if the engine is not known.
     engine: str = ""
-    #: The engine's DNS server resolves the names of other containers for it, as on a user-defined network.
+    #: True if the engine's DNS server resolves other containers' names for it, as on a user-defined network.
     engine_dns: bool = False
     pod_uid: str = ""

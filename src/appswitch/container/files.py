@@ -1,4 +1,4 @@
-"""What a container finds in /etc/hosts and /etc/resolv.conf where it does not keep its engine's. Pure."""
+"""Builds a container's /etc/hosts and /etc/resolv.conf from the engine's versions, when those are replaced. Pure."""
 
 from __future__ import annotations
 
@@ -8,27 +8,32 @@ from appswitch.dns import resolv_conf
 from appswitch.launch import host_files
 
 
-def resolvers(of_engine: bytes) -> list[str]:
-    """The servers in the engine's resolv.conf."""
-    return [address[0] for _, address in resolv_conf.parse(of_engine.decode(errors="replace")).servers]
+def resolvers(engine_file: bytes) -> list[str]:
+    """Return the name servers in the engine's resolv.conf."""
+    return [address[0] for _, address in resolv_conf.parse(engine_file.decode(errors="replace")).servers]
 
 
-def resolver_file(of_engine: bytes, nameserver: str, domain: str) -> bytes:
-    """The switch's resolver and domain, then the engine's search domains and options."""
-    return resolv_conf.compose(resolv_conf.parse(of_engine.decode(errors="replace")), nameserver, domain, "").encode()
+def resolver_file(engine_file: bytes, nameserver: str, domain: str) -> bytes:
+    """Return a resolv.conf with the switch's resolver and domain, then the engine's search domains and options."""
+    return resolv_conf.compose(resolv_conf.parse(engine_file.decode(errors="replace")), nameserver, domain, "").encode()
 
 
 def engine_address(hosts: bytes, hostname: str) -> str:
-    """The address that the engine has given a container, by its hosts file; empty if none."""
+    """Return the container's address according to the engine's hosts file, or "" if it has none."""
     lines = map(str.split, reversed(hosts.decode(errors="replace").splitlines()))
-    return next((words[0] for words in lines if hostname in words[1:] and not words[0].startswith(("127.", "::"))), "")
+    return next(
+        (fields[0] for fields in lines if hostname in fields[1:] and not fields[0].startswith(("127.", "::"))), ""
+    )
 
 
-def hosts_file(of_engine: bytes, hostname: str, address: str, others: Mapping[str, str]) -> bytes:
-    """The engine's file, in which the hostname leads to `address`. `others`: virtual IPs, by engine's addresses."""
+def hosts_file(engine_file: bytes, hostname: str, address: str, virtual_ips: Mapping[str, str]) -> bytes:
+    """Return the engine's hosts file with `hostname` mapped to `address`.
+
+    `virtual_ips` maps the engine addresses of other containers to the virtual IPs that replace them.
+    """
     lines = []
-    for line in of_engine.splitlines(keepends=True):
-        first = b"".join(line.split()[:1])
-        virtual = others.get(first.decode(errors="replace"))
-        lines.append(line.replace(first, virtual.encode(), 1) if first and virtual else line)
+    for line in engine_file.splitlines(keepends=True):
+        first_field = b"".join(line.split()[:1])
+        virtual = virtual_ips.get(first_field.decode(errors="replace"))
+        lines.append(line.replace(first_field, virtual.encode(), 1) if first_field and virtual else line)
     return host_files.hosts(b"".join(lines) or b"127.0.0.1\tlocalhost\n::1\tlocalhost\n", hostname, address)

@@ -1,4 +1,7 @@
-"""Whether a network namespace of an engine has a firewall that its containers rely on."""
+"""Detects whether an engine's network namespace has a firewall that its containers rely on.
+
+The switch's connections would bypass such a firewall, so `native` may leave those containers to runc.
+"""
 
 from __future__ import annotations
 
@@ -9,24 +12,29 @@ from pathlib import Path
 from appswitch.linux import netlink, other_namespace
 from appswitch.linux import netlink_frames as frames
 
-#: The alias of loopback in such a namespace. Unlike a file, it lasts exactly as long as the namespace.
-_MARK = b"appswitch: native"
+#: The loopback alias that marks such a namespace. Unlike a file, it lasts exactly as long as the namespace.
+_MARKER_ALIAS = b"appswitch: native"
 _RTM_NEWLINK, _RTM_GETLINK, _IFLA_IFALIAS = 16, 18, 20
-_LOOPBACK = struct.pack("=BxHiII", 0, 0, 1, 0, 0)
+_LOOPBACK_IFINFOMSG = struct.pack("=BxHiII", 0, 0, 1, 0, 0)
 _NETLINK_NETFILTER, _NFT_GETRULE = 12, 10 << 8 | 7
 
 
 def mark(pid: int) -> None:
-    """Note that a container in this process's namespace may set rules at any time. Raises OSError."""
+    """Mark this process's namespace as one in which a container may set rules at any time. Raises OSError."""
     with other_namespace.of_process(pid), netlink.Route() as route:
-        route.ask((_RTM_NEWLINK, frames.ACK, _LOOPBACK + frames.attribute(_IFLA_IFALIAS, _MARK)))
+        route.ask((_RTM_NEWLINK, frames.ACK, _LOOPBACK_IFINFOMSG + frames.attribute(_IFLA_IFALIAS, _MARKER_ALIAS)))
 
 
 def exists(path: str, *, by_rules: bool) -> bool:
-    """`by_rules`: any rule counts, such as a service mesh's. Docker has rules of its own there. Raises OSError."""
+    """Return whether the namespace at `path` is marked or, with `by_rules`, has any firewall rule. Raises OSError.
+
+    `by_rules` detects a service mesh, for example. It does not suit Docker, which adds rules of its own.
+    """
     with other_namespace.of_file(path):
-        [link] = netlink.query(_RTM_GETLINK, frames.REQUEST, _LOOPBACK)
-        marked = frames.attributes(link, len(_LOOPBACK)).get(_IFLA_IFALIAS, b"").rstrip(b"\0") == _MARK
+        [link] = netlink.query(_RTM_GETLINK, frames.REQUEST, _LOOPBACK_IFINFOMSG)
+        marked = (
+            frames.attributes(link, len(_LOOPBACK_IFINFOMSG)).get(_IFLA_IFALIAS, b"").rstrip(b"\0") == _MARKER_ALIAS
+        )
         return marked or (by_rules and (_has_nftables() or _has_legacy_tables()))
 
 

@@ -1,4 +1,8 @@
-"""The switch's side of the exchange with `appswitch-init` (native/container/init.c)."""
+"""The switch's side of the protocol with `appswitch-init` (native/container/init.c).
+
+That helper is the container's first program. On our request it enters a new network namespace and installs the seccomp
+filter. When the switch has registered the container, it executes the real program.
+"""
 
 from __future__ import annotations
 
@@ -16,16 +20,16 @@ from appswitch.linux import features, landlock, pidfd
 from appswitch.model.identity import Refusal
 
 NAME = "appswitch-init"
-_ORDER, _CREDENTIALS = struct.Struct("=6QII"), struct.Struct("=iII")
+_CONFINE_REQUEST, _CREDENTIALS = struct.Struct("=6QII"), struct.Struct("=iII")
 _MFD_EXEC = 0x10
-#: Milliseconds for runc to start it: less than the runtime waits for us.
-_PATIENCE = 60_000
+#: Milliseconds to wait for runc to start the helper. This is less than the runtime wrapper waits for the switch.
+_START_TIMEOUT_MS = 60_000
 
 
 def descriptors(program: Path) -> list[int]:
-    """What its process gets: its end of a socket, our end, and the program.
+    """Return the descriptors that the helper inherits: its end of a socket pair, our end, and its own executable.
 
-    The process holds our end from `create` to `start`, so that the switch need keep nothing.
+    The helper's process holds our end from `create` to `start`, so that the switch needs no state in between.
     """
     theirs, ours = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     ours.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
@@ -33,10 +37,10 @@ def descriptors(program: Path) -> list[int]:
 
 
 def _sealed_copy(program: Path) -> int:
-    """A container could write to the host's own file through /proc/PID/exe (CVE-2019-5736)."""
+    """Copy the executable to a sealed memfd. A container could overwrite the file via /proc/PID/exe (CVE-2019-5736)."""
     try:
         fd = os.memfd_create(NAME, os.MFD_ALLOW_SEALING | _MFD_EXEC)
-    except OSError:  # before Linux 6.3 all are executable
+    except OSError:  # before Linux 6.3, every memfd is executable
         fd = os.memfd_create(NAME, os.MFD_ALLOW_SEALING)
     os.write(fd, program.read_bytes())
     fcntl.fcntl(fd, fcntl.F_ADD_SEALS, fcntl.F_SEAL_WRITE | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SEAL)
@@ -45,11 +49,11 @@ def _sealed_copy(program: Path) -> int:
 
 @functools.cache
 def seccomp_filter() -> bytes:
-    return profile.closing() + filter.build()
+    return profile.deny_marked_calls() + filter.build()
 
 
 def copy_from(pid: int, number: int) -> int:
-    """Our own descriptor for one of that process."""
+    """Return a duplicate of the descriptor with this number in another process."""
     handle = os.pidfd_open(pid)
     try:
         return pidfd.copy_descriptor(handle, number)
@@ -58,25 +62,31 @@ def copy_from(pid: int, number: int) -> int:
 
 
 def confine(sock: socket.socket, capabilities: list[int], runtime: socket.socket) -> tuple[int, int]:
-    """Have it confine itself; (its process id, its filter's listener). Refusal, also when `runtime` ends first."""
-    code = seccomp_filter()
-    guarded = not features.left_out(features.LANDLOCK) and landlock.abi() >= landlock.NETWORK
+    """Tell the helper to confine itself, and return its pid and the listener of its seccomp filter.
+
+    Raises Refusal if it fails or times out, or if the connection to the runtime wrapper closes first.
+    """
+    bpf_filter = seccomp_filter()
+    use_landlock = not features.left_out(features.LANDLOCK) and landlock.abi() >= landlock.NETWORK
     poll = select.poll()
     poll.register(sock, select.POLLIN)
     poll.register(runtime, 0)
     try:
-        sock.send(_ORDER.pack(*capabilities, profile.MARK, guarded, len(code) // 8) + code, socket.MSG_NOSIGNAL)
-        poll.poll(_PATIENCE)
-        said, ancillary, _, _ = sock.recvmsg(256, socket.CMSG_SPACE(_CREDENTIALS.size), socket.MSG_DONTWAIT)
+        sock.send(
+            _CONFINE_REQUEST.pack(*capabilities, profile.MARK, use_landlock, len(bpf_filter) // 8) + bpf_filter,
+            socket.MSG_NOSIGNAL,
+        )
+        poll.poll(_START_TIMEOUT_MS)
+        reply, ancillary, _, _ = sock.recvmsg(256, socket.CMSG_SPACE(_CREDENTIALS.size), socket.MSG_DONTWAIT)
     except (BlockingIOError, ConnectionError):
-        said = b""
-    if not said.isdigit():
-        problem = said.decode(errors="replace").strip() or f"{NAME} has exited, or does not answer"
+        reply = b""
+    if not reply.isdigit():
+        problem = reply.decode(errors="replace").strip() or f"{NAME} has exited, or does not answer"
         raise Refusal(f"{problem}: see the container's limits and security options, or run it with runc")
     pid, _, _ = _CREDENTIALS.unpack(ancillary[0][2])
-    return pid, copy_from(pid, int(said))
+    return pid, copy_from(pid, int(reply))
 
 
 def release(sock: socket.socket) -> None:
-    """Let it become the program. If the socket is closed without this, it exits."""
+    """Tell the helper to execute the container's program. It exits if the socket is closed without this message."""
     sock.send(b"G", socket.MSG_NOSIGNAL)

@@ -1,4 +1,4 @@
-"""The runtime's files, put where an engine may run them as root."""
+"""Installs the runtime's executables and settings in a folder from which an engine can safely run them as root."""
 
 from __future__ import annotations
 
@@ -14,12 +14,15 @@ RUNTIME = "appswitch-runc"
 PROGRAMS = (RUNTIME, "appswitch-init")
 FOLDER = "/usr/local/libexec/appswitch"
 SCOPED, FLAT = "scoped", "flat"
-#: Where tools/build_runtime.py puts them.
+#: The folder in which tools/build_runtime.py puts the executables.
 BUILT = Path(__file__).with_name("bin")
 
 
 def files(folder: Path, control: str, runc: str, wait: int, *, scoped: bool) -> dict[Path, bytes]:
-    """What the runtime's folder is to hold. `wait`: seconds, for a switch at `control`. Refusal."""
+    """Return the contents of each file to install in `folder`. Raises Refusal if the installation is not possible.
+
+    The runtime will wait for up to `wait` seconds for a switch at the socket `control`.
+    """
     for path in (str(folder), control, runc):
         if re.search(r'["\\]', path) or not path.isprintable():
             raise Refusal(f"the path {path!r} has a quote, a backslash or a control character: choose another")
@@ -31,19 +34,20 @@ def files(folder: Path, control: str, runc: str, wait: int, *, scoped: bool) -> 
 
 
 def _check_private(folder: Path) -> None:
+    """Raise Refusal if another user can write to the folder or to one of its parents."""
     for path in filter(Path.exists, (folder, *folder.parents)):
-        found = path.stat()
-        sticky = found.st_mode & stat.S_ISVTX and path != folder
-        writers = stat.S_IWOTH | (stat.S_IWGRP if found.st_gid else 0)
-        if found.st_uid not in (0, os.geteuid()) or (found.st_mode & writers and not sticky):
+        status = path.stat()
+        sticky = status.st_mode & stat.S_ISVTX and path != folder
+        write_bits = stat.S_IWOTH | (stat.S_IWGRP if status.st_gid else 0)
+        if status.st_uid not in (0, os.geteuid()) or (status.st_mode & write_bits and not sticky):
             raise Refusal(
                 f"others can write to {path}, and the engine runs what is there as root: choose another --dir"
             )
 
 
 def write(contents: dict[Path, bytes]) -> None:
-    """Replace these files when all of them could be written. One that exists keeps its owner and mode. OSError."""
-    # Not ".new": that may be the administrator's own copy of an engine's settings.
+    """Replace all of these files or none of them. Existing files keep their owner and mode. Raises OSError."""
+    # The suffix is not ".new", because an administrator may use that for a copy of an engine's settings.
     storage.write_all([_file(path, data) for path, data in contents.items()], 0o755, f".appswitch-{os.getpid()}")
 
 
@@ -55,8 +59,8 @@ def _file(path: Path, data: bytes) -> storage.File:
 
 
 def has_scoped_names(folder: Path) -> bool:
-    """Whether the installation in this folder gives scoped names. Those of released versions give flat ones."""
-    return _settings(folder)[3:4] == [SCOPED]
+    """Return whether this installation qualifies names by project or namespace. Older ones use flat names."""
+    return _read_settings(folder)[3:4] == [SCOPED]
 
 
 def is_installed(folder: Path) -> bool:
@@ -65,9 +69,11 @@ def is_installed(folder: Path) -> bool:
 
 def runc_of(folder: Path) -> str:
     """Return the path of the OCI runtime that this installation calls."""
-    return "".join(_settings(folder)[1:2])
+    return "".join(_read_settings(folder)[1:2])
 
 
-def _settings(folder: Path) -> list[str]:
-    """The lines: control socket, runc, seconds to wait, kind of names. native/container/runc.c reads them too."""
+def _read_settings(folder: Path) -> list[str]:
+    """Return the lines of the settings: control socket, runc, timeout, naming. native/container/runc.c reads them
+    too.
+    """
     return os.fsdecode((folder / "settings").read_bytes()).splitlines()

@@ -1,4 +1,8 @@
-"""A container has two network namespaces: the engine's, where outsiders arrive, and its program's."""
+"""Inspects and sets up the two network namespaces of a container.
+
+The engine creates one, the sandbox, where traffic from outside arrives. The container's program runs in a second one.
+The switch refers to the sandbox by `engine_fd`, a socket that was opened in it.
+"""
 
 from __future__ import annotations
 
@@ -19,42 +23,44 @@ from appswitch.model.containers.container import Attachment
 _SYSCTL_FOLDERS = ("/proc/sys/net/core", "/proc/sys/net/ipv4", "/proc/sys/net/ipv6", "/proc/sys/net/unix")
 
 
-def socket_beside(pid: int) -> int:
-    """A sock_diag socket in the process's namespace, which lives as long."""
+def socket_in_namespace(pid: int) -> int:
+    """Open a sock_diag socket in the process's network namespace. The socket keeps the namespace alive."""
     with other_namespace.of_process(pid):
         return sock_diag.open_socket().detach()
 
 
-def path_of(engine: int) -> str:
-    """A path of a socket's namespace. It is valid while this process lives."""
-    return f"/proc/{os.getpid()}/fd/{fcntl.ioctl(engine, SIOCGSKNS)}"
+def namespace_path(engine_fd: int) -> str:
+    """Return a path to the socket's network namespace. It is valid while this process lives."""
+    return f"/proc/{os.getpid()}/fd/{fcntl.ioctl(engine_fd, SIOCGSKNS)}"
 
 
-def sandbox_of(engine: int) -> int:
-    """The cookie of a socket's namespace."""
-    with socket.socket(fileno=os.dup(engine)) as sock:
+def sandbox_of(engine_fd: int) -> int:
+    """Return the cookie of the socket's network namespace, which identifies the sandbox."""
+    with socket.socket(fileno=os.dup(engine_fd)) as sock:
         return int.from_bytes(sock.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8), sys.byteorder)
 
 
-def attachments(engine: int) -> list[Attachment]:
-    """The addresses in a socket's namespace, on networks that are not known yet. Raises OSError."""
-    with other_namespace.of_socket(engine):
-        found = addresses.assigned(tentative=True)
-    return [Attachment(each.address, each.prefix) for each in found if each.interface != "lo" and not each.link_local]
+def attachments(engine_fd: int) -> list[Attachment]:
+    """Return the addresses in the socket's namespace, without information on their networks. Raises OSError."""
+    with other_namespace.of_socket(engine_fd):
+        assigned = addresses.assigned(tentative=True)
+    return [
+        Attachment(each.address, each.prefix) for each in assigned if each.interface != "lo" and not each.link_local
+    ]
 
 
-def gateway(engine: int) -> str:
-    """The IPv4 gateway in a socket's namespace, or "". Raises OSError."""
-    with other_namespace.of_socket(engine):
+def gateway(engine_fd: int) -> str:
+    """Return the IPv4 gateway in the socket's namespace, or "". Raises OSError."""
+    with other_namespace.of_socket(engine_fd):
         return routes.gateway()
 
 
-def ipv6_sysctls(engine: int) -> dict[str, str]:
-    """The setting that switches IPv6 off, if it is off in a socket's namespace.
+def ipv6_sysctls(engine_fd: int) -> dict[str, str]:
+    """Return the sysctl that disables IPv6 if it is disabled in the socket's namespace, or else {}.
 
-    Docker before 26 does that on IPv4 networks, so `localhost` means 127.0.0.1 even to a client that tries one address.
+    Docker before 26 disables it on IPv4 networks, so `localhost` is 127.0.0.1 even for a client that tries one address.
     """
-    with other_namespace.of_socket(engine), suppress(FileNotFoundError):
+    with other_namespace.of_socket(engine_fd), suppress(FileNotFoundError):
         if Path("/proc/sys/net/ipv6/conf/lo/disable_ipv6").read_text().strip() == "1":
             return {"net.ipv6.conf.all.disable_ipv6": "1"}
     return {}
@@ -65,47 +71,47 @@ def hostname_of(pid: int) -> str:
         return socket.gethostname()
 
 
-def leads_outside(pid: int) -> bool:
-    """Has the process's namespace a default route?"""
+def has_default_route(pid: int) -> bool:
+    """Return whether the process's network namespace has a default route."""
     if any(line.split()[7] == "0" * 8 for line in Path(f"/proc/{pid}/net/route").read_text().splitlines()):
         return True
-    six = Path(f"/proc/{pid}/net/ipv6_route")
-    routes = map(str.split, six.read_text().splitlines() if six.exists() else ())
-    return any(words[1] == "00" and words[-1] != "lo" for words in routes)
+    ipv6_table = Path(f"/proc/{pid}/net/ipv6_route")
+    routes = map(str.split, ipv6_table.read_text().splitlines() if ipv6_table.exists() else ())
+    return any(fields[1] == "00" and fields[-1] != "lo" for fields in routes)
 
 
-def furnish(
-    pid: int, listener: int, engine: int, plan: namespace_setup.Plan, sysctls: Mapping[str, str]
+def set_up(
+    pid: int, listener: int, engine_fd: int, plan: namespace_setup.Plan, sysctls: Mapping[str, str]
 ) -> confine.Handover:
-    """Make the new namespace of a process like that of any program. OSError.
+    """Set up the process's new network namespace like that of any other program. Raises OSError.
 
-    `engine`: a socket in the engine's namespace, whose settings it gets: a pod's sysctls are only there.
-    `sysctls`: the container's own.
+    It inherits the sysctls of the engine's namespace, because those of a pod are set only there. The container's own
+    `sysctls` are applied on top.
     """
-    with other_namespace.of_socket(engine):
+    with other_namespace.of_socket(engine_fd):
         inherited = _read_sysctls()
     with other_namespace.of_process(pid):
         for path, text in inherited.items() - _read_sysctls().items():
-            with suppress(OSError):  # the same for all namespaces, or only meaningful with another setting
+            with suppress(OSError):  # the setting is global, or depends on another setting
                 Path(path).write_bytes(text)
         for name, value in sysctls.items():
             if name.startswith("net."):
-                with suppress(FileNotFoundError):  # of a device of the engine's
+                with suppress(FileNotFoundError):  # the setting is for one of the engine's devices
                     Path("/proc/sys", name.replace(".", "/")).write_text(value)
-        around = namespace_setup.furnish(plan)
+        program_namespace = namespace_setup.furnish(plan)
         Path(ports.FIRST_UNPRIVILEGED).write_bytes(inherited[ports.FIRST_UNPRIVILEGED])
-        return confine.handover(listener, around, [sock_diag.open_socket().detach() for _ in range(3)])
+        return confine.handover(listener, program_namespace, [sock_diag.open_socket().detach() for _ in range(3)])
 
 
 def _read_sysctls() -> dict[str, bytes]:
-    """This namespace's, by path, without those of devices."""
-    found = {}
+    """Return the network sysctls of the current namespace by path, except those of individual devices."""
+    values = {}
     for folder in filter(os.path.isdir, _SYSCTL_FOLDERS):
         for name in os.listdir(folder):
             with suppress(OSError):  # a folder, or write-only
                 fd = os.open(path := f"{folder}/{name}", os.O_RDONLY)
                 try:
-                    found[path] = os.read(fd, 4096)
+                    values[path] = os.read(fd, 4096)
                 finally:
                     os.close(fd)
-    return found
+    return values

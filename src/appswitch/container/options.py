@@ -1,4 +1,7 @@
-"""A container's name, tags and options, from what was said by whoever runs it. Its image has no say. Pure."""
+"""Derives a container's name, tags and options from its appswitch.* labels and annotations. Pure.
+
+Only the user who runs the container may set them. Values that come from the image are refused.
+"""
 
 from __future__ import annotations
 
@@ -22,20 +25,24 @@ _PREFIX, _TAG = "appswitch.", "tag."
 #: The fields that a label of the same name sets. Tags have one label each, and the engine sets the hostname.
 _LABELS = {field.option: field for field in FIELDS if field not in (ProgramSpec.tags, ProgramSpec.hostname)}
 _KEYS = (*_LABELS, "ports", "drain")
-_PORTS_MOST = 2048
-_MAX_UNSCOPED = 136
-#: Seconds that open connections are given before a container gets its stop signal; and the most.
-_DRAIN, _DRAIN_MOST = 2.0, 60.0
+_MAX_PORTS = 2048
+_MAX_UNSCOPED_LENGTH = 136
+#: The default and maximum time, in seconds, that open connections get before a container receives its stop signal.
+_DEFAULT_DRAIN, _MAX_DRAIN = 2.0, 60.0
 
 
-class Wishes(NamedTuple):
-    """`request`: as `appswitch run` makes it. `name_given`: by appswitch.name. The rest: see `Container`."""
+class ContainerOptions(NamedTuple):
+    """What the user has chosen for a container. It is stored by position in the bundle, so do not reorder the fields.
+
+    `request` is the registration request, as `appswitch run` builds it. `name_given` says that appswitch.name is set,
+    and `plain` that no appswitch.* key is. The fields that `Container` has too are explained there.
+    """
 
     request: dict[str, Any]
     name_given: bool
     owner: str
     ports: Sequence[str] | None
-    drain: float = _DRAIN
+    drain: float = _DEFAULT_DRAIN
     stop_signal: str = ""
     scoped: bool = False
     engine_first: bool = False
@@ -43,60 +50,66 @@ class Wishes(NamedTuple):
     alias: str = ""
     group_ports: Sequence[str] | None = None
 
-    def stops(self, sent: str) -> bool:
-        """Is this signal meant to end the container? The kubelet sends no others."""
-        return self.owner.startswith(POD) or _signal(sent) in (_signal("TERM"), _signal(self.stop_signal))
+    def is_stop_signal(self, signal_name: str) -> bool:
+        """Return whether this signal is meant to stop the container. The kubelet sends signals for no other purpose."""
+        return self.owner.startswith(POD) or _signal_number(signal_name) in (
+            _signal_number("TERM"),
+            _signal_number(self.stop_signal),
+        )
 
 
-def _signal(text: str) -> str:
-    """Its number, from a number or a name; SIGTERM's from nothing."""
+def _signal_number(text: str) -> str:
+    """Convert a signal's name or number to its number. An empty string means SIGTERM."""
     return str(signal.Signals.__members__.get("SIG" + (text or "TERM").upper().removeprefix("SIG"), text))
 
 
-def ours(pairs: Mapping[str, str]) -> dict[str, str]:
-    """The labels or annotations that are meant for AppSwitch, without the prefix. Refusal."""
+def appswitch_keys(pairs: Mapping[str, str]) -> dict[str, str]:
+    """Return the appswitch.* labels or annotations without the prefix. Raises Refusal if the prefix has capitals."""
     for key, value in pairs.items():
         if value and key.lower().startswith(_PREFIX) and not key.startswith(_PREFIX):
             raise Refusal(f"{key[:80]} is unknown: write {_PREFIX} in lower case")
     return {key[len(_PREFIX) :]: value for key, value in pairs.items() if key.startswith(_PREFIX)}
 
 
-def decide(facts: Facts, *, scoped: bool = False) -> Wishes:
-    """Refusal when something is unknown or ambiguous. `scoped`: the installation has scoped names."""
-    said = _said(facts)
-    for key in said:
+def decide(facts: Facts, *, scoped: bool = False) -> ContainerOptions:
+    """Return the container's options. Raises Refusal if a key is unknown, or a value is invalid or ambiguous.
+
+    With `scoped`, the default name is qualified by the Compose project or the Kubernetes namespace.
+    """
+    settings = _user_settings(facts)
+    for key in settings:
         if key not in _KEYS and not key.startswith(_TAG):
             raise Refusal(f"{_PREFIX}{key[:80]} is unknown: after {_PREFIX} write tag.KEY, {', '.join(_KEYS)}")
         if key.startswith(_TAG) and engine_tags.is_reserved(key.removeprefix(_TAG)):
             raise Refusal(f"{_PREFIX}{key[:80]} is set by AppSwitch from what the engine says: choose another key")
-    name, tags = _scope(facts) if scoped else (facts.name, [])
-    spec = _spec(said, facts, name, tags)
+    name, tags = _scoped_name(facts) if scoped else (facts.name, [])
+    spec = _build_spec(settings, facts, name, tags)
     if (check := health.check_of(spec)) is not None and check.kind == health.COMMAND:
         raise Refusal("--health cannot run a command within a container's limits: give tcp or http:/PATH")
-    # Any program can connect to the engine's address: with all ports open there, a group would keep nobody out.
-    ports = said.get("ports", "none" if _TAG + groups.GROUP in said else "all")
+    # Any program can connect to the engine's address, so with all ports open there a group would isolate nothing.
+    ports = settings.get("ports", "none" if _TAG + groups.GROUP in settings else "all")
     try:
-        drain = duration.parse(said["drain"], 0, _DRAIN_MOST) if "drain" in said else _DRAIN
+        drain = duration.parse(settings["drain"], 0, _MAX_DRAIN) if "drain" in settings else _DEFAULT_DRAIN
     except ValueError as error:
         raise Refusal(f"{_PREFIX}drain {error}") from None
     stop_signal = facts.stop_signal or facts.annotations.get("org.opencontainers.image.stopSignal", "")
-    return Wishes(
+    return ContainerOptions(
         spec.request(),
-        "name" in said,
+        "name" in settings,
         facts.owner,
-        _ports(ports, facts.published),
+        _parse_ports(ports, facts.published),
         drain,
         stop_signal,
         scoped,
         engine_first=scoped and (facts.engine_dns or facts.owner.startswith(POD)),
-        plain=not said,
-        alias="" if "name" in said or name == facts.name else facts.name.lower(),
-        group_ports=None if "ports" in said else sorted(facts.published)[:_PORTS_MOST],
+        plain=not settings,
+        alias="" if "name" in settings or name == facts.name else facts.name.lower(),
+        group_ports=None if "ports" in settings else sorted(facts.published)[:_MAX_PORTS],
     )
 
 
-def _scope(facts: Facts) -> tuple[str, list[str]]:
-    """Its scoped name, and the tags of its namespace or project."""
+def _scoped_name(facts: Facts) -> tuple[str, list[str]]:
+    """Return the container's scoped name, and the tags of its namespace or project."""
     if facts.owner.startswith(POD):
         namespace, _, pod = facts.owner.removeprefix(POD).partition("/")
         return f"{as_label(pod)}.{as_label(namespace)}.pod", [f"{engine_tags.NAMESPACE}={namespace}"]
@@ -106,14 +119,14 @@ def _scope(facts: Facts) -> tuple[str, list[str]]:
 
 
 def is_name(text: str) -> bool:
-    """Whether it is a valid name that leaves room for a project's."""
+    """Return whether the text is a valid name that is short enough to have a project's name appended."""
     try:
-        return len(check_name(text)) <= _MAX_UNSCOPED
+        return len(check_name(text)) <= _MAX_UNSCOPED_LENGTH
     except Refusal:
         return False
 
 
-def _spec(labels: Mapping[str, str], facts: Facts, name: str, tags: list[str]) -> ProgramSpec:
+def _build_spec(labels: Mapping[str, str], facts: Facts, name: str, tags: list[str]) -> ProgramSpec:
     """Combine the labels with the engine's own settings. Raises Refusal if they conflict."""
     spec = ProgramSpec({ProgramSpec.name: name, ProgramSpec.egress: "deny" if facts.internal else None})
     for key, text in labels.items():
@@ -126,44 +139,48 @@ def _spec(labels: Mapping[str, str], facts: Facts, name: str, tags: list[str]) -
     return ProgramSpec({**spec.given, ProgramSpec.tags: tags, ProgramSpec.expose: [*spec.expose, *facts.expose]})
 
 
-def _said(facts: Facts) -> dict[str, str]:
-    """Annotations and labels together. An empty value is none."""
-    said, labels = ours(facts.annotations), ours(facts.labels)
+def _user_settings(facts: Facts) -> dict[str, str]:
+    """Merge the appswitch.* annotations and labels. An empty value counts as unset.
+
+    Raises Refusal if the two conflict, or if a label may come from the image.
+    """
+    settings, labels = appswitch_keys(facts.annotations), appswitch_keys(facts.labels)
     for key, value in labels.items():
-        shown = _PREFIX + key[:80]
-        doubtful = facts.image_labels is None or facts.image_labels.get(_PREFIX + key) == value
-        if not value or (doubtful and key in said):
+        label = _PREFIX + key[:80]
+        maybe_from_image = facts.image_labels is None or facts.image_labels.get(_PREFIX + key) == value
+        if not value or (maybe_from_image and key in settings):
             continue
         if facts.image_labels is None:
-            raise Refusal(f"the label {shown} may be the image's, which cannot be read: give it with --annotation")
-        if doubtful:
+            raise Refusal(f"the label {label} may be the image's, which cannot be read: give it with --annotation")
+        if maybe_from_image:
             raise Refusal(
-                f"the image has the label {shown}, and an image may not choose its identity: "
-                f"give another value, or none with --label {shown}="
+                f"the image has the label {label}, and an image may not choose its identity: "
+                f"give another value, or none with --label {label}="
             )
-        if said.setdefault(key, value) != value:
-            raise Refusal(f"{shown} has one value as a label and another as an annotation: give only one")
-    return {key: value for key, value in said.items() if value}
+        if settings.setdefault(key, value) != value:
+            raise Refusal(f"{label} has one value as a label and another as an annotation: give only one")
+    return {key: value for key, value in settings.items() if value}
 
 
 def _split(text: str) -> list[str]:
     return [part.strip() for part in text.split(",")] if text else []
 
 
-def _ports(text: str, published: Sequence[str]) -> list[str] | None:
+def _parse_ports(text: str, published: Sequence[str]) -> list[str] | None:
+    """Parse appswitch.ports and add the published ports. Return None if all ports are open."""
     if text == "all":
         return None
-    found = set(published)
+    ports = set(published)
     for part in [] if text == "none" else _split(text):
         number, _, protocol = part.partition("/")
         if whole(number, 1, 65535) is None or protocol not in ("", "tcp", "udp"):
             raise Refusal(f"{_PREFIX}ports takes all, none, or a list such as 80,53/udp, not {text[:80]!r}")
-        found.add(f"{int(number)}/{protocol or 'tcp'}")
-    if len(found) > _PORTS_MOST:
-        raise Refusal(f"more than {_PORTS_MOST} single ports cannot be opened: give {_PREFIX}ports=all")
-    return sorted(found)
+        ports.add(f"{int(number)}/{protocol or 'tcp'}")
+    if len(ports) > _MAX_PORTS:
+        raise Refusal(f"more than {_MAX_PORTS} single ports cannot be opened: give {_PREFIX}ports=all")
+    return sorted(ports)
 
 
-def reworded(sentence: str) -> str:
-    """A refusal of the switch's, with the options of `appswitch run` as a container has them."""
-    return re.sub(rf"--({'|'.join(_KEYS)})\b", rf"{_PREFIX}\1", sentence).replace("--tag ", _PREFIX + _TAG)
+def flags_to_labels(message: str) -> str:
+    """Rewrite the flags of `appswitch run` in an error message as the labels that a container uses instead."""
+    return re.sub(rf"--({'|'.join(_KEYS)})\b", rf"{_PREFIX}\1", message).replace("--tag ", _PREFIX + _TAG)

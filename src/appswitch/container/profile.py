@@ -1,7 +1,7 @@
-"""A container's seccomp profile must let `appswitch-init` make four calls, and the program no more than before. Pure.
+"""Lets `appswitch-init` make four system calls that a container's seccomp profile may forbid. Pure.
 
-So the profile allows them only with MARK as their sixth argument, which the kernel does not use. The last of them
-installs our filter, and that refuses them with MARK.
+The container's program must not gain those calls. The profile therefore allows them only with MARK as their sixth
+argument, which the kernel ignores. The last of the calls installs our own filter, which refuses all four with MARK.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any
 from appswitch.linux.arch import MACHINE, NUMBERS
 from appswitch.linux.bpf.classic import FilterAssembler
 
-MARK, _ARGUMENT = 0x61707377, 5
+MARK, _MARK_ARGUMENT = 0x61707377, 5
 _CALLS = {
     "unshare": 272 if MACHINE == "x86_64" else 97,
     "landlock_create_ruleset": 444,
@@ -22,36 +22,39 @@ _CALLS = {
 _ALLOW = "SCMP_ACT_ALLOW"
 
 
-def opened(profile: dict[str, Any]) -> dict[str, Any]:
-    """The profile, with the marked calls allowed."""
+def allow_marked_calls(profile: dict[str, Any]) -> dict[str, Any]:
+    """Return the OCI seccomp profile with the marked calls allowed."""
     rules, default = profile.get("syscalls") or [], profile["defaultAction"]
     for name in _CALLS:
-        # In libseccomp the first rule without conditions overrides all others; runc skips those that say the default.
-        plain = (rule for rule in rules if name in rule["names"] and not rule.get("args") and rule["action"] != default)
-        first = next(plain, None)
+        # In libseccomp, the first unconditional rule overrides all others. runc skips rules with the default action.
+        unconditional = (
+            rule for rule in rules if name in rule["names"] and not rule.get("args") and rule["action"] != default
+        )
+        first = next(unconditional, None)
         if first is not None:
             if first["action"] == _ALLOW:
                 continue
             rules = [rule | {"names": [other for other in rule["names"] if other != name]} for rule in rules]
-            rules.append(first | _when(name, "SCMP_CMP_NE"))
+            rules.append(first | _mark_condition(name, "SCMP_CMP_NE"))
         if default != _ALLOW:
-            rules = [*rules, {"action": _ALLOW} | _when(name, "SCMP_CMP_EQ")]
+            rules = [*rules, {"action": _ALLOW} | _mark_condition(name, "SCMP_CMP_EQ")]
     return profile | {"syscalls": [rule for rule in rules if rule["names"]]}
 
 
-def _when(name: str, comparison: str) -> dict[str, Any]:
-    return {"names": [name], "args": [{"index": _ARGUMENT, "value": MARK, "op": comparison}]}
+def _mark_condition(name: str, comparison: str) -> dict[str, Any]:
+    """Return the part of a rule that compares the call's sixth argument with MARK."""
+    return {"names": [name], "args": [{"index": _MARK_ARGUMENT, "value": MARK, "op": comparison}]}
 
 
-def closing() -> bytes:
-    """The instructions that go before a program's filter."""
+def deny_marked_calls() -> bytes:
+    """Return the BPF instructions that refuse the marked calls. They are prepended to the program's filter."""
     asm = FilterAssembler()
     asm.load_nr()
     for number in _CALLS.values():
         asm.jump_equal(number, yes="opened")
     asm.jump_at_least(0, yes="rest")
     asm.label("opened")
-    asm.load_arg(_ARGUMENT)
+    asm.load_arg(_MARK_ARGUMENT)
     asm.jump_equal(MARK, yes=0, no=1)
     asm.fail(errno.EPERM)
     asm.label("rest")

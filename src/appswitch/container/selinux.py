@@ -1,4 +1,4 @@
-"""Name SELinux as the likely cause when a confined container fails to start."""
+"""Adds a hint about SELinux to the error message when a container that SELinux confines fails to start."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ _HINT = (
 )
 
 
-def explained(config: Document, message: str) -> str:
-    """Return the error message, after the cause and the remedy if SELinux confines the container of this config."""
+def with_hint(config: Document, message: str) -> str:
+    """Return the error message, prefixed with the cause and the remedy if SELinux confines this container."""
     label = (config.get("process") or {}).get("selinuxLabel")
     if not label or ":spc_t:" in label or not _is_enforcing():
         return message

@@ -65,7 +65,7 @@ class Notes(NamedTuple):
     `hosts`, `resolv_conf`: the paths of the container's own files; "" where it keeps the engine's.
     """
 
-    wishes: wishes.Wishes
+    wishes: wishes.ContainerOptions
     first_fd: int
     hosts: str
     resolv_conf: str = ""
@@ -80,7 +80,7 @@ class Notes(NamedTuple):
         """Released versions wrote the first three fields."""
         wished, first_fd, hosts, *rest = document
         more = (rest[0], native.Mode(*rest[1]), Facts(**rest[2])) if rest else ()
-        return cls(wishes.Wishes(*wished), first_fd, hosts, *more)
+        return cls(wishes.ContainerOptions(*wished), first_fd, hosts, *more)
 
 
 def serve(fd: int, run_dir: RunDir, containers: list[Entry], egress: str) -> None:
@@ -92,14 +92,14 @@ def serve(fd: int, run_dir: RunDir, containers: list[Entry], egress: str) -> Non
         call = _Call(runtime, run_dir, containers, egress)
         call.answer()
     except (Refusal, SwitchError, SetupError) as error:
-        problem = wishes.reworded(str(error))
+        problem = wishes.flags_to_labels(str(error))
     except OSError as error:
         problem = f"the switch cannot prepare the container ({error}): fix that, or try again"
     except Exception:
         log.exception("a container could not be prepared")
         problem = f"the engine's files have an unexpected format: see {run_dir.log}, and report it"
     if problem is not None and call is not None:
-        problem = selinux.explained(call.config, problem)
+        problem = selinux.with_hint(call.config, problem)
     with suppress(OSError):  # runc has failed, and the runtime has gone
         wire.send(runtime, {"ok": True} if problem is None else {"ok": False, "error": problem[:600]})
 
@@ -162,7 +162,7 @@ class _Call:
         if not notes.mode.native:
             check_request(wished.request)
             notes, mounts = _own_files(notes, config, facts.folder or str(bundle))
-            config, fds = spec.changed(config, first_fd, mounts), init.descriptors(self._init)
+            config, fds = spec.for_runc(config, first_fd, mounts), init.descriptors(self._init)
         _write(bundle / _NOTES, notes.document())
         try:
             _write(path, config)
@@ -177,10 +177,10 @@ class _Call:
             for entry in self._containers:
                 with suppress(FileNotFoundError):
                     if os.path.samefile(path, f"/proc/{entry.pid}/ns/net"):
-                        return spec.with_network(config, network.path_of(entry.fds["engine"][0]))
+                        return spec.with_network(config, network.namespace_path(entry.fds["engine"][0]))
         return config
 
-    def _mode(self, wished: wishes.Wishes, facts: Facts, config: Document) -> native.Mode:
+    def _mode(self, wished: wishes.ContainerOptions, facts: Facts, config: Document) -> native.Mode:
         path = spec.network_path(config)
         on_host = facts.host_network or path is None or (bool(path) and self._is_hosts(path))
         firewalled = bool(path) and not on_host and firewall.exists(path or "", by_rules=facts.owner.startswith(POD))
@@ -193,7 +193,7 @@ class _Call:
         if mode.firewalled and not self._is_hosts(f"/proc/{pid}/ns/net"):
             firewall.mark(pid)
             with self._switch() as switch:
-                switch.request(ServeContainer(firewalled=network.sandbox_of(network.socket_beside(pid))))
+                switch.request(ServeContainer(firewalled=network.sandbox_of(network.socket_in_namespace(pid))))
         self._warn(pid, mode.warning)
 
     def _warn(self, pid: int, warning: str, *, logged: bool = False) -> None:
@@ -205,11 +205,11 @@ class _Call:
                 os.write(init.copy_from(pid, 2), f"appswitch: warning: {warning}\n".encode())
 
     def _start(self, config: Document, notes: Notes, pid: int) -> None:
-        engine = network.socket_beside(pid)
+        engine = network.socket_in_namespace(pid)
         if self._is_hosts(f"/proc/{pid}/ns/net"):
             raise Refusal(native.HOST_NETWORK)
         hosts, resolv_conf = (_mounted(config, path) for path in (host_files.HOSTS, host_files.RESOLV_CONF))
-        hostname, leads_outside = network.hostname_of(pid), network.leads_outside(pid)
+        hostname, leads_outside = network.hostname_of(pid), network.has_default_route(pid)
         places = engine_networks.describe(notes.facts, pid, network.attachments(engine))
         address = files.engine_address(hosts, hostname) or next((each.address for each in places), "")
         found = Container(
@@ -244,11 +244,11 @@ class _Call:
     def _programs(self) -> list[Entry]:
         return [entry for entry in self._containers if entry.container and entry.container.id == self._line.container]
 
-    def _kill(self, wished: wishes.Wishes) -> None:
+    def _kill(self, wished: wishes.ContainerOptions) -> None:
         """Drain it first if it is to end. The runtime sends the signal after the second reply."""
         wire.send(self._runtime, {"ok": True})
         # Clients that find it through its engine expect it to serve until it closes its listeners.
-        if not wished.stops(self._line.signal) or (wished.plain and wished.engine_first):
+        if not wished.is_stop_signal(self._line.signal) or (wished.plain and wished.engine_first):
             return
         programs = [entry.number for entry in self._programs()]
         action, latest = draining.WITHDRAW, time.monotonic() + wished.drain + _LATE
@@ -309,7 +309,7 @@ class _Call:
                 gateway=network.gateway(engine),
             )
             sysctls = network.ipv6_sysctls(engine) if plan.as_engine and container.plain else {}
-            made = network.furnish(pid, listener, engine, plan, sysctls | (config["linux"].get("sysctl") or {}))
+            made = network.set_up(pid, listener, engine, plan, sysctls | (config["linux"].get("sysctl") or {}))
             counts = made.counts | {"engine": 1}
             switch.request(AttachDescriptors(device=made.device, fds=counts), [*made.fds, engine])
         return ours | {"pid": pid}

@@ -79,9 +79,9 @@ def test_a_container_of_dockers_does_not_run_without_its_labels() -> None:
     ],
 )
 def test_nothing_of_the_image_runs_with_lent_capabilities(change: spec.Document) -> None:
-    spec.changed(CONFIG, 3, [])
+    spec.for_runc(CONFIG, 3, [])
     with pytest.raises(Refusal):
-        spec.changed(CONFIG | change, 3, [])
+        spec.for_runc(CONFIG | change, 3, [])
 
 
 def test_the_c_library_does_not_see_the_images_variables() -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from appswitch.container import bolt, bridges, command_line, compose, engine_networks, engines, selinux, spec
 from appswitch.container import options as wishes
-from appswitch.container.docker_networks import Network
+from appswitch.container.docker_networks import DockerNetwork
 from appswitch.container.facts import Facts
 from appswitch.model.containers.container import Attachment
 from appswitch.model.identity import Refusal, check_tags
@@ -83,10 +83,10 @@ def test_a_container_of_dockers_does_not_run_without_its_labels() -> None:
 def test_only_compose_gives_project_and_service(given: dict, of_image: dict, expected: tuple) -> None:
     image = {COMPOSE + key: value for key, value in (of_image | {"project": "shop", "service": "db"}).items()}
     labels = image | {COMPOSE + key: value for key, value in given.items()}
-    found = compose.applied(Facts("own", {}, labels, image))
+    found = compose.with_project(Facts("own", {}, labels, image))
     assert (found.name, found.owner, found.project) == expected
     with pytest.raises(Refusal, match="may be the image's"):
-        compose.applied(Facts("shop-db-1", {}, labels, None))
+        compose.with_project(Facts("shop-db-1", {}, labels, None))
 
 
 def test_annotations_make_a_pod_only_in_the_kubelets_namespace() -> None:
@@ -126,8 +126,8 @@ def test_a_damaged_database_is_an_error(tmp_path: Path, data: bytes) -> None:
         bolt.read(tmp_path / "db", "bucket")
 
 
-def network(name: str = "a", driver: str = "bridge", **options: str) -> Network:
-    return Network("id", name, driver, [ADDRESS.subnet], False, options)
+def network(name: str = "a", driver: str = "bridge", **options: str) -> DockerNetwork:
+    return DockerNetwork("id", name, driver, [ADDRESS.subnet], False, options)
 
 
 @pytest.mark.parametrize(
@@ -140,14 +140,14 @@ def network(name: str = "a", driver: str = "bridge", **options: str) -> Network:
         ([], {}),
     ],
 )
-def test_dockers_drivers(networks: list[Network], expected: dict[str, Any]) -> None:
+def test_dockers_drivers(networks: list[DockerNetwork], expected: dict[str, Any]) -> None:
     assert engine_networks.on_docker(ADDRESS, networks) == ADDRESS._replace(**expected)
 
 
 def test_names_of_networks_are_distinct_tag_values_and_none_takes_a_reserved_one() -> None:
     names = ["a b", "a,b", "a-b", "é" * 300, "pods", "podman"]
     found = [engine_networks.on_docker(ADDRESS, [network(name)]).network for name in names]
-    found.append(engine_networks.on_bridge(ADDRESS, bridges.Port("veth", "bridge"), {}, "").network)
+    found.append(engine_networks.on_bridge(ADDRESS, bridges.BridgePort("veth", "bridge"), {}, "").network)
     assert len(check_tags(f"network={name}" for name in found)) == len(found)
     assert not {"pods", "podman", "bridge"} & set(found)
 
@@ -167,7 +167,7 @@ def test_an_error_names_selinux_where_it_confines_the_container(
 ) -> None:
     monkeypatch.setattr(selinux, "ENFORCE", tmp_path / "enforce")
     write(tmp_path, {"enforce": enforce} if enforce else {})
-    said = selinux.explained({"process": {"selinuxLabel": f"system_u:system_r:{kind}:s0"}}, "it failed")
+    said = selinux.with_hint({"process": {"selinuxLabel": f"system_u:system_r:{kind}:s0"}}, "it failed")
     assert said.endswith("it failed")
     assert ("label=disable" in said) == named
-    assert selinux.explained({"process": {}}, "it failed") == "it failed"
+    assert selinux.with_hint({"process": {}}, "it failed") == "it failed"

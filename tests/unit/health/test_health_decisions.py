@@ -147,4 +147,9 @@ def test_a_container_has_no_command_and_knows_its_stop_signal() -> None:
     with pytest.raises(Refusal, match="container's limits"):
         wishes.decide(wishes.Facts("web", {"appswitch.health": "CMD:true"}))
     wished = wishes.decide(wishes.Facts("web", stop_signal="SIGQUIT"))
-    assert [sent for sent in ("1", "3", "15", "TERM", "hup", "") if wished.stops(sent)] == ["3", "15", "TERM", ""]
+    assert [sent for sent in ("1", "3", "15", "TERM", "hup", "") if wished.is_stop_signal(sent)] == [
+        "3",
+        "15",
+        "TERM",
+        "",
+    ]
