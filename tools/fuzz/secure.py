@@ -26,7 +26,7 @@ from appswitch.model import tunnel
 from appswitch.switch import trust_file
 from appswitch.switch.router.secure import enrollment, tls
 from appswitch.switch.router.secure.identity import Identity
-from appswitch.switch.trust_file import Stored
+from appswitch.switch.trust_file import TrustState
 from appswitch.trust import certificates, issued_tokens, ledger, signing
 from appswitch.trust.certificates import Authority, Request
 from appswitch.trust.ledger import Endpoint, Ledger
@@ -62,9 +62,9 @@ _REQUEST = certificates.make_request(_NEW, "new", signing.tunnel_key(_NEW.secret
 _NEWS = [ledger.presented(_CERTIFICATE), ledger.removal(_ADMIN, _B.public), ledger.advance(_ADMIN, ledger.ENFORCED)]
 
 
-def _stored() -> Stored:
+def _stored() -> TrustState:
     tokens = [[issued_tokens.digest_of(_TOKEN), 1e18, 1, "n*"], [issued_tokens.digest_of(_EXPIRED), 0.0, 0, "*"]]
-    return Stored("fuzz", _ME.secret, _ME.secret, _AUTHORITY.der, _ADMIN.secret, list(_STATEMENTS), tokens, 2)
+    return TrustState("fuzz", _ME.secret, _ME.secret, _AUTHORITY.der, _ADMIN.secret, list(_STATEMENTS), tokens, 2)
 
 
 _IDENTITY = Identity("cluster.json", _stored())

@@ -22,7 +22,7 @@ _RETRY_INTERVAL, _LOCK_TIMEOUT, _STATUS_TIMEOUT = 0.02, 120.0, 5.0
 class Session:
     """A connection to a runner. `on_lines` is called with a part's key and its output lines.
 
-    The public attributes hold the last status event. `is_closed` means that the runner has exited; unless `has_ended`
+    The public attributes hold the last status event. `is_closed` means that the runner has exited; unless `has_exited`
     is also set, it was killed.
     """
 

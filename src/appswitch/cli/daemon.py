@@ -90,7 +90,7 @@ def _up_options(run_dir: RunDir) -> list[str]:
         connection.close()
         return ["--keep-settings"]
     # A unit has its environment at every start, so a variable that is absent was removed on purpose.
-    last_membership = membership.recall(membership.memory_path(run_dir, os.environ, os.geteuid()))
+    last_membership = membership.load(membership.file_path(run_dir, os.environ, os.geteuid()))
     saved = last_membership.options if last_membership else {}
     return [
         f"--reset={name}"

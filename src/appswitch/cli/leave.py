@@ -22,10 +22,10 @@ def main(values: Values) -> int:
         with connection:
             connection.request(LeaveCluster(force=values.flag("--force")))
         return tell("The switch has left its cluster.")
-    membership_file = membership.memory_path(run_dir, os.environ, uid)
+    membership_file = membership.file_path(run_dir, os.environ, uid)
     if not values.flag("--force"):
-        trust_file.check_dispensable(membership_file)
-    if membership.forget(membership_file) | trust_file.forget(membership_file):
+        trust_file.check_removable(membership_file)
+    if membership.remove(membership_file) | trust_file.remove(membership_file):
         return tell("The saved membership was removed: the next switch will not join a cluster.")
     raise SwitchError(f"no switch is up in {run_dir}, and no cluster membership is saved there")
 

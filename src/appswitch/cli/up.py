@@ -69,11 +69,11 @@ def main(values: Values) -> int:
         message += f" Serf's gossip is unencrypted: anyone who reaches port {settings.cluster.serf.port} can join."
     if missing_guards := [name for name, _ in settings.missing if FEATURES[name].guard]:
         message += f" This kernel lacks features that confine hostile programs ({', '.join(missing_guards)}): see `appswitch status`."
-    unserved_count = len(unserved_programs.living(run_dir))
-    if remark := address_range.remark(
+    unserved_count = len(unserved_programs.running(run_dir))
+    if remark := address_range.startup_note(
         settings.network,
-        address_range.taken(),
-        asked=SwitchSpec.network in config.given,
+        address_range.host_networks(),
+        explicit=SwitchSpec.network in config.given,
         cluster=settings.cluster is not None,
     ):
         message += f" {remark}"
@@ -86,10 +86,10 @@ def main(values: Values) -> int:
             already_up.warn_if_isolated(run_dir)
         if settings.gateway.wanted:
             already_up.warn_if_no_gateway(run_dir)
-        return tell(message + unserved_programs.remark(run_dir, unserved_count))
+        return tell(message + unserved_programs.startup_note(run_dir, unserved_count))
 
     def on_ready() -> None:
-        tell(message + unserved_programs.remark(run_dir, unserved_count))
+        tell(message + unserved_programs.startup_note(run_dir, unserved_count))
 
     try:
         daemon.serve(settings, lock, level, on_ready)
@@ -135,7 +135,7 @@ def _lock_or_none(run_dir: RunDir, uid: int) -> int | None:
         if connection is not None:
             with connection:
                 return None
-        lock = daemon.occupy(run_dir, uid)
+        lock = daemon.lock_run_dir(run_dir, uid)
         if lock is not None:
             return lock
         if time.monotonic() > deadline:

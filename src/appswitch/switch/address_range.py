@@ -1,6 +1,6 @@
-"""Where names get their addresses from: a range that the host's own networks do not have, alike on all of a cluster.
+"""Chooses the range of virtual IPs: one that the host's own networks do not use, and that a whole cluster shares.
 
-A cluster's range is that of its label (cluster.token), so that every host learns it with the token and remembers it.
+A cluster's range is encoded in its label (cluster.token), so every host learns it from the token and saves it.
 """
 
 from __future__ import annotations
@@ -13,66 +13,69 @@ from appswitch.linux import routes
 from appswitch.linux.routes import Routed
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 
-#: In this order: carriers' own (RFC 6598), which Tailscale uses, too; for benchmarks (RFC 2544); parts of private ones.
+#: In order of preference: shared address space (RFC 6598), which Tailscale also uses; the benchmarking range (RFC
+#: 2544); and parts of the private ranges.
 _CANDIDATES = tuple(map(ipaddress.IPv4Network, (DEFAULT_RANGE, "198.18.0.0/15", "172.24.0.0/14", "10.192.0.0/10")))
 
 
-def clash(network: ipaddress.IPv4Network, taken: Iterable[Routed]) -> Routed | None:
-    """What the host has in the range: an address of its own rather than a network."""
-    found = [one for one in taken if one.network.overlaps(network)]
-    return max(found, key=lambda one: one.network.prefixlen, default=None)
+def overlap(network: ipaddress.IPv4Network, host_networks: Iterable[Routed]) -> Routed | None:
+    """Return the host's most specific address or network that overlaps the range, or None."""
+    overlapping = [route for route in host_networks if route.network.overlaps(network)]
+    return max(overlapping, key=lambda route: route.network.prefixlen, default=None)
 
 
-def free(taken: Iterable[Routed]) -> ipaddress.IPv4Network:
-    """The first range in which the host has nothing; the usual one if there is none."""
-    taken = list(taken)
-    return next((network for network in _CANDIDATES if clash(network, taken) is None), _CANDIDATES[0])
+def first_free(host_networks: Iterable[Routed]) -> ipaddress.IPv4Network:
+    """Return the first candidate range that overlaps nothing on the host, or the default if all do."""
+    host_networks = list(host_networks)
+    return next((network for network in _CANDIDATES if overlap(network, host_networks) is None), _CANDIDATES[0])
 
 
-def taken() -> list[Routed]:
-    """What the host has; nothing if the kernel does not tell."""
+def host_networks() -> list[Routed]:
+    """Return the host's addresses and networks, or an empty list if they cannot be read."""
     try:
         return routes.routed()
     except OSError:
         return []
 
 
-def of(label: str) -> ipaddress.IPv4Network:
-    """The range of a cluster."""
+def of_cluster(label: str) -> ipaddress.IPv4Network:
+    """Return the range of the cluster with this label."""
     return range_of(label) or _CANDIDATES[0]
 
 
-def difference(network: ipaddress.IPv4Network, label: str) -> str:
-    """What is to be said when a switch with this range has joined a cluster: a sentence or two, or nothing."""
-    if network == of(label):
+def mismatch_warning(network: ipaddress.IPv4Network, label: str) -> str:
+    """Return a warning if a switch's range differs from that of the cluster that it has joined, and otherwise ""."""
+    if network == of_cluster(label):
         return ""
     return (
-        f"Names here get addresses in {network}, and the cluster was created with {of(label)}: programs find each "
+        f"Names here get addresses in {network}, and the cluster was created with {of_cluster(label)}: programs find each "
         "other, but --wait-for may not. Unless all hosts were changed since, `appswitch down`, then `appswitch "
         "up` with --reset range, makes them the same."
     )
 
 
-def remark(network: ipaddress.IPv4Network, taken: Iterable[Routed], *, asked: bool, cluster: bool) -> str:
-    """What is to be said of the range that a switch begins with: a sentence, or nothing.
+def startup_note(
+    network: ipaddress.IPv4Network, host_networks: Iterable[Routed], *, explicit: bool, cluster: bool
+) -> str:
+    """Return a note for the user about the range that a switch starts with, or "" if there is nothing to say.
 
-    `asked`: somebody chose it; `cluster`: the switch is in one.
+    `explicit` means that the user chose the range, and `cluster` that the switch is in one.
     """
-    taken = list(taken)
-    if (found := clash(network, taken)) is not None:
-        other = free(taken)
+    host_networks = list(host_networks)
+    if (conflict := overlap(network, host_networks)) is not None:
+        other = first_free(host_networks)
         change = f"start the switch with --range {other}" if other != network else "choose another with --range"
         if cluster:
             change += ", and those of all other hosts of the cluster"
         return (
-            f"Names have addresses in {network}, where this host has {_shown(found)}: programs reach that, unless a "
+            f"Names have addresses in {network}, where this host has {_format_route(conflict)}: programs reach that, unless a "
             f"name has the same address. To change it, {change}."
         )
-    if asked or network == _CANDIDATES[0] or (found := clash(_CANDIDATES[0], taken)) is None:
+    if explicit or network == _CANDIDATES[0] or (conflict := overlap(_CANDIDATES[0], host_networks)) is None:
         return ""
-    return f"Names get addresses in {network}, because this host has {_shown(found)} in {DEFAULT_RANGE}."
+    return f"Names get addresses in {network}, because this host has {_format_route(conflict)} in {DEFAULT_RANGE}."
 
 
-def _shown(found: Routed) -> str:
-    whole = found.network.prefixlen == found.network.max_prefixlen
-    return f"{found.network.network_address if whole else found.network} ({found.interface})"
+def _format_route(route: Routed) -> str:
+    is_single_address = route.network.prefixlen == route.network.max_prefixlen
+    return f"{route.network.network_address if is_single_address else route.network} ({route.interface})"

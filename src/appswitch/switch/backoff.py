@@ -39,7 +39,7 @@ class RestartBackoff:
     """
 
     def __init__(self, ready_at: float | None = None) -> None:
-        #: When the current process became ready; None until it is.
+        #: The time at which the current process became ready, or None until then.
         self.ready_at = ready_at
         self._crashes = 0
         self._last_exit = Exit(None)

@@ -1,4 +1,4 @@
-"""Removes the run directory of a switch that has ended."""
+"""Removes the run directory of a switch that has stopped."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from appswitch.switch import unserved_programs
 
 
 def remove_run_dir(run_dir: RunDir, lock: int) -> None:
-    """Remove all of it that is ours, who hold `lock`; the directory itself stays when something else is in it.
+    """Remove the switch's files, if `lock` is still the directory's lock. The directory stays if it has other files.
 
-    The log stays beside the directory, and a list of the programs that run on.
+    The log and the list of programs that are still running are saved next to the directory.
     """
     if not is_lock(run_dir, lock):
-        return  # it was removed already, and may be another switch's by now
-    for keep in (unserved_programs.note, _keep_log):
+        return  # it was already removed, and may belong to another switch by now
+    for save in (unserved_programs.save_survivors, _save_log):
         try:
-            keep(run_dir)
+            save(run_dir)
         except OSError:
-            pass  # no room, or nothing may be put there
-    for _ in range(3):  # a process that still answers a query may make a lock file meanwhile
+            pass  # the disk is full, or the parent directory is not writable
+    for _ in range(3):  # a process that is still answering a query may recreate a lock file
         try:
             wipe(run_dir, keep_log=False)
             os.unlink(run_dir.lock)
@@ -33,14 +33,14 @@ def remove_run_dir(run_dir: RunDir, lock: int) -> None:
         return
 
 
-def _keep_log(run_dir: RunDir) -> None:
-    """Put the log, with the part that it continues, beside the run directory. OSError."""
+def _save_log(run_dir: RunDir) -> None:
+    """Move the log, joined with its rotated part, next to the run directory. Raises OSError."""
     if not os.path.exists(run_dir.log):
         return
     old = f"{run_dir.log}.old"
     if os.path.exists(old):
-        with open(run_dir.log, "rb") as last, open(old, "ab") as whole:
-            whole.write(last.read())
+        with open(run_dir.log, "rb") as last, open(old, "ab") as combined:
+            combined.write(last.read())
         os.replace(old, run_dir.last_log)
     else:
         os.replace(run_dir.log, run_dir.last_log)

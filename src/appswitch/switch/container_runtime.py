@@ -1,7 +1,7 @@
-"""The switch's part of a container's `create`, `start`, `exec` and `kill`, for native/container/runc.c.
+"""The switch's side of a container's `create`, `start`, `exec` and `kill`, requested by native/container/runc.c.
 
-Each runs in a process of its own, forked from the supervisor, which ends with it: descriptors are left to that.
-It then asks the supervisor for an identity as `appswitch run` does. An exec is one more program with the same identity.
+Each request runs in its own short-lived fork of the supervisor, whose exit closes its descriptors. It asks the
+supervisor for an identity, as `appswitch run` does. An exec becomes one more program with the container's identity.
 """
 
 from __future__ import annotations
@@ -47,22 +47,22 @@ from appswitch.model.containers.container import POD, Container
 from appswitch.model.identity import DOMAIN, Refusal, link_local
 from appswitch.model.program_spec import ProgramSpec
 from appswitch.switch.program_request import check_request
-from appswitch.switch.registry import Entry
+from appswitch.switch.registry import ProgramEntry
 from appswitch.text import duration
 
 log = logging.getLogger("appswitch.supervisor")
 
-#: Of the exchanges with the two programs of native/container.
+#: The version of the protocol with the two programs in native/container.
 VERSION = 1
-_NOTES = "appswitch.json"
-#: Seconds between two questions whether a container is drained, and that the answer may be late.
-_ASK_EVERY, _LATE = 0.05, 2.0
+_NOTES_FILE = "appswitch.json"
+#: Seconds between checks whether a container is drained, and extra seconds allowed beyond its drain time.
+_DRAIN_POLL_INTERVAL, _DRAIN_GRACE = 0.05, 2.0
 
 
-class Notes(NamedTuple):
-    """What `create` leaves in the bundle for `start`.
+class BundleNotes(NamedTuple):
+    """The state that `create` saves in the container's bundle for later commands.
 
-    `hosts`, `resolv_conf`: the paths of the container's own files; "" where it keeps the engine's.
+    `hosts` and `resolv_conf` are the paths of the container's own files, or "" where it keeps the engine's.
     """
 
     wishes: wishes.ContainerOptions
@@ -76,20 +76,23 @@ class Notes(NamedTuple):
         return [*self[:-1], asdict(self.facts)]
 
     @classmethod
-    def of(cls, document: list[Any]) -> Notes:
-        """Released versions wrote the first three fields."""
-        wished, first_fd, hosts, *rest = document
+    def of(cls, document: list[Any]) -> BundleNotes:
+        """Parse the saved form. Released versions wrote only the first three fields."""
+        container_options, first_fd, hosts, *rest = document
         more = (rest[0], native.Mode(*rest[1]), Facts(**rest[2])) if rest else ()
-        return cls(wishes.ContainerOptions(*wished), first_fd, hosts, *more)
+        return cls(wishes.ContainerOptions(*container_options), first_fd, hosts, *more)
 
 
-def serve(fd: int, run_dir: RunDir, containers: list[Entry], egress: str) -> None:
-    """Answer the runtime at this connection. `containers`: the programs in containers. `egress`: the default."""
+def serve(fd: int, run_dir: RunDir, containers: list[ProgramEntry], egress: str) -> None:
+    """Handle one request of the runtime on the connection `fd`.
+
+    `containers` are the programs that run in containers, and `egress` is the switch's default for `--egress`.
+    """
     runtime = socket.socket(fileno=fd)
     runtime.setblocking(True)
     problem, call = None, None
     try:
-        call = _Call(runtime, run_dir, containers, egress)
+        call = _RuntimeCall(runtime, run_dir, containers, egress)
         call.answer()
     except (Refusal, SwitchError, SetupError) as error:
         problem = wishes.flags_to_labels(str(error))
@@ -100,16 +103,16 @@ def serve(fd: int, run_dir: RunDir, containers: list[Entry], egress: str) -> Non
         problem = f"the engine's files have an unexpected format: see {run_dir.log}, and report it"
     if problem is not None and call is not None:
         problem = selinux.with_hint(call.config, problem)
-    with suppress(OSError):  # runc has failed, and the runtime has gone
+    with suppress(OSError):  # runc has failed, and the runtime has exited
         wire.send(runtime, {"ok": True} if problem is None else {"ok": False, "error": problem[:600]})
 
 
-class _Call:
-    """One call of the runtime."""
+class _RuntimeCall:
+    """One invocation of the OCI runtime."""
 
-    def __init__(self, runtime: socket.socket, run_dir: RunDir, containers: list[Entry], egress: str) -> None:
+    def __init__(self, runtime: socket.socket, run_dir: RunDir, containers: list[ProgramEntry], egress: str) -> None:
         self._runtime, self._run_dir, self._containers, self._egress = runtime, run_dir, containers, egress
-        #: The container's, once it has been read.
+        #: The container's config.json, once it has been read.
         self.config: Document = {}
         self._pid, _ = wire.credentials(runtime)
         caller = Path(f"/proc/{self._pid}")
@@ -128,10 +131,10 @@ class _Call:
             return
         bundle, pid = state.read(self._line, self._init.parent)
         config = self.config = _read(bundle / "config.json")
-        document = json.loads((bundle / _NOTES).read_bytes())
+        document = json.loads((bundle / _NOTES_FILE).read_bytes())
         if document is None:
             self._run_runc([])
-        elif (notes := Notes.of(document)).mode.native:
+        elif (notes := BundleNotes.of(document)).mode.native:
             if self._line.command == "start":
                 self._start_natively(notes.mode, pid)
             self._run_runc([])
@@ -143,6 +146,7 @@ class _Call:
             self._start(config, notes, pid)
 
     def _run_runc(self, fds: list[int]) -> None:
+        """Tell the runtime to run runc, and to pass these descriptors on to the container."""
         wire.send(self._runtime, {"ok": True}, fds)
         for fd in fds:
             os.close(fd)
@@ -153,26 +157,29 @@ class _Call:
         config = self.config = json.loads(original)
         facts = engines.facts(self._line.container, bundle, config)
         if facts is None:
-            _write(bundle / _NOTES, None)
+            _write(bundle / _NOTES_FILE, None)
             self._run_runc([])
             return
-        wished = wishes.decide(facts, scoped=install.has_scoped_names(self._init.parent))
+        container_options = wishes.decide(facts, scoped=install.has_scoped_names(self._init.parent))
         config = self._join_engines_namespace(config)
-        notes, fds = Notes(wished, first_fd, "", "", self._mode(wished, facts, config), facts), []
+        notes, fds = (
+            BundleNotes(container_options, first_fd, "", "", self._mode(container_options, facts, config), facts),
+            [],
+        )
         if not notes.mode.native:
-            check_request(wished.request)
+            check_request(container_options.request)
             notes, mounts = _own_files(notes, config, facts.folder or str(bundle))
             config, fds = spec.for_runc(config, first_fd, mounts), init.descriptors(self._init)
-        _write(bundle / _NOTES, notes.document())
+        _write(bundle / _NOTES_FILE, notes.document())
         try:
             _write(path, config)
             self._run_runc(fds)
-            self._runtime.recv(1)  # returns when runc has ended
+            self._runtime.recv(1)  # this returns when runc has exited
         finally:
-            path.write_bytes(original)  # Podman takes the capabilities of an exec from there
+            path.write_bytes(original)  # Podman reads the capabilities of an exec from this file
 
     def _join_engines_namespace(self, config: Document) -> Document:
-        """For `--network container:` an engine names the namespace of that container's process, which is ours."""
+        """Redirect `--network container:` to the engine's namespace. The engine names the process's, which is ours."""
         if path := spec.network_path(config):
             for entry in self._containers:
                 with suppress(FileNotFoundError):
@@ -180,89 +187,98 @@ class _Call:
                         return spec.with_network(config, network.namespace_path(entry.fds["engine"][0]))
         return config
 
-    def _mode(self, wished: wishes.ContainerOptions, facts: Facts, config: Document) -> native.Mode:
+    def _mode(self, container_options: wishes.ContainerOptions, facts: Facts, config: Document) -> native.Mode:
         path = spec.network_path(config)
-        on_host = facts.host_network or path is None or (bool(path) and self._is_hosts(path))
+        on_host = facts.host_network or path is None or (bool(path) and self._is_host_namespace(path))
         firewalled = bool(path) and not on_host and firewall.exists(path or "", by_rules=facts.owner.startswith(POD))
-        return native.decide(wished, config, on_host=on_host, firewalled=firewalled)
+        return native.decide(container_options, config, on_host=on_host, firewalled=firewalled)
 
-    def _is_hosts(self, namespace: str) -> bool:
+    def _is_host_namespace(self, namespace: str) -> bool:
         return any(os.path.samefile(namespace, f"/proc/{pid}/ns/net") for pid in (self._pid, os.getpid()))
 
     def _start_natively(self, mode: native.Mode, pid: int) -> None:
-        if mode.firewalled and not self._is_hosts(f"/proc/{pid}/ns/net"):
+        if mode.firewalled and not self._is_host_namespace(f"/proc/{pid}/ns/net"):
             firewall.mark(pid)
             with self._switch() as switch:
                 switch.request(ServeContainer(firewalled=network.sandbox_of(network.socket_in_namespace(pid))))
         self._warn(pid, mode.warning)
 
     def _warn(self, pid: int, warning: str, *, logged: bool = False) -> None:
-        """Engines show a runtime's output only if it fails, so this goes to the container's standard error."""
+        """Write a warning to the container's standard error, because engines show a runtime's output only on
+        failure.
+        """
         if warning:
             if not logged:
                 log.warning("container %s: %s", self._line.container[:12], warning)
-            with suppress(OSError):  # it has none
+            with suppress(OSError):  # the container has no standard error
                 os.write(init.copy_from(pid, 2), f"appswitch: warning: {warning}\n".encode())
 
-    def _start(self, config: Document, notes: Notes, pid: int) -> None:
+    def _start(self, config: Document, notes: BundleNotes, pid: int) -> None:
         engine = network.socket_in_namespace(pid)
-        if self._is_hosts(f"/proc/{pid}/ns/net"):
+        if self._is_host_namespace(f"/proc/{pid}/ns/net"):
             raise Refusal(native.HOST_NETWORK)
         hosts, resolv_conf = (_mounted(config, path) for path in (host_files.HOSTS, host_files.RESOLV_CONF))
         hostname, leads_outside = network.hostname_of(pid), network.has_default_route(pid)
-        places = engine_networks.describe(notes.facts, pid, network.attachments(engine))
-        address = files.engine_address(hosts, hostname) or next((each.address for each in places), "")
-        found = Container(
+        attachments = engine_networks.describe(notes.facts, pid, network.attachments(engine))
+        address = files.engine_address(hosts, hostname) or next((attachment.address for attachment in attachments), "")
+        described = Container(
             self._line.container, notes.wishes.owner, address, None, files.resolvers(resolv_conf)
         )._replace(
             sandbox=network.sandbox_of(engine),
-            attachments=[each._replace(internal=each.internal or not leads_outside) for each in places],
+            attachments=[
+                attachment._replace(internal=attachment.internal or not leads_outside) for attachment in attachments
+            ],
             pod_uid=notes.facts.pod_uid,
         )
         running = [(entry.identity, entry.container) for entry in self._containers if entry.container]
-        request, container = placement.place(notes.wishes, found, running)
+        request, container = placement.place(notes.wishes, described, running)
         if not leads_outside:
             request["options"].setdefault("egress", "deny")
         if container.plain and container.engine_first and self._egress == "allow" and "egress" in request["options"]:
-            request["options"]["egress"] = "allow"  # never by a gateway; its engine may connect it to a way out later
+            # Never use a gateway; the engine may attach an outside network later.
+            request["options"]["egress"] = "allow"
         with socket.socket(fileno=init.copy_from(pid, notes.first_fd + 1)) as to_init:
             self._run_runc([])
-            ours = self._attach(to_init, config, request, container, engine)
+            registration = self._attach(to_init, config, request, container, engine)
             if notes.hosts:
-                # On a network without communication between containers, only its own addresses work for a link.
-                linked = [] if any(each.isolated for each in places) else running
-                own = placement.hostname_address(container, ours["vip"])
-                others = {other.address: unpack(who.vip) for who, other in linked} | {address: own}
+                # On a network that isolates its containers, a link can only use their own addresses.
+                linked = [] if any(attachment.isolated for attachment in attachments) else running
+                own = placement.hostname_address(container, registration["vip"])
+                others = {other.address: unpack(identity.vip) for identity, other in linked} | {address: own}
                 Path(notes.hosts).write_bytes(files.hosts_file(hosts, hostname, own, others))
             if notes.resolv_conf:
-                Path(notes.resolv_conf).write_bytes(files.resolver_file(resolv_conf, ours["nameserver"], DOMAIN))
+                Path(notes.resolv_conf).write_bytes(
+                    files.resolver_file(resolv_conf, registration["nameserver"], DOMAIN)
+                )
             self._warn(pid, notes.mode.warning)
-            for warning in ours["warnings"]:
+            for warning in registration["warnings"]:
                 self._warn(pid, warning, logged=True)
             init.release(to_init)
 
-    def _programs(self) -> list[Entry]:
+    def _programs(self) -> list[ProgramEntry]:
         return [entry for entry in self._containers if entry.container and entry.container.id == self._line.container]
 
-    def _kill(self, wished: wishes.ContainerOptions) -> None:
-        """Drain it first if it is to end. The runtime sends the signal after the second reply."""
+    def _kill(self, container_options: wishes.ContainerOptions) -> None:
+        """Drain the container if the signal stops it. The runtime sends the signal after the second reply."""
         wire.send(self._runtime, {"ok": True})
         # Clients that find it through its engine expect it to serve until it closes its listeners.
-        if not wished.is_stop_signal(self._line.signal) or (wished.plain and wished.engine_first):
+        if not container_options.is_stop_signal(self._line.signal) or (
+            container_options.plain and container_options.engine_first
+        ):
             return
         programs = [entry.number for entry in self._programs()]
-        action, latest = draining.WITHDRAW, time.monotonic() + wished.drain + _LATE
-        while time.monotonic() < latest and (switch := client.connect(self._run_dir, uid=0)):
+        action, deadline = draining.WITHDRAW, time.monotonic() + container_options.drain + _DRAIN_GRACE
+        while time.monotonic() < deadline and (switch := client.connect(self._run_dir, uid=0)):
             with switch, suppress(client.Ended):
-                request = Drain(action=action, programs=programs, seconds=wished.drain)
+                request = Drain(action=action, programs=programs, seconds=container_options.drain)
                 if not any(row["waiting"] for row in switch.request(request)["result"]):
                     return
                 action = draining.SHOW
-            time.sleep(_ASK_EVERY)
+            time.sleep(_DRAIN_POLL_INTERVAL)
 
     def _exec(self, config: Document) -> None:
-        same = self._programs()
-        if not same or (container := same[-1].container) is None:
+        programs = self._programs()
+        if not programs or (container := programs[-1].container) is None:
             raise Refusal("the switch that served this container has stopped, so it has no network: restart it")
         path = Path(self._line.process)
         process = _read(path)
@@ -272,10 +288,10 @@ class _Call:
         fds = init.descriptors(self._init)
         with socket.socket(fileno=os.dup(fds[1])) as to_init:
             self._run_runc(fds)
-            request, [engine] = _request_like(same[-1]), same[-1].fds["engine"]
+            request, [engine] = _request_like(programs[-1]), programs[-1].fds["engine"]
             container = container._replace(is_exec=True)
-            ours = self._attach(to_init, config | {"process": process}, request, container, engine)
-            self._warn(ours["pid"], native.exec_warning(config["process"], process))
+            registration = self._attach(to_init, config | {"process": process}, request, container, engine)
+            self._warn(registration["pid"], native.exec_warning(config["process"], process))
             init.release(to_init)
 
     def _switch(self) -> client.Connection:
@@ -287,35 +303,37 @@ class _Call:
     def _attach(
         self, to_init: socket.socket, config: Document, request: wire.Message, container: Container, engine: int
     ) -> wire.Message:
-        """Make the process at `to_init` a program of the switch; returns its registration and its pid.
+        """Register the process at `to_init` as a program of the switch. Returns its registration with its pid.
 
-        `engine`: see `Entry`.
+        `engine` is a socket in the engine's network namespace.
         """
         pid, listener = init.confine(to_init, spec.capability_masks(config["process"]), self._runtime)
         argv = check_request({}, config["process"]["args"]).argv
         with self._switch() as switch:
-            ours: wire.Message = switch.request(RegisterProgram(**request, argv=argv, pid=pid, container=container))
-            vip: str = ours["vip"]
-            places = [(each.address, each.prefix) for each in container.attachments]
+            registration: wire.Message = switch.request(
+                RegisterProgram(**request, argv=argv, pid=pid, container=container)
+            )
+            vip: str = registration["vip"]
+            attachments = [(attachment.address, attachment.prefix) for attachment in container.attachments]
             plan = Plan(
                 False,
-                ours["addresses"],
-                ours["nameserver"],
-                ours["resolv_conf"],
+                registration["addresses"],
+                registration["nameserver"],
+                registration["resolv_conf"],
                 source4=unpack(link_local(pack(vip))) if ":" in vip else "",
-                engine=places,
+                engine=attachments,
                 owns_port_53=container.owns_port_53,
                 as_engine=container.engine_first and container.private and ":" not in vip,
                 gateway=network.gateway(engine),
             )
             sysctls = network.ipv6_sysctls(engine) if plan.as_engine and container.plain else {}
-            made = network.set_up(pid, listener, engine, plan, sysctls | (config["linux"].get("sysctl") or {}))
-            counts = made.counts | {"engine": 1}
-            switch.request(AttachDescriptors(device=made.device, fds=counts), [*made.fds, engine])
-        return ours | {"pid": pid}
+            setup = network.set_up(pid, listener, engine, plan, sysctls | (config["linux"].get("sysctl") or {}))
+            counts = setup.counts | {"engine": 1}
+            switch.request(AttachDescriptors(device=setup.device, fds=counts), [*setup.fds, engine])
+        return registration | {"pid": pid}
 
 
-def _request_like(entry: Entry) -> wire.Message:
+def _request_like(entry: ProgramEntry) -> wire.Message:
     """Return the request for an exec in the entry's container. It inherits neither ports nor the health check."""
     options = entry.options
     spec = ProgramSpec(
@@ -334,8 +352,8 @@ def _request_like(entry: Entry) -> wire.Message:
     return spec.request()
 
 
-def _own_files(notes: Notes, config: Document, folder: str) -> tuple[Notes, list[Document]]:
-    """Make the files that replace the engine's; returns the notes with their paths, and their mounts."""
+def _own_files(notes: BundleNotes, config: Document, folder: str) -> tuple[BundleNotes, list[Document]]:
+    """Create the files that replace the engine's. Returns the notes with their paths, and their mounts."""
     mounts = []
     if not notes.wishes.engine_first:
         notes = notes._replace(resolv_conf=f"{folder}/appswitch.resolv.conf")
@@ -347,18 +365,20 @@ def _own_files(notes: Notes, config: Document, folder: str) -> tuple[Notes, list
 
 
 def _own_file(config: Document, destination: str, path: str, *, writable: bool) -> Document:
-    """Make a file in place of the engine's; `start` fills it. `writable`: if the engine's is."""
-    theirs = spec.mount_at(config, destination)
+    """Create an empty file to mount over the engine's, for `start` to fill. It is `writable` only if the engine's
+    is.
+    """
+    engine_mount = spec.mount_at(config, destination)
     Path(path).write_bytes(b"")
     os.chmod(path, 0o644)
-    if theirs:
-        owner = os.stat(theirs["source"])
+    if engine_mount:
+        owner = os.stat(engine_mount["source"])
         os.chown(path, owner.st_uid, owner.st_gid)
-    return spec.file_mount(path, destination, writable=writable and "ro" not in theirs.get("options", ["ro"]))
+    return spec.file_mount(path, destination, writable=writable and "ro" not in engine_mount.get("options", ["ro"]))
 
 
 def _mounted(config: Document, destination: str) -> bytes:
-    """The file that the engine wants there."""
+    """Return the content of the file that the engine would mount at `destination`."""
     source = spec.mount_at(config, destination).get("source", "")
     return Path(source).read_bytes() if os.path.isfile(source) else b""
 

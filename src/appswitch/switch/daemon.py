@@ -1,4 +1,4 @@
-"""Bringing a switch up: one only for a run directory, in the background or in the foreground."""
+"""Starts a switch, in the foreground or the background, and ensures that a run directory has only one."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from appswitch.control.paths import RunDir
 from appswitch.linux import control_groups, features, priority
 from appswitch.switch import logfile, unserved_programs
 from appswitch.switch.cleanup import remove_run_dir
-from appswitch.switch.fd_store import Item, Kept, Line
+from appswitch.switch.fd_store import FdStore, ProcessLink, StoredItem
 from appswitch.switch.keeper import Keeper, inherited, send
 from appswitch.switch.processes import close_others
 from appswitch.switch.registry import Registry
@@ -34,7 +34,7 @@ MIN_ADDRESS_SPACE = MAP_SIZE + (128 << 20)
 
 
 def check_address_space() -> None:
-    """Raises SwitchError if a switch cannot run under this process's RLIMIT_AS."""
+    """Raise SwitchError if a switch cannot run under this process's RLIMIT_AS."""
     limit, _ = resource.getrlimit(resource.RLIMIT_AS)
     if 0 <= limit < MIN_ADDRESS_SPACE:
         raise SwitchError(
@@ -43,10 +43,11 @@ def check_address_space() -> None:
         )
 
 
-def occupy(run_dir: RunDir, uid: int) -> int | None:
-    """Make the run directory, take the lock that its supervisor holds for life, and clear what a dead switch left.
+def lock_run_dir(run_dir: RunDir, uid: int) -> int | None:
+    """Create the run directory, take its lock, and clear what a dead switch left there.
 
-    Returns the lock file's descriptor; None while another has it. SwitchError when the directory cannot be used.
+    Returns the lock's descriptor, which the switch holds for its lifetime, or None if another switch has it. Raises
+    SwitchError if the directory cannot be used.
     """
     while True:
         paths.prepare(run_dir, uid)
@@ -54,7 +55,7 @@ def occupy(run_dir: RunDir, uid: int) -> int | None:
             flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
             fd = os.open(run_dir.lock, flags, 0o600)
         except FileNotFoundError:
-            continue  # a switch that went down has just removed the directory
+            continue  # a switch that was stopping has just removed the directory
         except OSError as error:
             raise SwitchError(
                 f"cannot open {run_dir.lock} ({error.strerror}): fix that, or choose another directory with --run-dir"
@@ -62,8 +63,8 @@ def occupy(run_dir: RunDir, uid: int) -> int | None:
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
             if paths.is_lock(run_dir, fd):
-                with suppress(OSError):  # it cannot be written down
-                    unserved_programs.note(run_dir, crashed=True)
+                with suppress(OSError):  # the list cannot be saved
+                    unserved_programs.save_survivors(run_dir, crashed=True)
                 paths.wipe(run_dir, keep_log=True)
                 last_failure.clear(run_dir)
                 return fd
@@ -74,19 +75,19 @@ def occupy(run_dir: RunDir, uid: int) -> int | None:
 
 
 def serve(settings: Settings, lock: int, level: int, ready: Callable[[], None]) -> None:
-    """Be the switch, with the keeper in this process, until it goes down; log to standard error.
+    """Run the switch, with the keeper in this process, until it stops. It logs to standard error.
 
-    SwitchError when it does not come up; `ready` is called when it has.
+    `ready` is called when it is up. Raises SwitchError if it does not come up.
     """
-    _begin(settings.run_dir, level)
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    kept = {"lock": Item({}, [lock]), "settings": Item(settings.document() | {"level": level})}
-    Keeper(partial(_supervise, settings), kept).start(ready)
+    _set_up_process(settings.run_dir, level)
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+    store = {"lock": StoredItem({}, [lock]), "settings": StoredItem(settings.document() | {"level": level})}
+    Keeper(partial(_supervise, settings), store).start(ready)
 
 
-def _begin(run_dir: RunDir, level: int) -> None:
-    """Log; and in the background be no worse off than the workers, which would let nobody else have their turn."""
+def _set_up_process(run_dir: RunDir, level: int) -> None:
+    """Set up logging. In the background, also take the workers' priority, so that they cannot starve this process."""
     logfile.configure(run_dir.log, level)
     if logfile.is_ours(run_dir.log):
         priority.favour_own()
@@ -94,14 +95,14 @@ def _begin(run_dir: RunDir, level: int) -> None:
 
 def succeed(memory: int) -> None:
     """Run a keeper that was executed for a restart or an upgrade (`keeper.execute`), until the switch is down."""
-    kept, line = inherited(memory)
-    with suppress(ValueError):  # the name of a feature that only another version has
+    store, line = inherited(memory)
+    with suppress(ValueError):  # the variable may name a feature that only another version has
         features.leave_out(os.environ.get(features.ENVIRONMENT, ""))
     try:
-        document = kept["settings"].document
-        _begin(RunDir(document["run_dir"]), document["level"])
+        document = store["settings"].document
+        _set_up_process(RunDir(document["run_dir"]), document["level"])
         settings = Settings.of(document)
-        Registry(settings.network).resume(kept)  # whatever cannot be understood is found now
+        Registry(settings.network).resume(store)  # fail now if any of the state cannot be parsed
     except Exception as error:
         log.error("cannot read the running switch's state: %r", error)
         send(line, messages.UpgradeRefused(f"it cannot read the running switch's state ({error!r})"))
@@ -109,14 +110,14 @@ def succeed(memory: int) -> None:
     with suppress(FileNotFoundError):  # a switch outlives its run directory while programs run
         os.chdir(settings.run_dir.path)
     log.info("a keeper of version %s takes over", __version__)
-    Keeper(partial(_supervise, settings), kept).take_over(line)
+    Keeper(partial(_supervise, settings), store).take_over(line)
 
 
-def _supervise(settings: Settings, kept: Kept, line: Line) -> None:
-    """Be the supervisor, in this process."""
+def _supervise(settings: Settings, store: FdStore, line: ProcessLink) -> None:
+    """Run the supervisor in this process."""
     supervise = partial(_supervise, settings)
-    supervisor = Supervisor(settings, kept, line, lambda kept, line: Keeper(supervise, kept).take_over(line))
-    if "end" in kept:
+    supervisor = Supervisor(settings, store, line, lambda store, line: Keeper(supervise, store).take_over(line))
+    if "end" in store:
         supervisor.finish()
         return
     try:
@@ -128,7 +129,9 @@ def _supervise(settings: Settings, kept: Kept, line: Line) -> None:
 
 
 def serve_in_background(settings: Settings, lock: int, level: int) -> None:
-    """Start the switch detached from this process and terminal; returns when it serves. SwitchError if it does not."""
+    """Start the switch detached from this process and terminal, and wait until it is up. Raises SwitchError if it
+    fails.
+    """
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # a caller that ignores it would leave nothing to wait for
     read, write = os.pipe()
     if (child := os.fork()) == 0:
@@ -136,21 +139,21 @@ def serve_in_background(settings: Settings, lock: int, level: int) -> None:
             os.close(read)
             os.setsid()
             if os.fork() == 0:
-                _be_daemon(settings, lock, level, write)
+                _run_daemon(settings, lock, level, write)
         finally:
             os._exit(0)
     os.close(write)
     os.close(lock)
     os.waitpid(child, 0)
     with open(read, "rb") as pipe:
-        said = pipe.read()
-    if said != b"up":
-        reason = said.decode(errors="replace") or f"the switch could not be started: see {settings.run_dir.log}"
+        result = pipe.read()
+    if result != b"up":
+        reason = result.decode(errors="replace") or f"the switch could not be started: see {settings.run_dir.log}"
         raise SwitchError(reason)
 
 
-def _be_daemon(settings: Settings, lock: int, level: int, report: int) -> None:
-    """In the detached process: `report` is told `up`, or why not."""
+def _run_daemon(settings: Settings, lock: int, level: int, report: int) -> None:
+    """Run the switch in the detached process. Writes "up", or an error message, to the pipe `report`."""
 
     def ready() -> None:
         os.write(report, b"up")
@@ -158,7 +161,7 @@ def _be_daemon(settings: Settings, lock: int, level: int, report: int) -> None:
 
     code = 1
     try:
-        # Out of the way of the standard descriptors, some of which may have been closed.
+        # Move them above the standard descriptors, some of which may have been closed.
         report, lock = (fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, 3) for fd in (report, lock))
         close_others({0, 1, 2, report, lock})
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
@@ -168,7 +171,7 @@ def _be_daemon(settings: Settings, lock: int, level: int, report: int) -> None:
             if fd > 2:
                 os.close(fd)
         os.dup2(1, 2)
-        os.chdir(settings.run_dir.path)  # or the caller's could not be unmounted
+        os.chdir(settings.run_dir.path)  # otherwise the caller's directory could not be unmounted
         if (group := control_groups.own()) is not None and group.is_session:
             control_groups.enter_own(group, settings.run_dir.path)
         serve(settings, lock, level, ready)
@@ -186,4 +189,4 @@ def _report(fd: int, text: str) -> None:
     try:
         os.write(fd, text.encode(errors="backslashreplace"))
     except OSError:
-        pass  # it was up already
+        pass  # the pipe was closed when the switch came up

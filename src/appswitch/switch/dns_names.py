@@ -1,4 +1,4 @@
-"""The service table's names, as the resolver wants them (dns.answers.Directory)."""
+"""Adapts the service table to the name lookups that the DNS resolver needs (`dns.answers`)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from appswitch.table.store import Table
 
 
 class TableDirectory:
-    """On a table that the process which asks has open."""
+    """Answers name lookups from a table that the calling process has open."""
 
     def __init__(self, table: Table) -> None:
         self._table = table
@@ -25,6 +25,7 @@ class TableDirectory:
             return []
 
     def serves(self, name: str, protocol: int, port: int) -> bool:
+        """Return whether a name has an instance that accepts other programs' connections at this port."""
         vip = self._table.vip_of(name)
         if vip is None:
             return False

@@ -1,21 +1,21 @@
-"""What must survive the supervisor: descriptors, each with a document that says what it is, under a key.
+"""The state that must survive the supervisor: items of descriptors, each with a JSON document, by key.
 
-The keeper and the supervisor both hold all of it. Keys:
+The keeper and the supervisor both hold all items. The keys cross upgrades, so they must not change:
 
     settings                     the switch's settings
     lock, control                the lock file, the control socket
     api, metrics                 the API's socket, the listener for metrics
     staff                        {"started": monotonic seconds, "pids": how many pids were entered into the ring}
     restarts, numbers            {"count"}, {"next": the number of the next program}
-    child/ROLE                   {"pid"}, and its pidfd and our end of its control socket
+    child/ROLE                   {"pid"}, with its pidfd and our end of its control socket
     program/NUMBER               a program's entry, with its descriptors
-    worker/INDEX/KEY             {"number": of the program}: what a worker wants kept for the one after it
-    gateway/port/KEY             a socket of the gateway's
-    gateway/queue                the socket pair by which workers pass connections to the gateway
+    worker/INDEX/KEY             {"number": of the program}: descriptors that a worker stores for its successor
+    gateway/port/KEY             a socket of the gateway
+    gateway/queue                the socket pair over which workers pass connections to the gateway
     gateway/former/PID           the pidfd of an earlier gateway, which still carries connections
     cluster                      {"membership", "node"}
-    standby                      the programs were left to a standby process
-    end, way                     the switch is going down; the supervisor makes way for another version's
+    standby                      present if the programs were left to a standby process
+    end, way                     present if the switch is stopping; if the supervisor is exiting for an upgrade
 """
 
 from __future__ import annotations
@@ -24,41 +24,37 @@ import socket
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-#: Of the documents, and of all that outlives a process in the run directory: the table, `state/`, `stats/`, what waits
-#: in listeners' queues. A new version of AppSwitch that changes one of them so that the one before it could not have
-#: written it takes the next number. 2: a byte of ours may lie in a connection that waits (peer.handoff.Note).
-#: 3: programs have health checks and publish at gateways; the table has records, marks and a policy.
-#: 4: workers have an epoll kept for each server (trap.accepted_sockets).
-#: 5: programs have opened ports and links.
-#: 6: programs have other generators than seccomp.
+#: The format of these documents, and of everything in the run directory that outlives a process: the table, `state/`,
+#: `stats/`, and the connections in listeners' queues. A version that writes what its predecessor could not increments
+#: it.
 FORMAT = 6
-#: Others that this version can take over.
-EARLIER = (1, 2, 3, 4, 5)
+#: The earlier formats that this version can take over.
+EARLIER_FORMATS = (1, 2, 3, 4, 5)
 
 
 @dataclass(slots=True)
-class Item:
-    """Descriptors and what they are. In the supervisor they are somebody else's, who closes them."""
+class StoredItem:
+    """Descriptors, and a document that describes them. In the supervisor, the component that stored them owns them."""
 
     document: dict[str, Any] = field(default_factory=dict)
     fds: list[int] = field(default_factory=list)
 
 
-Kept = dict[str, Item]
+FdStore = dict[str, StoredItem]
 
 
-class Line(NamedTuple):
-    """From the keeper to its supervisor, or back: the other's process, and a SOCK_SEQPACKET socket to it."""
+class ProcessLink(NamedTuple):
+    """The link between keeper and supervisor: a SOCK_SEQPACKET socket, and the other side's process."""
 
     sock: socket.socket
     pid: int
     pidfd: int
 
 
-def below(kept: Kept, prefix: str) -> dict[str, Item]:
-    """The items whose keys begin so, by the rest of the key."""
-    return {key[len(prefix) :]: item for key, item in kept.items() if key.startswith(prefix)}
+def with_prefix(store: FdStore, prefix: str) -> dict[str, StoredItem]:
+    """Return the items whose keys start with `prefix`, by the rest of the key."""
+    return {key[len(prefix) :]: item for key, item in store.items() if key.startswith(prefix)}
 
 
-def descriptors(kept: Kept) -> list[int]:
-    return [fd for item in kept.values() for fd in item.fds]
+def descriptors(store: FdStore) -> list[int]:
+    return [fd for item in store.values() for fd in item.fds]

@@ -26,7 +26,7 @@ from appswitch.control.paths import RunDir
 from appswitch.linux import control_groups
 from appswitch.switch import installation
 from appswitch.switch.backoff import FORK_RETRY, RestartBackoff
-from appswitch.switch.fd_store import Item, Kept, Line, descriptors
+from appswitch.switch.fd_store import FdStore, ProcessLink, StoredItem, descriptors
 from appswitch.switch.processes import Exit, fork, kill, reap, set_process_name
 
 log = logging.getLogger("appswitch.supervisor")
@@ -39,18 +39,18 @@ _ENTRY_POINT = (
 
 
 class Keeper:
-    """The keeper's event loop. `supervise` runs a supervisor in a forked process; `kept` is the initial state.
+    """The keeper's event loop. `supervise` runs a supervisor in a forked process, and `store` is the initial state.
 
     `start` and `take_over` return when the switch is down. After a crash loop they raise SystemExit.
     """
 
-    def __init__(self, supervise: Callable[[Kept, Line], None], kept: Kept) -> None:
-        self._supervise, self._kept = supervise, kept
+    def __init__(self, supervise: Callable[[FdStore, ProcessLink], None], store: FdStore) -> None:
+        self._supervise, self._store = supervise, store
         self._on_up: Callable[[], None] | None = None
         self._start_error = "the switch exited before it was up: see its log"
         self._is_down = self._has_failed = False
         self._backoff = RestartBackoff()
-        self._line: Line | None = None
+        self._link: ProcessLink | None = None
         self._wake_r, self._wake_w = socket.socketpair()
 
     def start(self, on_up: Callable[[], None]) -> None:
@@ -59,17 +59,17 @@ class Keeper:
         self._prepare()
         self._loop()
 
-    def take_over(self, line: Line) -> None:
-        """Replace the previous keeper of the supervisor at the other end of `line`.
+    def take_over(self, link: ProcessLink) -> None:
+        """Replace the previous keeper of the supervisor at the other end of `link`.
 
         The supervisor tolerates late replies only until `Upgraded`. If it killed this keeper after that during an
         upgrade, no process would be left. So its pending requests are answered first.
         """
-        self._line = line
+        self._link = link
         self._backoff.ready_at = time.monotonic()
         self._prepare()
-        self._receive(line)
-        send(line, messages.Upgraded())
+        self._receive(link)
+        send(link, messages.Upgraded())
         self._loop()
 
     def _prepare(self) -> None:
@@ -86,22 +86,22 @@ class Keeper:
 
     def _loop(self) -> None:
         while not self._is_down:
-            if self._line is None:
+            if self._link is None:
                 self._fork_supervisor()
             else:
-                self._watch(self._line)
-        if "settings" in self._kept:
-            control_groups.dissolve(self._kept["settings"].document["run_dir"])
+                self._watch(self._link)
+        if "settings" in self._store:
+            control_groups.dissolve(self._store["settings"].document["run_dir"])
         if self._has_failed:
             raise SystemExit(1)
 
     def _fork_supervisor(self) -> None:
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_CLOEXEC)
         own = os.pidfd_open(os.getpid())
-        body = partial(self._supervise, self._kept, Line(theirs, os.getpid(), own))
+        body = partial(self._supervise, self._store, ProcessLink(theirs, os.getpid(), own))
         try:
             with theirs:
-                pid = fork("appswitch-sup", body, [*descriptors(self._kept), theirs.fileno(), own], self._detach)
+                pid = fork("appswitch-sup", body, [*descriptors(self._store), theirs.fileno(), own], self._detach)
         except OSError as error:
             ours.close()
             log.error("the supervisor cannot be started: %s", error)
@@ -109,44 +109,44 @@ class Keeper:
             return
         finally:
             os.close(own)
-        self._line = Line(ours, pid, os.pidfd_open(pid))
+        self._link = ProcessLink(ours, pid, os.pidfd_open(pid))
 
     def _detach(self) -> None:
         """Keep a forked process from closing these descriptors later, when their numbers have been reused."""
         self._wake_r.detach()
         self._wake_w.detach()
 
-    def _watch(self, line: Line) -> None:
+    def _watch(self, link: ProcessLink) -> None:
         """Handle signals and the supervisor's messages until it exits or the switch is down."""
         poll = select.poll()
-        for fd in (line.pidfd, line.sock.fileno(), self._wake_r.fileno()):
+        for fd in (link.pidfd, link.sock.fileno(), self._wake_r.fileno()):
             poll.register(fd, select.POLLIN)
-        while not self._is_down and self._line is not None:
+        while not self._is_down and self._link is not None:
             ready = {fd for fd, _ in poll.poll()}
             if self._wake_r.fileno() in ready:
-                self._on_signal(line)
-            if line.pidfd in ready:
-                self._receive(line)
-                self._on_exit(line)
-            elif line.sock.fileno() in ready and not self._receive(line):
+                self._on_signal(link)
+            if link.pidfd in ready:
+                self._receive(link)
+                self._on_exit(link)
+            elif link.sock.fileno() in ready and not self._receive(link):
                 # It is probably exiting. If not, it is useless without its socket.
-                poll.unregister(line.sock)
-                kill(line.pidfd)
+                poll.unregister(link.sock)
+                kill(link.pidfd)
 
-    def _on_signal(self, line: Line) -> None:
+    def _on_signal(self, link: ProcessLink) -> None:
         """Stop the switch on SIGTERM or SIGINT, even if the supervisor has just died."""
-        self._kept["end"] = Item()
+        self._store["end"] = StoredItem()
         try:
             self._wake_r.recv(64)
-            signal.pidfd_send_signal(line.pidfd, signal.SIGTERM)
+            signal.pidfd_send_signal(link.pidfd, signal.SIGTERM)
         except (BlockingIOError, ProcessLookupError):
             pass
 
-    def _receive(self, line: Line) -> bool:
+    def _receive(self, link: ProcessLink) -> bool:
         """Handle the supervisor's pending messages. Returns False if it has closed its socket."""
         while not self._is_down:
             try:
-                message = codec.receive(line.sock, socket.MSG_DONTWAIT)
+                message = codec.receive(link.sock, socket.MSG_DONTWAIT)
             except BlockingIOError:
                 return True
             except EOFError:
@@ -154,18 +154,18 @@ class Keeper:
             except codec.InvalidMessage as error:
                 log.error("invalid message from the supervisor: %s", error)
             else:
-                self._handle(line, message)
+                self._handle(link, message)
         return True
 
-    def _handle(self, line: Line, message: Message) -> None:
+    def _handle(self, link: ProcessLink, message: Message) -> None:
         match message:
             case messages.Put(key, document, fds):
                 self._drop(key)
-                self._kept[key] = Item(document, fds)
+                self._store[key] = StoredItem(document, fds)
             case messages.Drop(key, answer):
                 self._drop(key)
                 if answer:
-                    send(line, messages.Dropped(key))
+                    send(link, messages.Dropped(key))
             case messages.Up():
                 self._backoff.ready_at = time.monotonic()
                 if self._on_up is not None:
@@ -174,25 +174,25 @@ class Keeper:
             case messages.StartFailed(reason):
                 self._start_error = reason
             case messages.Upgrade(python, path):
-                send(line, messages.UpgradeRefused(execute(python, path, self._kept, line)))
+                send(link, messages.UpgradeRefused(execute(python, path, self._store, link)))
             case messages.Down():
                 self._is_down = True
 
     def _drop(self, key: str) -> None:
-        for fd in self._kept.pop(key, Item()).fds:
+        for fd in self._store.pop(key, StoredItem()).fds:
             os.close(fd)
 
-    def _on_exit(self, line: Line) -> None:
+    def _on_exit(self, link: ProcessLink) -> None:
         """Reap the supervisor, and decide whether and when the next one starts."""
-        status = reap(line.pidfd) or Exit(None)
-        line.sock.close()
-        os.close(line.pidfd)
-        self._line = None
+        status = reap(link.pidfd) or Exit(None)
+        link.sock.close()
+        os.close(link.pidfd)
+        self._link = None
         if self._is_down or self._has_failed:
             self._is_down = True
         elif self._on_up is not None:
             raise SwitchError(self._start_error)
-        elif "way" in self._kept and self._backoff.ready_at is not None:
+        elif "way" in self._store and self._backoff.ready_at is not None:
             self._backoff = RestartBackoff()  # the old version's supervisor has exited for an upgrade
         else:
             self._back_off(status)
@@ -202,9 +202,9 @@ class Keeper:
         delay = self._backoff.on_exit(status, now)
         if crash_loop := self._backoff.crash_loop(now):
             log.error("the supervisor %s; stopping the switch", crash_loop)
-            last_failure.save(RunDir(self._kept["settings"].document["run_dir"]), f"its supervisor {crash_loop}")
+            last_failure.save(RunDir(self._store["settings"].document["run_dir"]), f"its supervisor {crash_loop}")
             # One last supervisor only cleans up, and leaves the programs to a standby process for the next switch.
-            self._kept["end"], self._has_failed = Item(), True
+            self._store["end"], self._has_failed = StoredItem(), True
             return
         log.error("the supervisor %s; restarting it", status)
         signals = select.poll()
@@ -212,13 +212,13 @@ class Keeper:
         signals.poll(delay * 1000)
 
 
-def execute(python: str, path: str, kept: Kept, line: Line) -> str:
+def execute(python: str, path: str, store: FdStore, link: ProcessLink) -> str:
     """Replace this process with the keeper of the AppSwitch at `path`. Returns only on failure, with the reason."""
-    fds = [*descriptors(kept), line.sock.fileno(), line.pidfd]
-    state = {key: [item.document, item.fds] for key, item in kept.items()}
+    fds = [*descriptors(store), link.sock.fileno(), link.pidfd]
+    state = {key: [item.document, item.fds] for key, item in store.items()}
     try:
         with open(os.memfd_create("appswitch-kept", 0), "w", encoding="ascii") as file:
-            json.dump({"kept": state, "line": [line.sock.fileno(), line.pid, line.pidfd]}, file)
+            json.dump({"kept": state, "line": [link.sock.fileno(), link.pid, link.pidfd]}, file)
             file.flush()
             for fd in fds:
                 os.set_inheritable(fd, True)
@@ -230,22 +230,22 @@ def execute(python: str, path: str, kept: Kept, line: Line) -> str:
         return f"{python} cannot be executed: {error.strerror}"
 
 
-def inherited(memory: int) -> tuple[Kept, Line]:
+def inherited(memory: int) -> tuple[FdStore, ProcessLink]:
     """Read and close the file in which `execute`, of this or another version, has passed the state."""
     with open(memory, "r+", encoding="ascii") as file:
         file.seek(0)
-        found = json.load(file)
-    kept = {key: Item(document, fds) for key, (document, fds) in found["kept"].items()}
-    sock, pid, pidfd = found["line"]
-    for fd in [*descriptors(kept), sock, pidfd]:
+        state = json.load(file)
+    store = {key: StoredItem(document, fds) for key, (document, fds) in state["kept"].items()}
+    sock, pid, pidfd = state["line"]
+    for fd in [*descriptors(store), sock, pidfd]:
         os.set_inheritable(fd, False)
-    return kept, Line(socket.socket(fileno=sock), pid, pidfd)
+    return store, ProcessLink(socket.socket(fileno=sock), pid, pidfd)
 
 
-def send(line: Line, message: Message) -> bool:
+def send(link: ProcessLink, message: Message) -> bool:
     """Send a message, and return whether that succeeded. It is queued for whichever process has the other end."""
     try:
-        codec.send(line.sock, message)
+        codec.send(link.sock, message)
     except OSError:
         return False
     return True

@@ -1,7 +1,7 @@
-"""The switch's log: lines that repeat are summed up, and the file has a largest size.
+"""Writes the switch's log, with a size limit and with summaries in place of repeated lines.
 
-All processes of the switch write to it, each by its own standard error. Whoever finds the file full begins another; the
-others see by its inode that there is one, before their next line.
+All processes of the switch append to it through their standard error. The process that finds the file full rotates it.
+The others notice the new inode before their next line.
 """
 
 from __future__ import annotations
@@ -17,84 +17,86 @@ from dataclasses import dataclass
 
 from appswitch.linux import journal
 
-#: Bytes after which the file becomes `switch.log.old`, in place of the one before.
-LIMIT = 1 << 20
-#: Lines of a kind that are written within so many seconds; then they are counted. Of a kind that does not end: one.
-FIRST, WINDOW = 20, 60.0
+#: The size in bytes at which the log is rotated to `switch.log.old`.
+MAX_SIZE = 1 << 20
+#: This many lines of one kind are written within a window of this many seconds, and the rest are only counted. If the
+#: flood continues into the next window, only one is written there.
+LINES_PER_WINDOW, WINDOW = 20, 60.0
 _FORMAT = "%(asctime)s %(levelname)s %(name)s[%(process)d]: %(message)s"
-_HEAD = re.compile(r"[-0-9]{10} [:,0-9]{12} (DEBUG|INFO|WARNING|ERROR|CRITICAL) ")
-_OPEN = os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC | os.O_NOFOLLOW
+_LINE_PREFIX = re.compile(r"[-0-9]{10} [:,0-9]{12} (DEBUG|INFO|WARNING|ERROR|CRITICAL) ")
+_OPEN_FLAGS = os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC | os.O_NOFOLLOW
 
 
 @dataclass(slots=True)
-class _Kind:
-    """Lines of one kind within one window. `untold`: how many were neither written nor summed up."""
+class _Window:
+    """The lines of one kind within one window. `suppressed` counts those that are not covered by a summary yet."""
 
     example: str
-    began: float
-    first: int = FIRST
+    started_at: float
+    limit: int = LINES_PER_WINDOW
     count: int = 0
-    untold: int = 0
+    suppressed: int = 0
 
 
-class Repeats:
-    """Which lines are written, and when a sum takes the place of others. Pure: the time comes from outside.
+class RepeatLimiter:
+    """Decides which lines are written, and when a summary replaces others. Pure: the caller passes the time.
 
-    No timer is needed: at the 50th, 100th, 200th, 500th, … of a window there is a sum, of the rest with the next line.
+    No timer is needed. A summary is written at the 50th, 100th, 200th, 500th, … line of a window, and for the rest with
+    the first line after the window.
     """
 
     def __init__(self) -> None:
-        self._kinds: dict[Hashable, _Kind] = {}
+        self._windows: dict[Hashable, _Window] = {}
 
     def admit(self, kind: Hashable, text: str, now: float) -> tuple[bool, list[str]]:
-        """(whether to write this line, sums to be written before it)."""
-        sums = self.over(now, kind)
-        found = self._kinds.get(kind)
-        if found is None:
-            found = self._kinds[kind] = _Kind(text, now)
-        found.count += 1
-        if found.count <= found.first:
-            return True, sums
-        found.untold += 1
-        if found.count >= 50 and str(found.count).strip("0") in ("1", "2", "5"):
-            sums.append(_sum(found, now))
-        return False, sums
+        """Return whether to write this line, and the summaries to write before it."""
+        summaries = self.expire(now, kind)
+        window = self._windows.get(kind)
+        if window is None:
+            window = self._windows[kind] = _Window(text, now)
+        window.count += 1
+        if window.count <= window.limit:
+            return True, summaries
+        window.suppressed += 1
+        if window.count >= 50 and str(window.count).strip("0") in ("1", "2", "5"):
+            summaries.append(_summary(window, now))
+        return False, summaries
 
-    def over(self, now: float, kind: Hashable = None) -> list[str]:
-        """The sums of all windows that have passed. `kind`: of which another line has come."""
-        sums = []
-        for key, found in [item for item in self._kinds.items() if now - item[1].began >= WINDOW]:
-            if found.untold:
-                sums.append(_sum(found, now))
-            if key == kind and found.count > found.first:
-                self._kinds[key] = _Kind(found.example, now, first=1)
+    def expire(self, now: float, kind: Hashable = None) -> list[str]:
+        """Close the windows that have expired, and return their summaries. `kind` is that of the new line."""
+        summaries = []
+        for key, window in [item for item in self._windows.items() if now - item[1].started_at >= WINDOW]:
+            if window.suppressed:
+                summaries.append(_summary(window, now))
+            if key == kind and window.count > window.limit:
+                self._windows[key] = _Window(window.example, now, limit=1)
             else:
-                del self._kinds[key]
-        return sums
+                del self._windows[key]
+        return summaries
 
 
-def _sum(kind: _Kind, now: float) -> str:
-    count, kind.untold = kind.untold, 0
-    return f"… {count:,} more like this in {max(1, round(now - kind.began))} s: {kind.example}"
+def _summary(kind: _Window, now: float) -> str:
+    count, kind.suppressed = kind.suppressed, 0
+    return f"… {count:,} more like this in {max(1, round(now - kind.started_at))} s: {kind.example}"
 
 
-class Log(logging.Handler):
-    """Standard error, a line at a write. `path`: the file that it is, None when it is somebody else's."""
+class LogHandler(logging.Handler):
+    """Writes each record to standard error in one write. `path` is the log file, or None if it is not the switch's."""
 
     def __init__(self, path: str | None) -> None:
         super().__init__()
         self._path, self._is_journal = path, journal.is_standard_error()
-        self._repeats, self._pid = Repeats(), os.getpid()
+        self._repeats, self._pid = RepeatLimiter(), os.getpid()
         self.setFormatter(logging.Formatter(_FORMAT))
 
     def emit(self, record: logging.LogRecord) -> None:
-        if self._pid != os.getpid():  # what was counted before the fork is the parent's to tell
-            self._repeats, self._pid = Repeats(), os.getpid()
+        if self._pid != os.getpid():  # the parent reports what was counted before the fork
+            self._repeats, self._pid = RepeatLimiter(), os.getpid()
         failure = record.exc_info[0] if record.exc_info else None
         kind = record.name, record.levelno, record.msg, failure
         try:
-            wanted, sums = self._repeats.admit(kind, record.getMessage(), time.monotonic())
-            for text in sums:
+            wanted, summaries = self._repeats.admit(kind, record.getMessage(), time.monotonic())
+            for text in summaries:
                 self._write(
                     record.levelno, self.format(logging.LogRecord(record.name, record.levelno, "", 0, text, None, None))
                 )
@@ -105,7 +107,7 @@ class Log(logging.Handler):
 
     def _write(self, level: int, line: str) -> None:
         if self._is_journal:
-            line = "\n".join(f"<{journal.priority(level)}>{part}" for part in _HEAD.sub("", line, 1).split("\n"))
+            line = "\n".join(f"<{journal.priority(level)}>{part}" for part in _LINE_PREFIX.sub("", line, 1).split("\n"))
         elif self._path is not None:
             _to_journal(self._path, level, line)
         try:
@@ -113,31 +115,31 @@ class Log(logging.Handler):
                 follow(self._path)
             os.write(2, (line + "\n").encode(errors="backslashreplace"))
         except OSError:
-            pass  # the disk is full: the switch goes on
+            pass  # the disk is full, but the switch keeps running
 
 
 def entries(text: str) -> list[tuple[int, str]]:
-    """A log's entries with their levels. A traceback belongs to the line before it; one that has none is an error."""
-    found: list[tuple[int, list[str]]] = []
+    """Split a log into (level, entry). A traceback joins the error before it, or else counts as an error itself."""
+    groups: list[tuple[int, list[str]]] = []
     for line in filter(None, text.split("\n")):
-        if head := _HEAD.match(line):
-            found.append((getattr(logging, head[1]), [line]))
-        elif found and (found[-1][0] >= logging.ERROR or not line.startswith("Traceback")):
-            found[-1][1].append(line)
+        if head := _LINE_PREFIX.match(line):
+            groups.append((getattr(logging, head[1]), [line]))
+        elif groups and (groups[-1][0] >= logging.ERROR or not line.startswith("Traceback")):
+            groups[-1][1].append(line)
         else:
-            found.append((logging.ERROR, [line]))
-    return [(level, "\n".join(lines)) for level, lines in found]
+            groups.append((logging.ERROR, [line]))
+    return [(level, "\n".join(lines)) for level, lines in groups]
 
 
 def copy_to_journal(path: str, address: str = journal.SOCKET) -> None:
-    """Have the log of a switch that is up go to the journal, too: its last lines, and all that come.
+    """Copy a running switch's log to the journal: its last lines, and all future ones.
 
-    A link in the run directory says so, which all processes see, also those of a later version.
+    A symbolic link in the run directory enables this, so that all processes see it, including a later version's.
     """
     with suppress(OSError), open(path, errors="replace") as file:
         text = file.read()
         os.symlink(address, _journal_link(path))
-        for level, entry in entries(text)[-FIRST:]:
+        for level, entry in entries(text)[-LINES_PER_WINDOW:]:
             _to_journal(path, level, entry)
 
 
@@ -146,17 +148,17 @@ def _journal_link(path: str) -> str:
 
 
 def _to_journal(path: str, level: int, entry: str) -> None:
-    with suppress(OSError):  # there is no link, or the journal does not keep up
-        journal.send(os.readlink(_journal_link(path)), level, _HEAD.sub("", entry, 1))
+    with suppress(OSError):  # there is no link, or the journal is overloaded
+        journal.send(os.readlink(_journal_link(path)), level, _LINE_PREFIX.sub("", entry, 1))
 
 
 def configure(path: str, level: int) -> None:
-    """Log to standard error, which may be the file at `path` or one that took its place."""
-    logging.basicConfig(handlers=[Log(path if is_ours(path) else None)], level=level)
+    """Log to standard error, which may be the file at `path` or a rotated version of it."""
+    logging.basicConfig(handlers=[LogHandler(path if is_ours(path) else None)], level=level)
 
 
 def is_ours(path: str) -> bool:
-    """Is standard error the switch's log, under whatever name it has by now?"""
+    """Return whether standard error is the switch's log, even if it has been rotated."""
     try:
         return os.readlink("/proc/self/fd/2").startswith(os.path.realpath(path))
     except OSError:
@@ -164,33 +166,34 @@ def is_ours(path: str) -> bool:
 
 
 def follow(path: str) -> None:
-    """Have standard error be the file at `path`, and begin that anew when it is full. OSError."""
+    """Reopen standard error if the log at `path` was rotated, and rotate it if it is full. Raises OSError."""
     ours = os.fstat(2)
     try:
-        there = os.stat(path)
+        current = os.stat(path)
     except FileNotFoundError:
-        return  # the switch has gone down
-    if os.path.samestat(ours, there) and (there.st_size < LIMIT or not _begin_anew(path)):
+        return  # the switch has stopped
+    if os.path.samestat(ours, current) and (current.st_size < MAX_SIZE or not _rotate(path)):
         return
-    fd = os.open(path, _OPEN)
+    fd = os.open(path, _OPEN_FLAGS)
     for number in (1, 2):
         os.dup2(fd, number)
     os.close(fd)
 
 
-def _begin_anew(path: str) -> bool:
-    """False when another process does it just now."""
-    fd = os.open(path, _OPEN)
+def _rotate(path: str) -> bool:
+    """Rotate the log. Returns False if another process is rotating it right now."""
+    fd = os.open(path, _OPEN_FLAGS)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        found = os.fstat(fd)
-        if found.st_size >= LIMIT and os.path.samestat(found, os.stat(path)):  # else it was done meanwhile
+        status = os.fstat(fd)
+        # Otherwise another process has just rotated it.
+        if status.st_size >= MAX_SIZE and os.path.samestat(status, os.stat(path)):
             new, old = f"{path}.new", f"{path}.old"
-            os.close(os.open(new, _OPEN | os.O_CREAT | os.O_TRUNC, 0o600))
+            os.close(os.open(new, _OPEN_FLAGS | os.O_CREAT | os.O_TRUNC, 0o600))
             if os.path.lexists(old):
                 os.unlink(old)
             os.link(path, old)
-            os.replace(new, path)  # so that there is a file of this name at any time
+            os.replace(new, path)  # this keeps a file at this path at all times
     except BlockingIOError:
         return False
     finally:

@@ -11,15 +11,15 @@ from appswitch.linux.event_loop import EventLoop
 log = logging.getLogger("appswitch.supervisor")
 
 
-class Loop(EventLoop):
-    """An error in a call is logged, and the loop goes on. Descriptors are closed between turns."""
+class SupervisorLoop(EventLoop):
+    """An event loop that logs a callback's exception and continues, and that closes descriptors between iterations."""
 
     def __init__(self) -> None:
         super().__init__()
         self._closing: list[int] = []
 
     def close_later(self, fds: Iterable[int]) -> None:
-        """Close descriptors at the end of the turn: a number used again within it would get another's events."""
+        """Close descriptors at the end of this iteration. A number reused within it would get the old file's events."""
         for fd in fds:
             self.forget(fd)
             self._closing.append(fd)

@@ -1,4 +1,4 @@
-"""The list of members as the table keeps it, for `appswitch members`."""
+"""Writes the list of cluster members to the service table, where `appswitch members` reads it."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from appswitch.table.store import Table
 if TYPE_CHECKING:
     from appswitch.cluster.mirror import Mirror
 
-#: The tag that has a member's version of AppSwitch.
+#: The gossip tag that holds a member's version of AppSwitch.
 VERSION = "appswitch"
-#: Kinds of members: hosts of the cluster, and others that Serf shows.
+#: The kinds of member: hosts of the cluster, and other agents that are known through Serf.
 SWITCH, SERF = "switch", "serf"
 _STATES = {
     MemberState.ALIVE: "alive",
@@ -33,70 +33,73 @@ def is_switch(record: Mapping[str, Any]) -> bool:
 
 
 def since(record: Mapping[str, Any]) -> float:
-    """By the wall clock as it is set now."""
+    """Return when a member entered its state, according to the wall clock as it is set now."""
     return float(clock.boot() + record["after_boot"] / 1e9 if "after_boot" in record else record["since"])
 
 
 class MemberList:
-    """Written whenever something has changed; `own` is this host's name, `directory` the table's."""
+    """Updates the table's members, and records their changes as events.
+
+    `own` is this host's name, and `directory` is the table's directory.
+    """
 
     def __init__(self, table: Table, own: str, directory: str) -> None:
         self._table, self._own, self._directory = table, own, directory
-        #: Describes the tunnel to a member.
+        #: Returns a description of the tunnel to a member.
         self.tunnel_of: Callable[[str], dict[str, Any] | None] = lambda name: None
-        #: Since when each is in its state: by the wall clock, and by linux.clock.
+        #: The time at which each member entered its state, by the wall clock and by `linux.clock`.
         self._since: dict[tuple[str, str], tuple[float, int]] = {}
         self._listed: dict[str, dict[str, Any]] = table.members()
-        #: What the router before this one had listed, until this one hears of the member.
+        #: The previous router's entries. Each stays until this router learns about that member.
         self._inherited = dict(self._listed)
-        #: Serf's members, who may be many and change seldom, as they were looked at last.
+        #: Cached records of Serf's members, which may be many and rarely change.
         self._foreign: dict[str, tuple[Member, dict[str, Any]]] = {}
 
     def changed(self, name: str, kind: str = SWITCH) -> None:
-        """Its state has changed just now."""
+        """Note that a member's state has just changed."""
         self._since[kind, name] = time.time(), clock.now()
         if kind == SERF:
             self._foreign.pop(name, None)
 
     def write(self, members: Iterable[Member], mirror: Mirror, foreign: Iterable[Member] = ()) -> None:
-        """Keep the list. `foreign`: Serf's members, hosts among them."""
-        self._foreign = {member.name: self._of_serf(member) for member in foreign}
-        found = {name: record for name, (_, record) in self._foreign.items()}
-        found |= {member.name: self._record(member, SWITCH) | self._hosted(member, mirror) for member in members}
+        """Write the entries that have changed. `foreign` are Serf's members, which include the hosts."""
+        self._foreign = {member.name: self._serf_record(member) for member in foreign}
+        records = {name: record for name, (_, record) in self._foreign.items()}
+        records |= {member.name: self._record(member, SWITCH) | self._host_fields(member, mirror) for member in members}
         changes: dict[str, dict[str, Any] | None] = {
             name: record
-            for name, record in found.items()
+            for name, record in records.items()
             if (listed := self._listed.get(name)) is not record and listed != record
         }
-        changes |= dict.fromkeys(self._listed.keys() - found.keys())
+        changes |= dict.fromkeys(self._listed.keys() - records.keys())
         if changes:
             self._table.set_members(changes)
-            events.add(self._directory, [one for item in changes.items() for one in self._events(*item)])
-        self._listed = found
-        self._inherited = {name: record for name, record in self._inherited.items() if name not in found}
+            events.add(self._directory, [entry for item in changes.items() for entry in self._events(*item)])
+        self._listed = records
+        self._inherited = {name: record for name, record in self._inherited.items() if name not in records}
 
-    def disinherit(self) -> None:
-        """Those who have not been heard of since the start are gone."""
+    def drop_inherited(self) -> None:
+        """Record as gone the inherited members that have not appeared since this router started."""
         gone, self._inherited = self._inherited, {}
         hosts = [(name, record) for name, record in gone.items() if is_switch(record)]
-        events.add(self._directory, [one for host in hosts for one in event.of_host(*host, None)])
+        events.add(self._directory, [entry for host in hosts for entry in event.of_host(*host, None)])
 
     def _events(self, name: str, record: dict[str, Any] | None) -> list[event.Event]:
         if record is None and name in self._inherited:
             return []
         both = self._listed.get(name) or self._inherited.get(name), record
-        return event.of_host(name, *(one if one and is_switch(one) else None for one in both))
+        return event.of_host(name, *(entry if entry and is_switch(entry) else None for entry in both))
 
-    def _of_serf(self, member: Member) -> tuple[Member, dict[str, Any]]:
-        known = self._foreign.get(member.name)
-        if known is not None and known[0] == member:
-            return known
+    def _serf_record(self, member: Member) -> tuple[Member, dict[str, Any]]:
+        cached = self._foreign.get(member.name)
+        if cached is not None and cached[0] == member:
+            return cached
         return member, self._record(member, SERF) | {"tags": tags.unpack(member.meta)}
 
     def _record(self, member: Member, kind: str) -> dict[str, Any]:
-        before = self._inherited.get(member.name)
-        if before is not None and before["state"] == _STATES[member.state]:
-            self._since[kind, member.name] = before["since"], int((since(before) - clock.boot()) * 1e9)
+        inherited = self._inherited.get(member.name)
+        if inherited is not None and inherited["state"] == _STATES[member.state]:
+            self._since[kind, member.name] = inherited["since"], int((since(inherited) - clock.boot()) * 1e9)
         wall, after_boot = self._since.setdefault((kind, member.name), (time.time(), clock.now()))
         return {
             "address": member.address,
@@ -111,7 +114,8 @@ class MemberList:
             "tags": {},
         }
 
-    def _hosted(self, member: Member, mirror: Mirror) -> dict[str, Any]:
+    def _host_fields(self, member: Member, mirror: Mirror) -> dict[str, Any]:
+        """Return the fields of a member that is a host of the cluster."""
         own = member.name == self._own
         return {
             "own": own,

@@ -25,8 +25,8 @@ from appswitch.switch.settings.spec import CLUSTER_SETTINGS, DEFAULT_TIMINGS, GO
 _STATE = "/var/lib/appswitch"
 MAX_SEEDS, MAX_PEERS = 16, 256
 FLAG, ENVIRONMENT = "flag", "environment"
-#: The enrollment of a host that creates the certificate authority.
-FOUND = "found"
+#: The `enrollment` of a host that creates the certificate authority.
+FOUNDER = "found"
 
 Address = tuple[str, int]
 #: Another member's name, address and gossip port.
@@ -36,8 +36,8 @@ Peer = tuple[str, str, int]
 class SavedOption(NamedTuple):
     """An option of `up` as it was given.
 
-    `origin`: FLAG, ENVIRONMENT or the path of a settings file.
-    `overrides`: digests of the values that it took precedence over.
+    `origin` is FLAG, ENVIRONMENT or the path of a settings file. `overrides` has digests of the values that it took
+    precedence over.
     """
 
     values: tuple[str, ...]
@@ -46,7 +46,7 @@ class SavedOption(NamedTuple):
 
 
 def saved_options(document: Any) -> dict[str, SavedOption]:
-    """Parse their JSON form. Raises TypeError or ValueError if it is malformed."""
+    """Parse the JSON form of saved options. Raises TypeError or ValueError if it is malformed."""
     return {
         str(name): SavedOption(tuple(map(str, values)), str(origin), tuple(map(str, overrides)))
         for name, (values, origin, overrides) in dict(document).items()
@@ -71,7 +71,7 @@ class Membership:
     seeds: tuple[Address, ...] = ()
     #: Set if this host is also a member of a Serf cluster.
     serf: SerfSettings | None = None
-    #: How much each key has been used, by the key's name.
+    #: The number of packets that each key has sealed, by the key's name (`cluster.key_usage`).
     wear: Mapping[str, int] = field(default_factory=dict)
     #: The name of the key in the last token used.
     token_key: str = field(default="", compare=False)
@@ -82,7 +82,7 @@ class Membership:
     peers: tuple[Peer, ...] = field(default=(), compare=False)
     #: Programs' traffic uses the tunnel, and `trust_file` has this host's identity.
     secure: bool = False
-    #: How a joining host gets that identity: FOUND, or a token.
+    #: How a joining host gets that identity: FOUNDER, or a token.
     enrollment: str = field(default="", compare=False, repr=False)
 
     def with_seeds(self, live: Sequence[Address]) -> Membership:
@@ -90,7 +90,7 @@ class Membership:
         return replace(self, seeds=tuple(dict.fromkeys([*live, *self.seeds]))[:MAX_SEEDS])
 
     def continues(self, earlier: Membership | None) -> bool:
-        """Whether the cluster has already admitted this host, under this name and with these keys."""
+        """Return whether the cluster has already admitted this host, under this name and with these keys."""
         return earlier is not None and (self.label, self.name, self.ring) == (earlier.label, earlier.name, earlier.ring)
 
     def differing_flags(self, other: Membership) -> list[str]:
@@ -101,8 +101,8 @@ class Membership:
 
     def token(self, own: Address, others: Sequence[Address]) -> str:
         """Return a token with which others can join. It lists this host's address first."""
-        found = tuple(dict.fromkeys([own, *others]))[:ADDRESSES]
-        return encode(Token(self.label, self.ring.secret, found))
+        members = tuple(dict.fromkeys([own, *others]))[:ADDRESSES]
+        return encode(Token(self.label, self.ring.secret, members))
 
     def document(self) -> dict[str, Any]:
         """Return the JSON form, which is saved in the file and sent to the router."""
@@ -156,7 +156,7 @@ def resolve(
     elif token and has_key and not saved.secure and name_of(token.secret) not in (*saved.ring.known, saved.token_key):
         # Only a key that is new to this host: a token in a settings file outlives the removal of its key.
         saved = replace(saved, ring=Ring.founded(token.secret))  # the key was changed meanwhile
-    found = replace(
+    membership = replace(
         saved,
         name=spec.name or saved.name or default_name(),
         interface=spec.interface or saved.interface,
@@ -169,14 +169,14 @@ def resolve(
         token_key=name_of(token.secret) if token is not None else saved.token_key,
         enrollment=enrollment,
     )
-    if (enrollment or found.secure) and found.gossip_port == 65535:
+    if (enrollment or membership.secure) and membership.gossip_port == 65535:
         raise SwitchError("a secure cluster also uses the port after --gossip-port: choose one below 65535")
     if spec.advertise and not spec.interface:
         # Listen at the advertised address if this host has it. Otherwise it belongs to a NAT in between.
-        own = any(item.address == found.advertise for item in addresses.assigned())
-        found = replace(found, interface=found.advertise if own else found.interface)
-    here(found)
-    return found
+        own = any(item.address == membership.advertise for item in addresses.assigned())
+        membership = replace(membership, interface=membership.advertise if own else membership.interface)
+    choose_addresses(membership)
+    return membership
 
 
 def _enrollment(wants_secure: bool, token: Token | None, saved: Membership | None) -> str:
@@ -195,23 +195,23 @@ def _enrollment(wants_secure: bool, token: Token | None, saved: Membership | Non
         )
     if wants_secure and token is not None:
         raise SwitchError("the token is from a cluster that is not secure: leave --secure out, or convert that cluster")
-    return FOUND if wants_secure else ""
+    return FOUNDER if wants_secure else ""
 
 
-class Here(NamedTuple):
+class HostAddresses(NamedTuple):
     """A member's advertised address, and the local address at which it accepts connections."""
 
     address: str
     bind: str
 
 
-def here(membership: Membership, now: str = "") -> Here:
-    """Choose this host's addresses, preferring the local address `now`. Raises SwitchError if it has none."""
+def choose_addresses(membership: Membership, current: str = "") -> HostAddresses:
+    """Choose this host's addresses, preferring the local address `current`. Raises SwitchError if it has none."""
     try:
         if membership.interface:
-            bind = underlay.choose(membership.interface, addresses.assigned(), now)
+            bind = underlay.choose(membership.interface, addresses.assigned(), current)
         elif membership.seeds:
-            bind = underlay.towards(membership.seeds, now)
+            bind = underlay.towards(membership.seeds, current)
         else:
             raise SwitchError(
                 "the address at which others reach this host is not known: name it, or its interface, with "
@@ -219,7 +219,7 @@ def here(membership: Membership, now: str = "") -> Here:
             )
     except underlay.NoAddress as error:
         raise SwitchError(str(error)) from None
-    return Here(membership.advertise or bind, bind)
+    return HostAddresses(membership.advertise or bind, bind)
 
 
 def _serf(texts: Mapping[str, str], saved: SerfSettings | None) -> SerfSettings | None:
@@ -242,7 +242,7 @@ def default_name(run_dir: RunDir) -> str:
     return f"{short}-{digits}"
 
 
-def memory_path(run_dir: RunDir, environ: Mapping[str, str], uid: int) -> str:
+def file_path(run_dir: RunDir, environ: Mapping[str, str], uid: int) -> str:
     """Return the path of the file that saves a switch's membership across restarts. It contains the cluster's keys."""
     if run_dir != paths.own(environ, uid):
         return f"{run_dir}.cluster"
@@ -251,7 +251,7 @@ def memory_path(run_dir: RunDir, environ: Mapping[str, str], uid: int) -> str:
     return f"{paths.user_state(environ)}/cluster.json"
 
 
-def recall(path: str) -> Membership | None:
+def load(path: str) -> Membership | None:
     """Load the saved membership, if any. Raises SwitchError if the file is unreadable, damaged or another user's."""
     remedy = "restore it from a backup, or remove it, and join again with `appswitch up --join TOKEN` and its options"
     try:
@@ -267,12 +267,12 @@ def recall(path: str) -> Membership | None:
         raise SwitchError(f"{path}, which has the cluster's key, is damaged: {remedy}") from None
 
 
-def remember(path: str, membership: Membership) -> None:
+def save(path: str, membership: Membership) -> None:
     """Save the membership, readable only by this user. Raises OSError."""
     storage.write_atomically(path, json.dumps(membership.document()).encode())
 
 
-def forget(path: str) -> bool:
+def remove(path: str) -> bool:
     """Remove the saved membership, and return whether there was one. Raises SwitchError if that fails."""
     try:
         return storage.remove_durably(path)

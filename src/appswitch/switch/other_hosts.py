@@ -1,4 +1,6 @@
-"""Asking other hosts' switches from a query's process. The routers carry the requests (router/host_queries.py)."""
+"""Sends control requests to other hosts' switches from a query's process. The routers carry them
+(router/host_queries.py).
+"""
 
 from __future__ import annotations
 
@@ -24,22 +26,22 @@ from appswitch.model.address import unpack
 from appswitch.switch import member_list
 from appswitch.table.store import Table
 
-#: All that one host may ask of another.
+#: The only operations that one host may request of another.
 OPERATIONS = (Drain.op, ChangeTags.op, ListEvents.op, ListFlows.op, ListPrograms.op, ListServices.op, GetTraffic.op)
-#: Those that change it. In a secure cluster they need an admin's signature.
+#: The operations that change the other host. In a secure cluster they need an admin's signature.
 ADMIN_OPERATIONS = (Drain.op, ChangeTags.op)
-#: Seconds for a host's first sign of life, and for all answers.
-GREETING, PATIENCE = 3.0, 10.0
-#: The key of a request that the router makes for a user of another host.
+#: Seconds to wait for a host's first response, and for all answers.
+FIRST_RESPONSE_TIMEOUT, ANSWER_TIMEOUT = 3.0, 10.0
+#: The request key that holds the remote user for whom the router makes a request.
 ON_BEHALF = "on_behalf_of"
 _STANDBY = "its switch is down, with programs on standby: repeat this when it is up, or choose a host with --host"
 
 
-class Answers(TypedDict):
-    """By host: its result, which may be of any form; or why there is none.
+class HostAnswers(TypedDict):
+    """The results by host, each in any form, and the `problems` of the hosts that have none.
 
-    `unreached`: the hosts among `problems` that did not answer, as opposed to those that declined.
-    `warnings`: in place of a problem, for a failed host that did not run the program in question.
+    `unreached` lists the hosts among `problems` that did not answer, as opposed to those that declined. `warnings`
+    replaces the problem of a failed host that did not run the program in question.
     """
 
     answers: dict[str, Any]
@@ -49,11 +51,11 @@ class Answers(TypedDict):
 
 
 def socket_path(run_dir: RunDir) -> str:
-    return f"{run_dir.state}/ask"  # no longer than the control socket's
+    return f"{run_dir.state}/ask"  # this path must be no longer than the control socket's
 
 
 def names(table: Table) -> list[str]:
-    """The other hosts that have not left."""
+    """Return the names of the other hosts that have not left."""
     return [
         name
         for name, record in table.members().items()
@@ -62,63 +64,69 @@ def names(table: Table) -> list[str]:
 
 
 def running(table: Table, name: str) -> list[str]:
-    """The other hosts that are known to have a program of this name or virtual IP, or a listener of this part."""
+    """Return the other hosts that have a program with this name or virtual IP, or a listener of this application
+    part.
+    """
     if app_tags.split(name)[1]:
         return sorted({row.host for row in table.all_services() if row.remote and row.label == name})
     return [host for host in names(table) if _runs(table, host, name)]
 
 
 def _runs(table: Table, host: str, name: str) -> bool:
-    return any(name in (claim.name, unpack(vip)) for vip, its in table.claims_of_host(host).items() for claim in its)
+    return any(
+        name in (claim.name, unpack(vip)) for vip, claims in table.claims_of_host(host).items() for claim in claims
+    )
 
 
 def acting_user(uid: int, message: wire.Message) -> int:
-    """Whose rights a request of this client has. Only the switch's own user may ask for another."""
+    """Return the user whose rights apply to a request. Only the switch's own user may act for another."""
     other = message.get(ON_BEHALF)
     return other if isinstance(other, int) and uid == os.geteuid() else uid
 
 
-def ask(run_dir: RunDir, uid: int, requests: Mapping[str, wire.Message]) -> Answers:
-    """Give each host its request, all at once, for this user. It blocks."""
+def ask(run_dir: RunDir, uid: int, requests: Mapping[str, wire.Message]) -> HostAnswers:
+    """Send each host its request in parallel, on behalf of this user, and block until all have answered or timed
+    out.
+    """
     if not requests:
-        return Answers(answers={}, problems={}, unreached=[])
+        return HostAnswers(answers={}, problems={}, unreached=[])
     try:
         with socket.socket(socket.AF_UNIX) as router:
-            router.settimeout(PATIENCE + 2)
+            router.settimeout(ANSWER_TIMEOUT + 2)
             router.connect(socket_path(run_dir))
-            # Who can read the cluster's keys has all rights on all hosts.
+            # A user who can read the cluster's keys has all rights on all hosts.
             message = {"uid": None if uid in (0, os.geteuid()) else uid, "requests": requests}
             wire.send(router, message, limit=wire.REPLY_LIMIT)
             replies = wire.receive(router)
     except (OSError, wire.Malformed):
         problem = "it was not asked, because this host's router does not answer: see `appswitch status`"
-        return Answers(answers={}, problems=dict.fromkeys(requests, problem), unreached=list(requests))
-    return Answers(
+        return HostAnswers(answers={}, problems=dict.fromkeys(requests, problem), unreached=list(requests))
+    return HostAnswers(
         answers={host: reply.get("result") for host, reply in replies.items() if reply.get("ok")},
         problems={host: str(reply.get("error")) for host, reply in replies.items() if not reply.get("ok")},
         unreached=[host for host, reply in replies.items() if reply.get("unreached")],
     )
 
 
-def forward(run_dir: RunDir, table: Table, uid: int, request: AskHosts) -> Answers:
+def forward(run_dir: RunDir, table: Table, uid: int, request: AskHosts) -> HostAnswers:
     """Send one request to the named hosts, or to all others, and collect their answers."""
     known = names(table)
     hosts = known if request.hosts is None else request.hosts
-    found = ask(run_dir, uid, {host: request.request for host in known if host in hosts})
-    members, problems = table.members(), found["problems"]
+    result = ask(run_dir, uid, {host: request.request for host in known if host in hosts})
+    members, problems = table.members(), result["problems"]
     for host in hosts:
         if host not in known:
             problems[host] = (
                 _STANDBY if members.get(host, {}).get("standby") else ("it is not another host of this cluster")
             )
     if (name := request.name) is not None:
-        found["warnings"] = {}
+        result["warnings"] = {}
         for host in problems.keys() & members.keys():
             state, last_names = members[host]["state"], members[host].get("names")
-            if state == "alive" and host not in found["unreached"] and not _runs(table, host, name):
+            if state == "alive" and host not in result["unreached"] and not _runs(table, host, name):
                 del problems[host]
             elif last_names is not None and name not in last_names:
                 del problems[host]
                 if state == "failed":
-                    found["warnings"][host] = f"it has failed and was not asked; it did not run {name} when last seen"
-    return found
+                    result["warnings"][host] = f"it has failed and was not asked; it did not run {name} when last seen"
+    return result

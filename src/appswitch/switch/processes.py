@@ -1,4 +1,4 @@
-"""Processes of the switch: forked, named, awaited and ended."""
+"""Forks, names, reaps and kills the processes of a switch."""
 
 from __future__ import annotations
 
@@ -17,12 +17,14 @@ _PR_SET_PDEATHSIG, _PR_SET_NAME = 1, 15
 
 
 def set_process_name(name: str) -> None:
-    """What ps -o comm shows of this process; at most 15 bytes."""
+    """Set the name that `ps -o comm` shows for this process. It is truncated to 15 bytes."""
     libc.call("prctl", _PR_SET_NAME, name.encode()[:15] + b"\0", 0, 0, 0)
 
 
 class Exit(NamedTuple):
-    """`code` is negative for a signal, as in `subprocess`, and None if the process was not our child."""
+    """A process's exit status. `code` is negative for a signal, as in `subprocess`, and None if it was not our
+    child.
+    """
 
     code: int | None
 
@@ -35,54 +37,54 @@ class Exit(NamedTuple):
 
 
 def reap(pidfd: int, flags: int = 0) -> Exit | None:
-    """Wait for a process. With os.WNOHANG, returns None if it still runs."""
+    """Wait for a process, and return its status. With os.WNOHANG, returns None if it is still running."""
     try:
-        ended = os.waitid(os.P_PIDFD, pidfd, os.WEXITED | flags)
+        status = os.waitid(os.P_PIDFD, pidfd, os.WEXITED | flags)
     except ChildProcessError:
         return Exit(None)
-    if ended is None:
+    if status is None:
         return None
-    return Exit(ended.si_status if ended.si_code == os.CLD_EXITED else -ended.si_status)
+    return Exit(status.si_status if status.si_code == os.CLD_EXITED else -status.si_status)
 
 
 def kill(pidfd: int) -> None:
-    """SIGKILL to a process, which may have ended."""
+    """Send SIGKILL to a process, which may already have exited."""
     try:
         signal.pidfd_send_signal(pidfd, signal.SIGKILL)
     except ProcessLookupError:
-        pass  # and somebody else, whose child it was, has heard of it
+        pass  # its parent has already reaped it
 
 
 def fork(
     name: str,
     body: Callable[[], object],
     keep: Iterable[int],
-    forget: Callable[[], None],
-    orphaned: signal.Signals | None = None,
+    detach: Callable[[], None],
+    death_signal: signal.Signals | None = None,
     close_last: int = -1,
 ) -> int:
-    """Fork a process that runs `body` and exits; returns its process id. OSError when there can be none.
+    """Fork a process that runs `body` and exits, and return its pid. Raises OSError.
 
-    In the child only the standard descriptors and `keep` stay open. `forget` must make every object there that
-    would close a descriptor let go of it: the numbers will soon be other files'. `orphaned`: what ends it when this
-    process dies. `close_last`: the descriptor to be closed after all others.
+    In the child only the standard descriptors and `keep` stay open. `detach` must make every object there release its
+    descriptor without closing it, because the numbers will be reused. `death_signal` is sent to the child when this
+    process dies. `close_last` is closed after all other descriptors.
     """
     parent = os.getpid()
-    gc.collect()  # no garbage that closes descriptors later, in the child
+    gc.collect()  # otherwise garbage could close reused descriptors in the child
     pid = os.fork()
     if pid:
         return pid
-    gc.freeze()  # no copies of shared pages for the collector's marks; and less to be looked through at the next fork
+    gc.freeze()  # the collector then copies no shared pages, and has less to scan at the next fork
     code = 1
     try:
         signal.set_wakeup_fd(-1)
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C on a foreground switch is the supervisor's
+        signal.signal(signal.SIGINT, signal.SIG_IGN)  # in a foreground switch, the supervisor handles Ctrl-C
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
-        if orphaned is not None:
-            libc.call("prctl", _PR_SET_PDEATHSIG, orphaned, 0, 0, 0)
-        if orphaned is None or os.getppid() == parent:
-            forget()
+        if death_signal is not None:
+            libc.call("prctl", _PR_SET_PDEATHSIG, death_signal, 0, 0, 0)
+        if death_signal is None or os.getppid() == parent:
+            detach()
             close_others({0, 1, 2, *keep, close_last})
             if close_last >= 0:
                 os.close(close_last)
@@ -97,10 +99,10 @@ def fork(
 
 
 def close_others(keep: set[int]) -> None:
-    """Close all of this process's descriptors but these."""
+    """Close all of this process's descriptors except these."""
     for text in os.listdir("/proc/self/fd"):
         if int(text) not in keep:
             try:
                 os.close(int(text))
             except OSError:
-                pass  # the listing's own
+                pass  # the descriptor of the listing itself

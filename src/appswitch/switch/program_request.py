@@ -20,19 +20,21 @@ from appswitch.switch import publishing
 from appswitch.text.number import whole
 from appswitch.trap.options import DENY, KERNEL, SECCOMP, UNIX, ProgramOptions, WaitFor
 
-#: What is kept of a command line, for `appswitch ps`.
-COMMAND_KEPT = 4096
-#: Characters of a hostname (HOST_NAME_MAX of <limits.h>).
-_HOSTNAME_MOST = 64
-#: Services that a program may wait for.
-WAITS = 64
-#: Ports of this host that a program may publish.
-EXPOSURES = 64
+#: The maximum number of characters of a command line that are stored for `appswitch ps`.
+MAX_COMMAND_LENGTH = 4096
+#: The maximum length of a hostname (HOST_NAME_MAX of <limits.h>).
+_MAX_HOSTNAME = 64
+#: The maximum number of services that a program may wait for.
+MAX_WAIT_FOR = 64
+#: The maximum number of this host's ports that a program may publish.
+MAX_EXPOSURES = 64
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
-    """What `appswitch run` asks for, checked. `user`: for whom, if not for who asks; `hostname`: its own, if any."""
+class ProgramRequest:
+    """A validated request of `appswitch run`. `user` is set if the program is to run as another user than the
+    caller.
+    """
 
     name: str | None
     ip: bytes | None
@@ -41,11 +43,11 @@ class Request:
     argv: tuple[str, ...]
     user: int | None = None
     hostname: str | None = None
-    #: Else the host's default holds.
+    #: Whether `--egress` was given. Otherwise the host's default applies.
     chose_egress: bool = False
 
 
-def check_request(message: Mapping[str, Any], argv: Sequence[str] = (), user: int | None = None) -> Request:
+def check_request(message: Mapping[str, Any], argv: Sequence[str] = (), user: int | None = None) -> ProgramRequest:
     """Validate the `ProgramSpec` in a `register` message. Raises Refusal if it is invalid."""
     spec = ProgramSpec.from_request(message)
     if len(spec.tags) > TAG_COUNT_MOST:
@@ -56,18 +58,18 @@ def check_request(message: Mapping[str, Any], argv: Sequence[str] = (), user: in
     anonymous = spec.name is None and spec.ip is None
     if spec.expose and anonymous:
         raise Refusal("--expose publishes a service, and a program without a name offers none: give it one with --name")
-    if len(spec.hostname or "") > _HOSTNAME_MOST:
-        raise Refusal(f"a hostname has {_HOSTNAME_MOST} characters at most: give a shorter one with --hostname=NAME")
+    if len(spec.hostname or "") > _MAX_HOSTNAME:
+        raise Refusal(f"a hostname has {_MAX_HOSTNAME} characters at most: give a shorter one with --hostname=NAME")
     hostname = None if spec.hostname is None else check_name(spec.hostname)
     name = hostname if anonymous else spec.name
     if options.open and name is None:
         raise Refusal(opening.NEEDS_NAME)
-    return Request(
+    return ProgramRequest(
         None if name is None else check_name(name),
         None if spec.ip is None else check_address(spec.ip),
         tags,
         options,
-        _shortened(argv),
+        _truncate_argv(argv),
         user,
         hostname,
         ProgramSpec.egress in spec.given,
@@ -75,10 +77,10 @@ def check_request(message: Mapping[str, Any], argv: Sequence[str] = (), user: in
 
 
 def _options(spec: ProgramSpec) -> ProgramOptions:
-    if len(spec.wait_for) > WAITS:
-        raise Refusal(f"--wait-for: give at most {WAITS} names, as NAME or NAME:PORT")
-    if len(spec.expose) > EXPOSURES:
-        raise Refusal(f"--expose: give at most {EXPOSURES}, each as HOSTPORT:PORT")
+    if len(spec.wait_for) > MAX_WAIT_FOR:
+        raise Refusal(f"--wait-for: give at most {MAX_WAIT_FOR} names, as NAME or NAME:PORT")
+    if len(spec.expose) > MAX_EXPOSURES:
+        raise Refusal(f"--expose: give at most {MAX_EXPOSURES}, each as HOSTPORT:PORT")
     at = publishing.check_at(spec.at)
     if not at and any(text.lower().endswith("/udp") for text in spec.expose):
         raise Refusal("--expose publishes UDP at gateways only: add --at gateways")
@@ -100,7 +102,7 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
 
 
 def _check_kernel(options: ProgramOptions) -> None:
-    """Raises Refusal for an option that the kernel generator cannot guarantee."""
+    """Raise Refusal for an option that the kernel generator cannot guarantee."""
     for used, option, reason in (
         (options.egress == DENY, "--egress deny", "the program keeps the host's network (a policy can restrict it)"),
         (options.wait_for, "--wait-for", "the kernel cannot hold a connect() back"),
@@ -112,7 +114,7 @@ def _check_kernel(options: ProgramOptions) -> None:
 
 
 def _wait_for(text: str) -> WaitFor:
-    """A service as NAME or NAME:PORT; the address is not known yet."""
+    """Parse NAME or NAME:PORT. The service's address is filled in later."""
     name, colon, port = text.partition(":")
     number = whole(port, 1, 65535) if colon else 0
     if number is None:
@@ -123,16 +125,16 @@ def _wait_for(text: str) -> WaitFor:
         raise Refusal(f"--wait-for: {refusal}") from None
 
 
-def _shortened(argv: Sequence[str]) -> tuple[str, ...]:
-    """So much of it as is kept, as texts that can be stored: an argument may be any bytes."""
-    kept, room = [], COMMAND_KEPT
-    for word in argv:
-        text = word[:room].encode(errors="backslashreplace").decode()
-        if len(word) > room:
-            kept.append(text + "…")
+def _truncate_argv(argv: Sequence[str]) -> tuple[str, ...]:
+    """Truncate a command line for storage, and escape it, because an argument may contain any bytes."""
+    arguments, remaining = [], MAX_COMMAND_LENGTH
+    for argument in argv:
+        text = argument[:remaining].encode(errors="backslashreplace").decode()
+        if len(argument) > remaining:
+            arguments.append(text + "…")
             break
-        kept.append(text)
-        room -= len(word) + 1
-        if room < 0:
+        arguments.append(text)
+        remaining -= len(argument) + 1
+        if remaining < 0:
             break
-    return tuple(kept)
+    return tuple(arguments)

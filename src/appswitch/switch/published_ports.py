@@ -1,10 +1,11 @@
-"""Ports of this host that programs publish: taken when a program starts, so that a clash is known then.
+"""Reserves the host ports that programs publish. They are bound when a program starts, so that a conflict is reported
+then.
 
-A port is bound here and not listened to: until a worker does that, because the service listens, nothing answers at it,
-and yet nobody else can have it. The one socket is shared by all programs that publish the same port of one service, by
-their workers and the supervisor; so what waits in its queue outlives a worker.
+A port of `--expose` is bound here without listening: nothing answers until a worker listens for the service, but no
+other process can take it. All programs that publish the same port of one service share one socket with their workers
+and the supervisor, so its queue outlives a worker.
 
-A port of `--open` is shared by all programs that open it, and listens for as long as one of them has it.
+A port of `--open` is shared by all programs that open it, and listens for as long as any of them runs.
 """
 
 from __future__ import annotations
@@ -21,13 +22,13 @@ from appswitch.model.exposure import PATIENCE, Place, unanswered
 from appswitch.model.identity import Refusal
 from appswitch.model.opening import Url
 from appswitch.model.service import TCP, Service
-from appswitch.switch.registry import Entry
+from appswitch.switch.registry import ProgramEntry
 
 _BACKLOG = 1024
 
 
-def rivals(entry: Entry, entries: Iterable[Entry]) -> list[Entry]:
-    """The other programs that have ports which this one wants."""
+def conflicting_programs(entry: ProgramEntry, entries: Iterable[ProgramEntry]) -> list[ProgramEntry]:
+    """Return the other programs that hold ports which this one wants."""
     wanted = [place for places in _wanted(entry) for place in places]
     return [
         other
@@ -36,27 +37,27 @@ def rivals(entry: Entry, entries: Iterable[Entry]) -> list[Entry]:
     ]
 
 
-def _wanted(entry: Entry) -> list[list[Place]]:
-    """The places of each of its options."""
-    return [each.places() for each in entry.options.expose] + [each.places() for each in entry.options.open]
+def _wanted(entry: ProgramEntry) -> list[list[Place]]:
+    """Return the addresses that each `--expose` and `--open` option of a program needs."""
+    return [item.places() for item in entry.options.expose] + [item.places() for item in entry.options.open]
 
 
-def leading_to(entry: Entry | None, row: Service, rows: Iterable[Service]) -> list[Place | Url]:
-    """Where this host serves one of the entry's listeners. `rows` includes its other listeners."""
+def leading_to(entry: ProgramEntry | None, row: Service, rows: Iterable[Service]) -> list[Place | Url]:
+    """Return the host addresses and URLs that lead to one of a program's listeners. `rows` includes its others."""
     if entry is None or not entry.places or row.remote or row.proto != TCP:
         return []
     own = [row]
     if row.own_only:  # another listener may take precedence
-        own += [each for each in rows if each.program == row.program and each.proto == TCP and not each.remote]
-    opened = [each for each in entry.options.open if each.is_for(row) and each.places()[0] in entry.places]
+        own += [item for item in rows if item.program == row.program and item.proto == TCP and not item.remote]
+    opened = [item for item in entry.options.open if item.is_for(row) and item.places()[0] in entry.places]
     return [
         *(place for place in entry.places if row in place.select(own)),
-        *(Url(entry.identity.name or "", each.host_port) for each in opened),
+        *(Url(entry.identity.name or "", item.host_port) for item in opened),
     ]
 
 
-def has_ended(entry: Entry) -> bool:
-    """Has the program's last process ended, whether that was heard of or not?"""
+def has_exited(entry: ProgramEntry) -> bool:
+    """Return whether the program's last process has exited, even if the supervisor has not noticed yet."""
     if not entry.attached:
         return False
     poll = select.poll()
@@ -64,23 +65,23 @@ def has_ended(entry: Entry) -> bool:
     return bool(poll.poll(0))
 
 
-def problem(entry: Entry, rows: Iterable[Service], now: float) -> str | None:
-    """What is wrong when a program, some time after its start, does not listen on a port that it publishes."""
+def problem(entry: ProgramEntry, rows: Iterable[Service], now: float) -> str | None:
+    """Return a message if a program still does not listen on a published port some time after its start, or None."""
     if (entry.options.expose or entry.options.open) and not entry.places:
         return "its published ports were not available when this switch adopted it: free them, and restart it"
     if now - entry.since < PATIENCE:
         return None
-    its = [row for row in rows if row.program == entry.number]
+    own_rows = [row for row in rows if row.program == entry.number]
     for port in entry.options.publish:
-        if not any((row.port, row.proto) == (port.inner, port.proto) for row in its):
+        if not any((row.port, row.proto) == (port.inner, port.proto) for row in own_rows):
             return f"nothing answers at port {port.name} of the gateways: it does not listen on its port {port.inner}"
-    return unanswered(entry.options.expose, its)
+    return unanswered(entry.options.expose, own_rows)
 
 
-def take(entry: Entry, entries: Iterable[Entry], uid: int) -> None:
-    """Have the ports that the entry wants in `places` and `fds["ports"]`; Refusal, and none is taken.
+def reserve(entry: ProgramEntry, entries: Iterable[ProgramEntry], uid: int) -> None:
+    """Reserve all of a program's ports, and store them in its `places` and `fds["ports"]`.
 
-    `uid`: who asks for them; root may for others.
+    `uid` is the requesting user, and root may ask for others. Raises Refusal, and then reserves none.
     """
     entries = list(entries)
     entry.fds["ports"] = []
@@ -93,13 +94,13 @@ def take(entry: Entry, entries: Iterable[Entry], uid: int) -> None:
         raise
 
 
-def add(entry: Entry, places: list[Place], entries: Iterable[Entry], uid: int) -> None:
-    """As `take`, for the places of one option. Of two, the second is IPv6, which the host may lack."""
-    others, before = [other for other in entries if other is not entry], len(entry.places)
+def add(entry: ProgramEntry, places: list[Place], entries: Iterable[ProgramEntry], uid: int) -> None:
+    """Like `reserve`, for one option's addresses. A second one is IPv6, which the host may lack."""
+    others, already_held = [other for other in entries if other is not entry], len(entry.places)
     try:
         for index, place in enumerate(places):
             if place.by_host:
-                _check_privilege(place, uid)  # sharing is no way around it
+                _check_privilege(place, uid)  # sharing a port must not bypass this check
             fd = _shared(place, entry, others)
             if fd is None:
                 fd = _bind(place, uid, optional=index > 0)
@@ -107,37 +108,37 @@ def add(entry: Entry, places: list[Place], entries: Iterable[Entry], uid: int) -
                 entry.fds.setdefault("ports", []).append(fd)
                 entry.places.append(place)
     except Refusal:
-        for fd in release(entry, others, keep=before):
+        for fd in release(entry, others, keep=already_held):
             os.close(fd)
         raise
 
 
-def release(entry: Entry, entries: Iterable[Entry], keep: int = 0) -> list[int]:
-    """Give up the entry's ports after the first `keep`; returns the descriptors to close.
+def release(entry: ProgramEntry, entries: Iterable[ProgramEntry], keep: int = 0) -> list[int]:
+    """Release a program's ports after the first `keep`, and return the descriptors to close.
 
-    What nobody else publishes is closed for all.
+    A port that no other program publishes is shut down for all processes.
     """
-    left = {place for other in entries if other is not entry for place in other.places}
+    still_published = {place for other in entries if other is not entry for place in other.places}
     fds = entry.fds.pop("ports", [])
     if keep:
         entry.fds["ports"], fds = fds[:keep], fds[keep:]
     for place, fd in zip(entry.places[keep:], fds, strict=True):
-        if place not in left:
-            with socket.socket(fileno=os.dup(fd)) as sock, contextlib.suppress(OSError):  # it does not listen
-                # a worker may have it for a moment more, which must not be in the way of whoever comes next
+        if place not in still_published:
+            with socket.socket(fileno=os.dup(fd)) as sock, contextlib.suppress(OSError):  # it may not be listening
+                # A worker may hold it a moment longer, which must not block the next program's bind().
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 sock.shutdown(socket.SHUT_RDWR)
     entry.places = entry.places[:keep]
     return fds
 
 
-def _shared(place: Place, entry: Entry, others: list[Entry]) -> int | None:
-    """A copy of the socket of another instance of the same service; Refusal when the port is another service's."""
-    for other, taken, fd in _taken(others):
+def _shared(place: Place, entry: ProgramEntry, others: list[ProgramEntry]) -> int | None:
+    """Return a copy of another instance's socket for this port, or None. Raises Refusal if another service has it."""
+    for other, taken, fd in _held_ports(others):
         if taken.overlaps(place):
             if taken == place and (place.by_host or other.identity.vip == entry.identity.vip):
                 return os.dup(fd)
-            raise _clash(place, taken, other)
+            raise _conflict_error(place, taken, other)
     for taken in entry.places:
         if taken.overlaps(place):
             options = "--open and --expose take" if place.by_host or taken.by_host else "--expose takes"
@@ -145,14 +146,14 @@ def _shared(place: Place, entry: Entry, others: list[Entry]) -> int | None:
     return None
 
 
-def _clash(place: Place, taken: Place, other: Entry) -> Refusal:
+def _conflict_error(place: Place, taken: Place, other: ProgramEntry) -> Refusal:
     holder = f"{other.identity.label} (program {other.number}, at {taken})"
     use = f"opened with --open, by {holder}" if taken.by_host else f"published, for port {taken.port} of {holder}"
     remedy = "choose another with --open HOSTPORT:PORT" if place.by_host else "choose another"
     return Refusal(f"port {place.host_port} of this host is already {use}: {remedy}, or stop that program")
 
 
-def _taken(entries: Iterable[Entry]) -> Iterator[tuple[Entry, Place, int]]:
+def _held_ports(entries: Iterable[ProgramEntry]) -> Iterator[tuple[ProgramEntry, Place, int]]:
     for entry in entries:
         for place, fd in zip(entry.places, entry.fds.get("ports", ()), strict=True):
             yield entry, place, fd
@@ -161,34 +162,34 @@ def _taken(entries: Iterable[Entry]) -> Iterator[tuple[Entry, Place, int]]:
 def _check_privilege(place: Place, uid: int) -> None:
     first = ports.first_unprivileged()
     if uid not in (0, os.geteuid()) and place.host_port < first:
-        raise _privileged(place, first)
+        raise _privilege_error(place, first)
 
 
 def _bind(place: Place, uid: int, *, optional: bool) -> int | None:
-    """A bound socket; None when it is `optional` and this host has no such addresses. Refusal."""
+    """Return a bound socket, or None if it is `optional` and the host lacks the address. Raises Refusal."""
     _check_privilege(place, uid)
     family = socket.AF_INET6 if ":" in place.address else socket.AF_INET
     try:
         with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC) as sock:
             if family == socket.AF_INET6:
                 sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-            # connections that an earlier program left behind do not count
+            # Ignore connections that an earlier program left behind.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.bind((place.address, place.host_port))
             if place.by_host:
                 sock.listen(_BACKLOG)
-            else:  # nor is anybody else let in while nothing listens
+            else:  # keep other sockets off the port while nothing listens
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
             return sock.detach()
     except OSError as error:
         if optional and error.errno in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
             return None
-        raise _refusal(place, error, ports.first_unprivileged()) from None
+        raise _bind_error(place, error, ports.first_unprivileged()) from None
 
 
-def _refusal(place: Place, error: OSError, first: int) -> Refusal:
+def _bind_error(place: Place, error: OSError, first: int) -> Refusal:
     if error.errno in (errno.EACCES, errno.EPERM):
-        return _privileged(place, first)
+        return _privilege_error(place, first)
     if error.errno == errno.EADDRINUSE:
         remedy = "choose another with --open HOSTPORT:PORT" if place.by_host else "publish another one with --expose"
         return Refusal(
@@ -204,7 +205,7 @@ def _refusal(place: Place, error: OSError, first: int) -> Refusal:
     return Refusal(f"port {place.host_port} of this host cannot be opened at {place}: {error.strerror or error}")
 
 
-def _privileged(place: Place, first: int) -> Refusal:
+def _privilege_error(place: Place, first: int) -> Refusal:
     option, port = ("--open", place.host_port) if place.by_host else ("--expose", place.port)
     return Refusal(
         f"port {place.host_port} of this host requires root: publish one from {first} up, such as {option} "

@@ -1,4 +1,4 @@
-"""`run --expose … --at`: what a program asks of gateways, checked before it starts."""
+"""Validates `run --expose … --at`, which publishes ports at gateways, before the program starts."""
 
 from __future__ import annotations
 
@@ -12,19 +12,21 @@ from appswitch.table import gateways
 from appswitch.table.records import Records
 from appswitch.table.store import Table
 
-_GATEWAYS_MOST, _NAME_MOST = 64, 128
+_MAX_GATEWAYS, _MAX_NAME_LENGTH = 64, 128
 
 
-def check_at(words: Iterable[str]) -> tuple[str, ...]:
-    """The gateways that --at names. Refusal."""
-    names = {name.strip() for word in words for name in word.split(",")}
-    if len(names) > _GATEWAYS_MOST or not all(0 < len(name) <= _NAME_MOST and name.isprintable() for name in names):
-        raise Refusal(f"--at takes `{publication.ALL}`, or up to {_GATEWAYS_MOST} names that `appswitch members` shows")
+def check_at(values: Iterable[str]) -> tuple[str, ...]:
+    """Return the gateway names in the values of --at. Raises Refusal if they are invalid."""
+    names = {name.strip() for value in values for name in value.split(",")}
+    if len(names) > _MAX_GATEWAYS or not all(
+        0 < len(name) <= _MAX_NAME_LENGTH and name.isprintable() for name in names
+    ):
+        raise Refusal(f"--at takes `{publication.ALL}`, or up to {_MAX_GATEWAYS} names that `appswitch members` shows")
     return (publication.ALL,) if publication.ALL in map(str.lower, names) else tuple(sorted(names))
 
 
 def check_ports(texts: Iterable[str]) -> tuple[Port, ...]:
-    """Those of --expose. Refusal."""
+    """Parse the values of --expose as gateway ports. Raises Refusal if they are invalid."""
     ports = tuple(dict.fromkeys(map(publication.parse, texts)))
     if not ports:
         raise Refusal("--at says where --expose publishes: add --expose GATEWAYPORT:PORT")
@@ -34,14 +36,17 @@ def check_ports(texts: Iterable[str]) -> tuple[Port, ...]:
 
 
 def claim(wanted: list[Publication], local: list[Publication], records: Records, own: str) -> tuple[Port, ...]:
-    """Return the wanted ports with their stamps. `local`: those of this host, `own`. Raises Refusal on a conflict."""
-    known = [each for each in gateways.publications(records, own) if each.host != own] + local
-    there = gateways.gateways(records, own)
-    return tuple(publication.claim(each, there, known) for each in wanted)
+    """Return the wanted ports with the stamps that order their claims. Raises Refusal on a conflict.
+
+    `local` are the publications of this host, whose name is `own`.
+    """
+    known = [item for item in gateways.publications(records, own) if item.host != own] + local
+    known_gateways = gateways.gateways(records, own)
+    return tuple(publication.claim(item, known_gateways, known) for item in wanted)
 
 
 def warnings(at: tuple[str, ...], table_path: str) -> list[str]:
-    """Of gateways that --at names and that are not up: a name may be mistyped."""
+    """Return a warning for each gateway in --at that is not up, because its name may be mistyped."""
     if not at:
         return []
     with closing(Table(table_path, readonly=True)) as table:

@@ -1,4 +1,6 @@
-"""Which identities are taken: pure bookkeeping of programs, from their request until their end."""
+"""The supervisor's registry of programs and their identities, from registration until exit. It does no I/O of its
+own.
+"""
 
 from __future__ import annotations
 
@@ -17,14 +19,15 @@ from appswitch.model.identity import Claim, Identity, Refusal
 from appswitch.model.publication import Port, Publication
 from appswitch.model.virtual_ip import assign, derived_vip, is_shared, resolver_address
 from appswitch.switch import publishing
-from appswitch.switch.fd_store import Kept, below
-from appswitch.switch.program_request import Request
+from appswitch.switch.fd_store import FdStore, with_prefix
+from appswitch.switch.program_request import ProgramRequest
 from appswitch.table.records import Records
 from appswitch.trap import options as trap_options
 from appswitch.trap.options import ProgramOptions
 
-#: Programs of one user at a time, but root's and those of the switch's own; listeners may be so many times as many.
-PER_USER, LISTENERS_EACH = 1000, 4
+#: The default limit of programs for each user, except root and the switch's owner, and of listeners for each program
+#: allowed.
+PER_USER, LISTENERS_PER_PROGRAM = 1000, 4
 
 
 class Diags(NamedTuple):
@@ -36,13 +39,13 @@ class Diags(NamedTuple):
 
 
 @dataclass(slots=True)
-class Entry:
-    """A program that has an identity: first claimed, then attached, when it has become a program.
+class ProgramEntry:
+    """A registered program. It first *claims* an identity, and is *attached* once its calls are trapped.
 
-    `since`: seconds since the epoch; `device`: the kind of its device; `fds`: our duplicates, by what they are.
-    `places`: the ports of this host that are its own or shared with its like, one for each of `fds["ports"]`.
-    `fenced`: why it has a worker that serves nobody else's programs (`supervisor.isolation`). `hostname`: its own, if
-    any, which is another name of its address. With `container`, `fds["engine"]` is a socket in the engine's namespace.
+    `since` is its start in seconds since the epoch, and `device` the kind of its network device. `fds` has our
+    duplicates of its descriptors by purpose; for a container, `fds["engine"]` is a socket in the engine's namespace.
+    `places` are its published host ports, one for each of `fds["ports"]`. `fenced` is the reason why it has a worker to
+    itself (`supervisor.isolation`). Its `hostname`, if any, is a second name for its address.
     """
 
     number: int
@@ -59,7 +62,7 @@ class Entry:
     fenced: str = ""
     hostname: str | None = None
     container: Container | None = None
-    #: Otherwise `options.egress` follows the setting of the switch that adopts it.
+    #: Whether `--egress` was given. Otherwise `options.egress` follows the setting of a switch that adopts it.
     chose_egress: bool = False
 
     @property
@@ -68,14 +71,21 @@ class Entry:
 
     @property
     def listener(self) -> int:
-        """Its seccomp listener, or the link to its tracer."""
+        """Its seccomp listener, or the socket to its tracer."""
         return self.fds["listener"][0]
 
     def document(self) -> dict[str, Any]:
-        """All of it but the descriptors themselves, for the supervisor after this one."""
-        who = self.identity
+        """Return everything except the descriptors themselves, for the next supervisor."""
+        identity = self.identity
         return {
-            "identity": [who.name, who.vip.hex(), who.tags, who.uid, who.named, who.derived],
+            "identity": [
+                identity.name,
+                identity.vip.hex(),
+                identity.tags,
+                identity.uid,
+                identity.named,
+                identity.derived,
+            ],
             "options": self.options.message(),
             "argv": self.argv,
             "pid": self.pid,
@@ -91,8 +101,8 @@ class Entry:
         }
 
     @classmethod
-    def of(cls, number: int, document: dict[str, Any], fds: list[int]) -> Entry:
-        """An attached program, from its document and descriptors."""
+    def of(cls, number: int, document: dict[str, Any], fds: list[int]) -> ProgramEntry:
+        """Rebuild an attached program from its `document` and descriptors."""
         name, vip, tags, uid, named, derived = document["identity"]
         identity = Identity(name, bytes.fromhex(vip), tuple((key, value) for key, value in tags), uid, named, derived)
         options = ProgramOptions.from_message(document["options"])
@@ -107,18 +117,21 @@ class Entry:
         return entry
 
     def publications(self, host: str) -> list[Publication]:
-        who, at = self.identity, self.options.at
-        return [Publication(host, self.number, who.name, who.vip, who.uid, at, port) for port in self.options.publish]
+        identity, at = self.identity, self.options.at
+        return [
+            Publication(host, self.number, identity.name, identity.vip, identity.uid, at, port)
+            for port in self.options.publish
+        ]
 
     def record(self) -> dict[str, Any]:
-        """The table's record of the program."""
-        who = self.identity
+        """Return the program's record for the service table."""
+        identity = self.identity
         return {
             "pid": self.pid,
-            "uid": who.uid,
-            "name": who.name,
-            "vip": unpack(who.vip),
-            "tags": [f"{key}={value}" for key, value in who.tags],
+            "uid": identity.uid,
+            "name": identity.name,
+            "vip": unpack(identity.vip),
+            "tags": [f"{key}={value}" for key, value in identity.tags],
             "argv": list(self.argv),
             "since": self.since,
             "worker": self.worker,
@@ -127,8 +140,8 @@ class Entry:
         }
 
 
-def _check_hostname(hostname: str, vip: bytes, live: dict[bytes, list[Claim]], hosts: Hosts | None) -> None:
-    """Refusal when it leads to another address already."""
+def _check_hostname(hostname: str, vip: bytes, live: dict[bytes, list[Claim]], hosts: ClusterClaims | None) -> None:
+    """Raise Refusal if the hostname already resolves to another address."""
     known = {address for address, claims in live.items() for claim in claims if claim.name == hostname}
     elsewhere = hosts.vip_of(hostname) if hosts is not None else None
     taken = (known | {elsewhere}) - {None, vip}
@@ -140,7 +153,7 @@ def _check_hostname(hostname: str, vip: bytes, live: dict[bytes, list[Claim]], h
 
 
 def _check_application(identity: Identity, others: Iterable[Identity]) -> None:
-    """Refusal if a program of another application file has the virtual IP: the two would share a loopback."""
+    """Raise Refusal if a program of another application file has the virtual IP: the two would share a loopback."""
     files = app_tags.files(identity.tags)
     if not files:
         return
@@ -154,8 +167,8 @@ def _check_application(identity: Identity, others: Iterable[Identity]) -> None:
             )
 
 
-class Hosts(Protocol):
-    """The claims of all hosts, as far as they hold (`table.store.Table`)."""
+class ClusterClaims(Protocol):
+    """The valid claims of all hosts, as `table.store.Table` provides them."""
 
     records: Records
 
@@ -175,31 +188,37 @@ class Registry:
         per_user: int = PER_USER,
         egress: str = trap_options.ALLOW,
     ) -> None:
-        #: The default of programs that choose none.
+        #: The default `--egress` for programs that do not set it.
         self.egress = egress
         self.network = network
         self._per_user = per_user
         self._unlimited = {0, os.geteuid()}
         self._shared = tuple(shared)
         self._numbers = itertools.count(1)
-        self.entries: dict[int, Entry] = {}
+        self.entries: dict[int, ProgramEntry] = {}
         #: The claims of running programs that the policy's owners refuse (`supervisor.ownership`).
         self.withdrawn: set[Claim] = set()
 
-    def resume(self, kept: Kept) -> None:
-        """Have the programs that a supervisor before this one had."""
-        for number, item in below(kept, "program/").items():
-            self.entries[int(number)] = Entry.of(int(number), item.document, item.fds)
-        if "numbers" in kept:
-            self._numbers = itertools.count(kept["numbers"].document["next"])
+    def resume(self, store: FdStore) -> None:
+        """Load the programs of the previous supervisor."""
+        for number, item in with_prefix(store, "program/").items():
+            self.entries[int(number)] = ProgramEntry.of(int(number), item.document, item.fds)
+        if "numbers" in store:
+            self._numbers = itertools.count(store["numbers"].document["next"])
 
     def claim(
-        self, request: Request, *, uid: int, pid: int, hosts: Hosts | None = None, given: Identity | None = None
-    ) -> Entry:
-        """Hold an identity for a program to be; Refusal when it would take another's.
+        self,
+        request: ProgramRequest,
+        *,
+        uid: int,
+        pid: int,
+        hosts: ClusterClaims | None = None,
+        given: Identity | None = None,
+    ) -> ProgramEntry:
+        """Reserve an identity for a new program. Raises Refusal if it would take another program's.
 
-        `hosts` tells what is claimed on all hosts of the cluster, if this one is in one. `given` replaces the identity
-        that the request would get.
+        `hosts` has the claims of all hosts if this one is in a cluster. `given` overrides the identity that would be
+        assigned.
         """
         if uid not in self._unlimited:
             count = sum(entry.identity.uid == uid for entry in self.entries.values())
@@ -230,7 +249,7 @@ class Registry:
             wanted._replace(vip=derived_vip(request.options.linked(wanted.name), self.network))
             for wanted in request.options.wait_for
         )
-        entry = Entry(number, identity, replace(request.options, wait_for=waits), request.argv, pid)
+        entry = ProgramEntry(number, identity, replace(request.options, wait_for=waits), request.argv, pid)
         entry.hostname, entry.chose_egress = request.hostname, request.chose_egress
         if not request.chose_egress:
             entry.options = replace(entry.options, egress=self.egress)
@@ -239,30 +258,30 @@ class Registry:
         self.entries[number] = entry
         return entry
 
-    def _claim_ports(self, entry: Entry, hosts: Hosts | None) -> tuple[Port, ...]:
+    def _claim_ports(self, entry: ProgramEntry, hosts: ClusterClaims | None) -> tuple[Port, ...]:
         if hosts is None:
             raise Refusal("--at needs a cluster, and this switch is not in one: join one, or leave --at out")
         own = hosts.own_name()
-        local = [each for other in self._holding() for each in other.publications(own)]
+        local = [item for other in self._holding() for item in other.publications(own)]
         return publishing.claim(entry.publications(own), local, hosts.records, own)
 
-    def _live(self, request: Request, hosts: Hosts | None) -> dict[bytes, list[Claim]]:
-        """The identities that the request must respect, by virtual IP; the address of its name comes last."""
+    def _live(self, request: ProgramRequest, hosts: ClusterClaims | None) -> dict[bytes, list[Claim]]:
+        """Return the claims that the request must respect, by virtual IP. The address of its name comes last."""
         live: dict[bytes, list[Claim]] = {}
         for entry in self.entries.values():
             for claim in self._claims(entry):
                 live.setdefault(claim.vip, []).append(claim)
         if hosts is None:
             return live
-        concerned = set() if request.ip is None else {request.ip}
+        relevant = set() if request.ip is None else {request.ip}
         attempt, held = 0, True
-        while request.name is not None and held:  # whatever addresses `assign` may look at
+        while request.name is not None and held:  # collect every address that `assign` may try
             vip = derived_vip(request.name, self.network, attempt)
-            concerned.add(vip)
+            relevant.add(vip)
             held = any(claim.name != request.name for claim in [*live.get(vip, ()), *hosts.claims(vip)])
             attempt += 1
         settled = hosts.vip_of(request.name) if request.name is not None else None
-        for vip in [*concerned, *([] if settled is None else [settled])]:
+        for vip in [*relevant, *([] if settled is None else [settled])]:
             admitted = hosts.claims(vip)
             if any(claim.host for claim in admitted):
                 ours = {(claim.name, claim.uid) for claim in admitted if not claim.host}
@@ -272,41 +291,43 @@ class Registry:
             live[settled] = live.pop(settled)
         return live
 
-    def _holding(self) -> list[Entry]:
-        """The programs that still have their name and address."""
+    def _holding(self) -> list[ProgramEntry]:
+        """Return the programs that still hold their name and address."""
         entries = self.entries.values()
         return [entry for entry in entries if not (self.withdrawn and self._wanted(entry)[0] in self.withdrawn)]
 
     def wanted_claims(self) -> set[Claim]:
-        """Those of all programs, also the withdrawn ones."""
+        """Return the claims of all programs, including withdrawn ones."""
         return {claim for entry in self.entries.values() for claim in self._wanted(entry)}
 
-    def _claims(self, entry: Entry) -> list[Claim]:
+    def _claims(self, entry: ProgramEntry) -> list[Claim]:
         wanted = self._wanted(entry)
         return [claim for claim in wanted if claim not in self.withdrawn] if self.withdrawn else wanted
 
-    def _wanted(self, entry: Entry) -> list[Claim]:
-        """To its address: by its name, and by its hostname if that is another."""
-        who, hostname = entry.identity, entry.hostname
-        claims = [Claim(who.name, who.vip, who.uid, who.derived, is_shared(who.name, self._shared))]
-        if hostname not in (None, who.name):
-            claims.append(Claim(hostname, who.vip, who.uid, False, is_shared(hostname, self._shared)))
+    def _wanted(self, entry: ProgramEntry) -> list[Claim]:
+        """Return a program's claims to its address: one for its name, and one for a different hostname."""
+        identity, hostname = entry.identity, entry.hostname
+        claims = [
+            Claim(identity.name, identity.vip, identity.uid, identity.derived, is_shared(identity.name, self._shared))
+        ]
+        if hostname not in (None, identity.name):
+            claims.append(Claim(hostname, identity.vip, identity.uid, False, is_shared(hostname, self._shared)))
         return claims
 
-    def release(self, number: int) -> Entry | None:
-        """Give the identity up."""
+    def release(self, number: int) -> ProgramEntry | None:
+        """Remove a program, which releases its identity."""
         return self.entries.pop(number, None)
 
-    def attached(self) -> list[Entry]:
+    def attached(self) -> list[ProgramEntry]:
         return [entry for entry in self.entries.values() if entry.attached]
 
     def claims(self, vip: bytes) -> list[Claim]:
-        """Those of attached programs under a virtual IP, for the table."""
+        """Return the claims of the attached programs with this virtual IP, for the table."""
         return [claim for entry in self.sharing(vip) for claim in self._claims(entry)]
 
-    def sharing(self, vip: bytes) -> list[Entry]:
-        """The attached programs under a virtual IP."""
+    def sharing(self, vip: bytes) -> list[ProgramEntry]:
+        """Return the attached programs with this virtual IP."""
         return [entry for entry in self.attached() if entry.identity.vip == vip]
 
-    def programs_of(self, worker: int) -> list[Entry]:
+    def programs_of(self, worker: int) -> list[ProgramEntry]:
         return [entry for entry in self.attached() if entry.worker == worker]

@@ -1,19 +1,21 @@
-"""In a command, `db` stands for the scoped name `db.shop` as long as it can stand for nothing else."""
+"""Expands short names in commands: `db` means the scoped name `db.shop` if that is unambiguous."""
 
 from __future__ import annotations
 
 from appswitch.control.errors import SwitchError
 from appswitch.table.store import Table
 
-_MAX_SHOWN = 8
+_MAX_LISTED = 8
 
 
-def full_name(table: Table, word: str) -> str:
-    """The word itself, unless it is short for one name. Raises SwitchError if it is short for several."""
-    if not word.isascii() or word.isdecimal() or table.vip_of(word.lower()) is not None:
-        return word
-    names = sorted({each.name for each in table.sandboxes.called(word.lower())})
+def full_name(table: Table, name: str) -> str:
+    """Return the one scoped name that `name` abbreviates, or else `name` itself. Raises SwitchError if it is
+    ambiguous.
+    """
+    if not name.isascii() or name.isdecimal() or table.vip_of(name.lower()) is not None:
+        return name
+    names = sorted({sandbox.name for sandbox in table.sandboxes.called(name.lower())})
     if len(names) > 1:
-        shown = ", ".join(names[:_MAX_SHOWN]) + ", …" * (len(names) > _MAX_SHOWN)
-        raise SwitchError(f"the name {word!r} is ambiguous: write one of {shown}")
-    return names[0] if names else word
+        listed = ", ".join(names[:_MAX_LISTED]) + ", …" * (len(names) > _MAX_LISTED)
+        raise SwitchError(f"the name {name!r} is ambiguous: write one of {listed}")
+    return names[0] if names else name

@@ -1,4 +1,4 @@
-"""The file beside cluster.json that keeps a secure host's keys, the cluster's statements, and an admin's tokens."""
+"""Loads and saves trust.json, next to cluster.json: a secure host's keys, the signed ledger, and an admin's tokens."""
 
 from __future__ import annotations
 
@@ -20,8 +20,12 @@ _FORMAT = 1
 
 
 @dataclass(repr=False)
-class Stored:
-    """`authority`: its certificate; empty until the host has enrolled. `authority_secret`: only on an admin."""
+class TrustState:
+    """The content of the file. Its field names are the JSON keys.
+
+    `authority` is the authority's certificate, and is empty until the host has enrolled. Only an admin has
+    `authority_secret`.
+    """
 
     label: str
     secret: bytes
@@ -30,39 +34,41 @@ class Stored:
     authority_secret: bytes = b""
     statements: list[bytes] = field(default_factory=list)
     tokens: list[list[Any]] = field(default_factory=list)
-    #: How many other members there are.
+    #: The number of other members.
     others: int = 0
     is_removed: bool = False
 
 
-def path_beside(memory: str) -> str:
-    """`memory`: the file that keeps the cluster (`membership.memory_path`)."""
-    before, _, after = memory.rpartition("cluster")
+def path_beside(membership_path: str) -> str:
+    """Return the trust file's path, given that of the membership file (`membership.file_path`)."""
+    before, _, after = membership_path.rpartition("cluster")
     return f"{before}trust{after}"
 
 
-def device_name(memory: str) -> str:
-    """wireguard-go's sockets are in one directory, whichever network namespace a switch has."""
-    return "appswitch" + hashlib.sha256(os.fsencode(memory)).hexdigest()[:6]
+def device_name(membership_path: str) -> str:
+    """Return a unique name for the tunnel device. wireguard-go's sockets share a directory across network
+    namespaces.
+    """
+    return "appswitch" + hashlib.sha256(os.fsencode(membership_path)).hexdigest()[:6]
 
 
-def load(memory: str) -> Stored | None:
-    """Raises SwitchError."""
-    path = path_beside(memory)
+def load(membership_path: str) -> TrustState | None:
+    """Return the saved state, or None if there is none. Raises SwitchError if it is unreadable or damaged."""
+    path = path_beside(membership_path)
     remedy = "restore it from a backup, or run `appswitch leave --force` and join again with a new token"
     try:
         with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
             if os.fstat(file.fileno()).st_uid != os.geteuid():
                 raise SwitchError(f"{path}, which has this host's keys, belongs to another user: {remedy}")
-            found = json.load(file)
-        if found["format"] != _FORMAT:
+            document = json.load(file)
+        if document["format"] != _FORMAT:
             raise SwitchError(f"{path} is from a later version of AppSwitch: use that version")
-        keys = (b64decode(found[key]) for key in ("secret", "tunnel_secret", "authority", "authority_secret"))
+        keys = (b64decode(document[key]) for key in ("secret", "tunnel_secret", "authority", "authority_secret"))
         secret, tunnel_secret, authority, authority_secret = keys
-        statements, tokens = list(map(b64decode, found["statements"])), list(map(list, found["tokens"]))
-        standing = found["others"], found.get("is_removed", False)
-        return Stored(
-            str(found["label"]), secret, tunnel_secret, authority, authority_secret, statements, tokens, *standing
+        statements, tokens = list(map(b64decode, document["statements"])), list(map(list, document["tokens"]))
+        standing = document["others"], document.get("is_removed", False)
+        return TrustState(
+            str(document["label"]), secret, tunnel_secret, authority, authority_secret, statements, tokens, *standing
         )
     except (FileNotFoundError, NotADirectoryError):
         return None
@@ -72,11 +78,11 @@ def load(memory: str) -> Stored | None:
         raise SwitchError(f"{path}, which has this host's keys, is damaged: {remedy}") from None
 
 
-def save(memory: str, stored: Stored) -> None:
-    """Raises SwitchError."""
+def save(membership_path: str, state: TrustState) -> None:
+    """Save the state atomically. Raises SwitchError."""
     path, text = (
-        path_beside(memory),
-        json.dumps({"format": _FORMAT} | vars(stored), default=lambda b: b64encode(b).decode()),
+        path_beside(membership_path),
+        json.dumps({"format": _FORMAT} | vars(state), default=lambda b: b64encode(b).decode()),
     )
     try:
         storage.write_atomically(path, text.encode())
@@ -86,30 +92,32 @@ def save(memory: str, stored: Stored) -> None:
         ) from None
 
 
-def check_dispensable(memory: str) -> None:
-    """Raises SwitchError if other members may depend on this copy of the authority."""
-    stored = load(memory)
-    if stored is not None and stored.authority_secret and stored.others:
+def check_removable(membership_path: str) -> None:
+    """Raise SwitchError if other members may depend on this host's copy of the authority's key."""
+    state = load(membership_path)
+    if state is not None and state.authority_secret and state.others:
         raise SwitchError(
             "this host is an admin of a secure cluster, and would lose the authority's key: save it with `appswitch "
             "trust export FILE` unless there is another admin, then run `appswitch leave --force`"
         )
 
 
-def remove_tunnel(memory: str) -> None:
-    if os.geteuid() == 0 and os.path.lexists(path_beside(memory)):
-        from appswitch.linux import wireguard  # here, because most switches never need it
+def remove_tunnel(membership_path: str) -> None:
+    if os.geteuid() == 0 and os.path.lexists(path_beside(membership_path)):
+        from appswitch.linux import wireguard  # imported late, because most switches never need it
 
         try:
-            wireguard.Device(device_name(memory), tunnel.NETWORK).remove()
+            wireguard.Device(device_name(membership_path), tunnel.NETWORK).remove()
         except wireguard.TunnelError as error:
             log.error("cannot remove the tunnel: %s", error)
 
 
-def forget(memory: str) -> bool:
-    """Remove the tunnel and the file. Returns whether there was one. Raises SwitchError."""
-    remove_tunnel(memory)
+def remove(membership_path: str) -> bool:
+    """Remove the tunnel and the file, and return whether the file existed. Raises SwitchError."""
+    remove_tunnel(membership_path)
     try:
-        return storage.remove_durably(path_beside(memory))
+        return storage.remove_durably(path_beside(membership_path))
     except OSError as error:
-        raise SwitchError(f"cannot remove {path_beside(memory)} ({error.strerror}): remove it yourself") from None
+        raise SwitchError(
+            f"cannot remove {path_beside(membership_path)} ({error.strerror}): remove it yourself"
+        ) from None

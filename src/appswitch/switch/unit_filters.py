@@ -1,6 +1,6 @@
-"""Warnings about network restrictions of a systemd unit that do not hold under the switch.
+"""Warns about a systemd unit's network restrictions that have no effect under the switch.
 
-They apply to sockets that the unit creates. The switch creates the sockets for a program's connections.
+They apply to the sockets that the unit creates, but the switch creates the sockets for a program's connections.
 """
 
 from __future__ import annotations
@@ -17,23 +17,24 @@ _TRUE = ("1", "yes", "y", "true", "t", "on")
 
 
 def warnings(units: Mapping[str, Settings], options: ProgramOptions) -> list[str]:
-    """One sentence for each direction in which the program is open to the outside despite its units."""
-    found = []
-    if options.egress != DENY and options.generator != KERNEL and (lost := _in_use(units, _OUTBOUND)):
-        found.append(
-            f"this program's connections bypass {lost}, because the switch makes them: add --egress deny to block "
+    """Return a warning for each direction in which the program is open to the outside despite its units."""
+    messages = []
+    if options.egress != DENY and options.generator != KERNEL and (bypassed := _in_use(units, _OUTBOUND)):
+        messages.append(
+            f"this program's connections bypass {bypassed}, because the switch makes them: add --egress deny to block "
             "addresses outside AppSwitch, or restrict them with `appswitch policy`"
         )
-    if (options.expose or options.publish or options.open) and (lost := _in_use(units, _INBOUND)):
+    if (options.expose or options.publish or options.open) and (bypassed := _in_use(units, _INBOUND)):
         option = "--expose" if options.expose or options.publish else "--open"
-        found.append(
-            f"this program's published ports bypass {lost}, because the switch opens them: remove {option}, or "
+        messages.append(
+            f"this program's published ports bypass {bypassed}, because the switch opens them: remove {option}, or "
             "restrict their clients with `appswitch policy`"
         )
-    return found
+    return messages
 
 
 def _in_use(units: Mapping[str, Settings], keys: tuple[str, ...]) -> str:
+    """List those of the settings that the units use, as text."""
     return ", ".join(
         f"{key}= of {unit}"
         for unit, settings in units.items()

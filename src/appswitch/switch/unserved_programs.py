@@ -1,8 +1,8 @@
-"""Programs that outlived their switch. Unless the next one adopts them (`standby`), they run on without network.
+"""Tracks programs that outlived their switch. Unless the next one adopts them (`standby`), they have no network.
 
-They are written down beside the run directory when a switch ends, or when the next one finds what a dead one left.
-Process ids come again, and the first process of a program may have ended before its others. So a program is known by
-its network namespace, which has its virtual IP, and by being older than what was written down.
+They are recorded next to the run directory when a switch stops, or when the next one finds that it crashed. Pids are
+reused, and a program's first process may exit before the others. So a program is recognised by its network namespace,
+which has its virtual IP, and by having started before the record was written.
 """
 
 from __future__ import annotations
@@ -21,125 +21,131 @@ from appswitch.linux import procfs, program_cgroup, storage
 
 Row = dict[str, Any]
 
-#: What of a program's record is kept.
-_KEPT = ("pid", "uid", "name", "vip", "tags", "argv", "since")
-_BOOT = "/proc/sys/kernel/random/boot_id"
+#: The fields of a program's record that are saved.
+_SAVED_FIELDS = ("pid", "uid", "name", "vip", "tags", "argv", "since")
+_BOOT_ID = "/proc/sys/kernel/random/boot_id"
 REMEDY = "runs without network, because its switch has stopped: restart it"
 
 
-def note(run_dir: RunDir, *, crashed: bool = False) -> None:
-    """Write down the programs that live on of the switch that was here last, and of those before it.
+def save_survivors(run_dir: RunDir, *, crashed: bool = False) -> None:
+    """Record the surviving programs of the last switch in this directory, and of earlier ones. Raises OSError.
 
-    `crashed`: nobody has taken it down, and its table may be damaged. OSError.
+    `crashed` means that the switch did not stop cleanly, so its table may be damaged.
     """
-    found = living(run_dir)
+    survivors = running(run_dir)
     records = []
     if os.path.exists(f"{run_dir.table}/data.mdb"):
         records = _in_a_child(lambda: _records(run_dir)) if crashed else _records(run_dir)
     if records:
-        found += match(records, _namespaces(), {row["net"] for row in found}, _has)
-    _write(run_dir, found)
+        survivors += match(records, _namespaces(), {row["net"] for row in survivors}, _has_address)
+    _write(run_dir, survivors)
 
 
-def living(run_dir: RunDir) -> list[Row]:
-    """Those that were written down and have a process still, with its `pid`."""
-    noted = _read(run_dir)
-    if not noted:
+def running(run_dir: RunDir) -> list[Row]:
+    """Return the recorded programs that still have a process, each with a current `pid`."""
+    saved = _read(run_dir)
+    if not saved:
         return []
     namespaces = _namespaces()
-    found = []
-    for row in noted:
+    survivors = []
+    for row in saved:
         old = {pid: start for pid, start in namespaces.get(row["net"], {}).items() if start <= row["until"]}
-        if old and _has(next(iter(old)), row["vip"]):
+        if old and _has_address(next(iter(old)), row["vip"]):
             pid = row["pid"] if row["pid"] in old else min(old, key=lambda pid: old[pid])
-            found.append(row | {"pid": pid})
-    return found
+            survivors.append(row | {"pid": pid})
+    return survivors
 
 
 def forget(run_dir: RunDir, namespaces: set[int]) -> None:
-    """The programs with these network namespaces were adopted. Raises OSError."""
+    """Remove the records of adopted programs, given their network namespaces. Raises OSError."""
     _write(run_dir, [row for row in _read(run_dir) if row["net"] not in namespaces])
 
 
-def remark(run_dir: RunDir, before: int) -> str:
-    """What `up` appends to its line. `before`: how many programs were without a switch before it started."""
-    left = len(living(run_dir)) if before else 0
-    adopted = f" It has adopted programs of an earlier switch ({before - left})." if before > left else ""
-    unserved = f" Programs of an earlier switch run without network ({left}): see `appswitch ps`." if left else ""
+def startup_note(run_dir: RunDir, before: int) -> str:
+    """Return the text that `up` appends to its output. `before` is the number of such programs before it started."""
+    remaining = len(running(run_dir)) if before else 0
+    adopted = f" It has adopted programs of an earlier switch ({before - remaining})." if before > remaining else ""
+    unserved = (
+        f" Programs of an earlier switch run without network ({remaining}): see `appswitch ps`." if remaining else ""
+    )
     return adopted + unserved
 
 
 def match(
-    records: Iterable[Row], namespaces: dict[int, dict[int, int]], taken: set[int], has: Callable[[int, str], bool]
+    records: Iterable[Row],
+    namespaces: dict[int, dict[int, int]],
+    taken: set[int],
+    has_address: Callable[[int, str], bool],
 ) -> list[Row]:
-    """The records whose programs live, each with its namespace `net`. Several may have one virtual IP.
+    """Return the records whose programs are still running, each with its namespace as `net`.
 
-    `namespaces`: processes and their starts by namespace; `has`: whether a process sees an address as its own.
+    Several may share a virtual IP. `namespaces` has the processes and their start times by namespace. `has_address`
+    tests whether a process's namespace has an address.
     """
     now = time.clock_gettime(time.CLOCK_BOOTTIME) * os.sysconf("SC_CLK_TCK")
     free = {net: pids for net, pids in namespaces.items() if net not in taken}
-    left, found = list(records), []
-    for alone in (False, True):  # those whose first process lives choose first
-        for record in left.copy():
+    unmatched, matched = list(records), []
+    for any_process in (False, True):  # programs whose first process still runs are matched first
+        for record in unmatched.copy():
             for net, pids in free.items():
-                if (alone or record["pid"] in pids) and has(next(iter(pids)), record["vip"]):
+                if (any_process or record["pid"] in pids) and has_address(next(iter(pids)), record["vip"]):
                     del free[net]
-                    left.remove(record)
-                    found.append({key: record[key] for key in _KEPT} | {"net": net, "until": now})
+                    unmatched.remove(record)
+                    matched.append({key: record[key] for key in _SAVED_FIELDS} | {"net": net, "until": now})
                     break
-    return found
+    return matched
 
 
 def _records(run_dir: RunDir) -> list[Row]:
-    import lmdb  # here, for `appswitch run` need not wait for it
+    import lmdb  # imported late, so that `appswitch run` does not load it
 
     from appswitch.table.store import read_programs
 
     try:
-        return [{key: record[key] for key in _KEPT} for record in read_programs(run_dir.table)]
+        return [{key: record[key] for key in _SAVED_FIELDS} for record in read_programs(run_dir.table)]
     except (lmdb.Error, KeyError, ValueError):
         return []
 
 
-def _in_a_child(look: Callable[[], list[Row]]) -> list[Row]:
-    """What a function finds; nothing when it fails, or dies over a file that a crash has damaged."""
-    read, write = os.pipe()
+def _in_a_child(load: Callable[[], list[Row]]) -> list[Row]:
+    """Call `load` in a forked process. Returns an empty list if it fails, or crashes on a damaged table."""
+    read_fd, write_fd = os.pipe()
     if (child := os.fork()) == 0:
         try:
-            faulthandler.disable()  # a death over such a file is expected
-            os.close(read)
-            with open(write, "w", encoding="utf-8", errors="surrogatepass") as pipe:
-                json.dump(look(), pipe)
+            faulthandler.disable()  # a crash is expected with such a file
+            os.close(read_fd)
+            with open(write_fd, "w", encoding="utf-8", errors="surrogatepass") as pipe:
+                json.dump(load(), pipe)
         finally:
             os._exit(0)
-    os.close(write)
-    with open(read, encoding="utf-8", errors="surrogatepass") as pipe:
+    os.close(write_fd)
+    with open(read_fd, encoding="utf-8", errors="surrogatepass") as pipe:
         text = pipe.read()
     os.waitpid(child, 0)
     try:
-        found: list[Row] = json.loads(text)
+        rows: list[Row] = json.loads(text)
     except ValueError:
         return []
-    return found
+    return rows
 
 
 def _namespaces() -> dict[int, dict[int, int]]:
-    """The filtered processes outside of this one's network namespace, with the ticks at which they began."""
+    """Return the seccomp-filtered processes in other network namespaces, with their start times in clock ticks."""
     ours = procfs.network_namespace(os.getpid())
-    found: dict[int, dict[int, int]] = {}
+    by_namespace: dict[int, dict[int, int]] = {}
     for pid in procfs.processes():
-        net, of = program_cgroup.namespace_of(pid, ours), f"/proc/{pid}"
+        net, proc_dir = program_cgroup.namespace_of(pid, ours), f"/proc/{pid}"
         if net not in (0, ours):
-            with suppress(OSError), open(f"{of}/stat", "rb") as stat, open(f"{of}/status", "rb") as status:
+            with suppress(OSError), open(f"{proc_dir}/stat", "rb") as stat, open(f"{proc_dir}/status", "rb") as status:
                 if b"\nSeccomp:\t2" in status.read():
-                    found.setdefault(net, {})[pid] = int(stat.read().rpartition(b")")[2].split()[19])
-    return found
+                    by_namespace.setdefault(net, {})[pid] = int(stat.read().rpartition(b")")[2].split()[19])
+    return by_namespace
 
 
-def _has(pid: int, address: str) -> bool:
-    """Is the address one of those of the process's network namespace?"""
-    if (of_group := program_cgroup.address_of(pid)) is not None:
-        return of_group == address
+def _has_address(pid: int, address: str) -> bool:
+    """Return whether the process's network namespace has this address."""
+    if (cgroup_address := program_cgroup.address_of(pid)) is not None:
+        return cgroup_address == address
     try:
         if ":" in address:
             with open(f"/proc/{pid}/net/if_inet6", encoding="ascii") as addresses:
@@ -151,13 +157,13 @@ def _has(pid: int, address: str) -> bool:
 
 
 def _read(run_dir: RunDir) -> list[Row]:
-    """What was written down since the machine started, by this user."""
+    """Return the records that this user has saved since the machine booted."""
     try:
         with open(os.open(run_dir.unserved, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC), encoding="utf-8") as file:
             if os.fstat(file.fileno()).st_uid != os.geteuid():
                 return []
             document = json.load(file)
-        with open(_BOOT, encoding="ascii") as boot:
+        with open(_BOOT_ID, encoding="ascii") as boot:
             rows: list[Row] = document["programs"] if document["boot"] == boot.read() else []
             return rows
     except (OSError, ValueError, KeyError, TypeError):
@@ -165,12 +171,12 @@ def _read(run_dir: RunDir) -> list[Row]:
 
 
 def _write(run_dir: RunDir, rows: list[Row]) -> None:
-    """OSError when nothing can be written there."""
+    """Save the records, or remove the file if there are none. Raises OSError."""
     path = run_dir.unserved
     if not rows:
         with suppress(OSError):
             os.unlink(path)
         return
-    with open(_BOOT, encoding="ascii") as boot:
+    with open(_BOOT_ID, encoding="ascii") as boot:
         document = {"boot": boot.read(), "programs": rows}
     storage.write_atomically(path, json.dumps(document).encode())

@@ -116,7 +116,7 @@ def identity(host):
 
 
 def ring(host):
-    return membership.recall(memory(host)).ring
+    return membership.load(memory(host)).ring
 
 
 def forger(member, target, name):

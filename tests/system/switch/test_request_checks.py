@@ -6,7 +6,7 @@ import pytest
 
 from appswitch.linux import fd_passing
 from appswitch.model.identity import Refusal
-from appswitch.switch.program_request import COMMAND_KEPT, WAITS, check_request
+from appswitch.switch.program_request import MAX_COMMAND_LENGTH, MAX_WAIT_FOR, check_request
 from appswitch.switch.registry import Registry
 from support.modes import MYSELF
 from system.switch.claims import RANGE, claim
@@ -53,7 +53,7 @@ def test_other_hosts_are_told_which_names_are_shared() -> None:
 
 
 def test_a_request_may_go_up_to_its_limits() -> None:
-    word = "x" * COMMAND_KEPT
-    assert check_request({"options": {"wait_for": ["db"] * WAITS}}, [word]).argv == (word,)
+    word = "x" * MAX_COMMAND_LENGTH
+    assert check_request({"options": {"wait_for": ["db"] * MAX_WAIT_FOR}}, [word]).argv == (word,)
     with pytest.raises(Refusal, match="at most"):
-        check_request({"options": {"wait_for": ["db"] * (WAITS + 1)}})
+        check_request({"options": {"wait_for": ["db"] * (MAX_WAIT_FOR + 1)}})

@@ -12,7 +12,7 @@ import pytest
 
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
-from appswitch.switch.loop import Loop
+from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.supervisor import control
 from appswitch.switch.supervisor.control import PATIENCE, Client, Control
 
@@ -22,7 +22,7 @@ class Desk:
 
     def __init__(self, path: str) -> None:
         self.path = path
-        self.loop = Loop()
+        self.loop = SupervisorLoop()
         self.late: list[Client] = []
         self.gone: list[Client] = []
         self.asked: list[wire.Message] = []

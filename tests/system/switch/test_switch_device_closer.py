@@ -9,7 +9,7 @@ import time
 import pytest
 
 from appswitch.linux import device
-from appswitch.switch.loop import Loop
+from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.supervisor.device_closer import DeviceCloser, close_devices
 from appswitch.switch.supervisor.forks import Forks
 from support import modes
@@ -34,7 +34,7 @@ def slow_to_close() -> tuple[socket.socket, socket.socket]:
 
 
 def test_another_process_waits_for_slow_closing() -> None:
-    loop = Loop()
+    loop = SupervisorLoop()
     leavings = DeviceCloser(loop, Forks(loop, lambda: None))
     pairs = [slow_to_close() for _ in range(3)]
     fds = [slow.detach() for slow, _ in pairs]

@@ -12,17 +12,17 @@ import pytest
 from appswitch.channel import codec
 from appswitch.channel.messages import Keep
 from appswitch.model.exposure import Place
-from appswitch.switch.fd_store import Item, below
-from appswitch.switch.loop import Loop
+from appswitch.switch.fd_store import StoredItem, with_prefix
+from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.program_request import check_request
-from appswitch.switch.registry import Entry, Registry
+from appswitch.switch.registry import ProgramEntry, Registry
 from appswitch.switch.supervisor.child import receive
 from appswitch.switch.supervisor.forks import Forks
 
 RANGE = ipaddress.IPv4Network("100.64.0.0/10")
 
 
-def entry() -> Entry:
+def entry() -> ProgramEntry:
     registry = Registry(RANGE)
     message = {
         "name": "web",
@@ -40,7 +40,10 @@ def entry() -> Entry:
 def test_a_registry_is_resumed_from_what_was_kept() -> None:
     one = entry()
     document = json.loads(json.dumps(one.document()))
-    kept = {f"program/{one.number}": Item(document, [9, 10, 11, 12, 13, 14, 15]), "numbers": Item({"next": 9})}
+    kept = {
+        f"program/{one.number}": StoredItem(document, [9, 10, 11, 12, 13, 14, 15]),
+        "numbers": StoredItem({"next": 9}),
+    }
     registry = Registry(RANGE)
     registry.resume(kept)
     assert registry.entries == {one.number: one}
@@ -48,8 +51,8 @@ def test_a_registry_is_resumed_from_what_was_kept() -> None:
 
 
 def test_items_are_found_below_a_prefix() -> None:
-    kept = {"worker/0/a": Item({"number": 1}), "worker/1/b": Item({"number": 2}), "workers": Item()}
-    assert below(kept, "worker/") == {"0/a": Item({"number": 1}), "1/b": Item({"number": 2})}
+    kept = {"worker/0/a": StoredItem({"number": 1}), "worker/1/b": StoredItem({"number": 2}), "workers": StoredItem()}
+    assert with_prefix(kept, "worker/") == {"0/a": StoredItem({"number": 1}), "1/b": StoredItem({"number": 2})}
 
 
 def test_a_message_stays_in_the_socket_until_it_has_been_attended_to() -> None:
@@ -74,7 +77,7 @@ def test_a_message_stays_in_the_socket_until_it_has_been_attended_to() -> None:
 
 @pytest.mark.parametrize(("body", "code"), [(lambda: os._exit(9), 9), (lambda: signal.raise_signal(9), -9)])
 def test_a_spawned_process_is_reaped_and_reported(body: Callable[[], object], code: int) -> None:
-    loop, exits = Loop(), []
+    loop, exits = SupervisorLoop(), []
     process = Forks(loop, lambda: None).spawn("test", body, [], on_exit=exits.append)
     while not exits:
         assert loop.turn(60)
@@ -84,7 +87,7 @@ def test_a_spawned_process_is_reaped_and_reported(body: Callable[[], object], co
 
 
 def test_a_forked_process_that_has_copies_still_is_waited_for() -> None:
-    loop, called = Loop(), []
+    loop, called = SupervisorLoop(), []
     forks = Forks(loop, lambda: None)
     forks.when_closed(lambda: called.append("at once"))
     assert called == ["at once"]

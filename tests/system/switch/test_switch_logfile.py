@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 
 from appswitch.switch import logfile
-from appswitch.switch.logfile import FIRST, WINDOW, Repeats
+from appswitch.switch.logfile import LINES_PER_WINDOW, WINDOW, RepeatLimiter
 from support import modes
 from support.switch import Switch
 
 
-def admitted(repeats: Repeats, count: int, now: float) -> list[str]:
+def admitted(repeats: RepeatLimiter, count: int, now: float) -> list[str]:
     """What is written of so many equal lines."""
     written = []
     for _ in range(count):
@@ -26,10 +26,10 @@ def admitted(repeats: Repeats, count: int, now: float) -> list[str]:
 
 
 def test_of_lines_that_repeat_the_first_are_written_and_the_others_summed_up() -> None:
-    repeats = Repeats()
+    repeats = RepeatLimiter()
     told = admitted(repeats, 1500, 1.0)
-    sums = [f"… {count} more like this in 1 s: a line" for count in (50 - FIRST, 50, 100, 300, 500)]
-    assert told == ["a line"] * FIRST + sums
+    sums = [f"… {count} more like this in 1 s: a line" for count in (50 - LINES_PER_WINDOW, 50, 100, 300, 500)]
+    assert told == ["a line"] * LINES_PER_WINDOW + sums
     # The rest is told with the next line of any kind, when the window has passed.
     assert repeats.admit("other", "another", 1.0 + WINDOW - 1) == (True, [])
     assert repeats.admit("other", "another", 1.0 + WINDOW) == (True, ["… 500 more like this in 60 s: a line"])
@@ -37,17 +37,17 @@ def test_of_lines_that_repeat_the_first_are_written_and_the_others_summed_up() -
 
 
 def test_of_lines_that_do_not_end_there_is_one_and_a_sum_in_each_window() -> None:
-    repeats = Repeats()
-    admitted(repeats, FIRST + 20, 0.0)
+    repeats = RepeatLimiter()
+    admitted(repeats, LINES_PER_WINDOW + 20, 0.0)
     for window in range(1, 4):
         told = admitted(repeats, 40, window * WINDOW)
         assert told == [f"… {20 if window == 1 else 39} more like this in 60 s: a line", "a line"]
-    assert admitted(repeats, FIRST, 5 * WINDOW)[1:] == ["a line"]  # one window without: not yet
-    assert admitted(repeats, FIRST, 9 * WINDOW)[1:] == ["a line"]
+    assert admitted(repeats, LINES_PER_WINDOW, 5 * WINDOW)[1:] == ["a line"]  # one window without: not yet
+    assert admitted(repeats, LINES_PER_WINDOW, 9 * WINDOW)[1:] == ["a line"]
 
 
 def test_lines_that_come_seldom_are_all_written() -> None:
-    repeats = Repeats()
+    repeats = RepeatLimiter()
     assert [repeats.admit("kind", "a line", 10.0 * moment) for moment in range(500)] == [(True, [])] * 500
 
 
@@ -57,7 +57,7 @@ def write_much(path: str, number: int, lines: int) -> None:
     os.dup2(fd, 2)
     os.close(fd)
     log = logging.Logger("writer")
-    log.addHandler(logfile.Log(path))
+    log.addHandler(logfile.LogHandler(path))
     for count in range(lines):
         log.info(f"line {count} of {number} {'x' * 200}")  # each a kind of its own
 
@@ -98,7 +98,7 @@ def test_strangers_do_not_fill_the_log_which_outlives_the_switch(switch: Switch,
     told = [line for line in log.read_text().splitlines() if "carries no identity" in line]
     sums = [int(match[1].replace(",", "")) for line in told if (match := re.search(r"… ([\d,]+) more like this", line))]
     assert sum(sums) + len(told) - len(sums) == 1000
-    assert len(told) == FIRST + 5
+    assert len(told) == LINES_PER_WINDOW + 5
     program.stop()
     switch.control("down", "--force", status=0)
     kept = Path(f"{switch.run_dir}.log")

@@ -48,14 +48,14 @@ def test_what_the_first_release_remembered() -> None:
     }
     found = Membership.of(document)
     assert found.ring == Ring.founded(bytes(32))
-    assert (found.wear, address_range.of(found.label)) == ({}, IPv4Network("100.64.0.0/10"))
+    assert (found.wear, address_range.of_cluster(found.label)) == ({}, IPv4Network("100.64.0.0/10"))
     assert document.items() <= json.loads(json.dumps(found.document())).items()
 
 
 def test_a_file_of_another_user_does_not_choose_the_cluster(tmp_path: Path) -> None:
     path = tmp_path / "cluster.json"
-    membership.remember(str(path), NEW)
-    assert membership.recall(str(path)) == NEW
+    membership.save(str(path), NEW)
+    assert membership.load(str(path)) == NEW
     if os.geteuid() == 0:
         os.chown(path, 12345, 12345)
     else:
@@ -63,9 +63,9 @@ def test_a_file_of_another_user_does_not_choose_the_cluster(tmp_path: Path) -> N
     damaged = tmp_path / "wrong.json"
     damaged.write_text(json.dumps(NEW.document() | {"wear": [1]}))
     with pytest.raises(SwitchError, match="remove it, and join again"):
-        membership.recall(str(damaged))
+        membership.load(str(damaged))
     with pytest.raises(SwitchError, match="belongs to another user"):
-        membership.recall(str(path))
+        membership.load(str(path))
 
 
 def test_what_was_remembered_before_there_was_serf() -> None:
@@ -80,7 +80,7 @@ def test_a_damaged_file_says_how_to_recover(tmp_path: Path, damage: dict) -> Non
     for text in (json.dumps(NEW.document() | damage), "\0" * 99, "[" * 100_000):
         path.write_text(text)
         with pytest.raises(SwitchError, match="is damaged: restore it"):
-            membership.recall(str(path))
+            membership.load(str(path))
 
 
 def test_the_token_of_the_first_join_never_replaces_later_keys() -> None:

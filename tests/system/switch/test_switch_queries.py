@@ -6,7 +6,7 @@ from appswitch.model.identity import Identity
 from appswitch.switch.published_ports import problem
 from appswitch.switch.queries.connections import live_connections
 from appswitch.switch.queries.queries import summed
-from appswitch.switch.registry import Entry
+from appswitch.switch.registry import ProgramEntry
 from appswitch.table.ends import EGRESS, TCP, UNIX, End
 from appswitch.trap.options import ProgramOptions
 
@@ -44,7 +44,7 @@ def test_counters_of_all_processes_are_added() -> None:
 def test_a_program_has_some_time_until_it_must_listen_where_it_is_published() -> None:
     identity = Identity("web", pack("100.64.1.1"), (), 0)
     options = ProgramOptions(expose=(Exposure("", 8098, 81),))
-    entry = Entry(1, identity, options, ("web",), 1, attached=True, since=1000.0)
+    entry = ProgramEntry(1, identity, options, ("web",), 1, attached=True, since=1000.0)
     assert "were not available" in (problem(entry, [], 1000.0) or "")
     entry.places = [("0.0.0.0", 8098, 81)]
     assert problem(entry, [], 1000.0 + PATIENCE - 1) is None

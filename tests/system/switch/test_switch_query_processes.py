@@ -10,7 +10,7 @@ import pytest
 
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import GetStatus
-from appswitch.switch.loop import Loop
+from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.queries.view import View
 from appswitch.switch.supervisor.forks import Forks
 from appswitch.switch.supervisor.query_processes import QueryProcesses
@@ -23,7 +23,7 @@ class Desk(Forks):
     """Queries whose answers end when they are told to; `asked` are the users whose answers were begun."""
 
     def __init__(self) -> None:
-        self.loop = Loop()
+        self.loop = SupervisorLoop()
         super().__init__(self.loop, lambda: None)
         self.asked: list[int] = []
         self.pids: list[int] = []

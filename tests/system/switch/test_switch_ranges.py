@@ -27,25 +27,29 @@ def has(*networks: str) -> list[Routed]:
     ],
 )
 def test_the_first_that_is_free(taken: tuple[str, ...], found: IPv4Network) -> None:
-    assert address_range.free(has(*taken)) == found
+    assert address_range.first_free(has(*taken)) == found
 
 
 def test_what_is_said() -> None:
     taken = has("100.64.0.0/10", "100.64.9.9/32")
-    assert address_range.remark(USUAL, has("10.0.0.0/8"), asked=False, cluster=True) == ""
-    assert address_range.remark(OTHER, taken, asked=True, cluster=False) == ""
-    assert "100.64.9.9 (eth0) in 100.64.0.0/10" in address_range.remark(OTHER, taken, asked=False, cluster=False)
-    assert "start the switch with --range 198.18.0.0/15." in address_range.remark(
-        USUAL, taken, asked=True, cluster=False
+    assert address_range.startup_note(USUAL, has("10.0.0.0/8"), explicit=False, cluster=True) == ""
+    assert address_range.startup_note(OTHER, taken, explicit=True, cluster=False) == ""
+    assert "100.64.9.9 (eth0) in 100.64.0.0/10" in address_range.startup_note(
+        OTHER, taken, explicit=False, cluster=False
+    )
+    assert "start the switch with --range 198.18.0.0/15." in address_range.startup_note(
+        USUAL, taken, explicit=True, cluster=False
     )
     nothing_free = has("0.0.0.0/0")
-    assert "choose another with --range." in address_range.remark(USUAL, nothing_free, asked=False, cluster=False)
+    assert "choose another with --range." in address_range.startup_note(
+        USUAL, nothing_free, explicit=False, cluster=False
+    )
 
 
 def test_a_clusters_label_has_its_range() -> None:
     for network in (OTHER, IPv4Network("10.200.128.0/22")):
         label = new_label(network)
-        assert address_range.of(label) == network
+        assert address_range.of_cluster(label) == network
         assert len(label) <= 32
     assert range_of(new_label()) is range_of(new_label(USUAL)) is range_of("12ab-999-0-0-0-8") is None
-    assert address_range.of("3f9c2b1a") == USUAL
+    assert address_range.of_cluster("3f9c2b1a") == USUAL

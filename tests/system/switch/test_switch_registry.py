@@ -11,7 +11,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.model.address import pack, unpack
 from appswitch.model.identity import Claim, Refusal
 from appswitch.model.virtual_ip import derived_vip
-from appswitch.switch.program_request import COMMAND_KEPT, check_request
+from appswitch.switch.program_request import MAX_COMMAND_LENGTH, check_request
 from appswitch.switch.registry import Registry
 from system.switch.claims import RANGE, claim
 
@@ -63,7 +63,7 @@ def test_a_long_command_line_is_shortened() -> None:
     argv = check_request({}, ["x" * 3000, "y" * 3000, "z"]).argv
     assert argv[0] == "x" * 3000
     assert argv[1].startswith("y")
-    assert sum(map(len, argv)) <= COMMAND_KEPT + 1
+    assert sum(map(len, argv)) <= MAX_COMMAND_LENGTH + 1
 
 
 def test_a_name_is_held_from_the_claim_to_the_release() -> None:

@@ -39,14 +39,14 @@ def test_each_program_has_a_namespace_of_its_own_with_its_address() -> None:
 def test_a_table_that_a_crash_has_damaged_is_in_nobodys_way(tmp_path: Path) -> None:
     run_dir = RunDir(str(tmp_path / "run"))
     for damage in (lambda data: data[:5000], lambda data: os.urandom(len(data))):
-        lock = daemon.occupy(run_dir, os.geteuid())
+        lock = daemon.lock_run_dir(run_dir, os.geteuid())
         assert lock is not None
         paths.furnish(run_dir)
         store.make(run_dir.table)
         file = Path(run_dir.table, "data.mdb")
         file.write_bytes(damage(file.read_bytes()))
         os.close(lock)
-    lock = daemon.occupy(run_dir, os.geteuid())
+    lock = daemon.lock_run_dir(run_dir, os.geteuid())
     assert lock is not None
     remove_run_dir(run_dir, lock)
     os.close(lock)

@@ -14,7 +14,7 @@ from appswitch.model.policy.party import Party, outsider
 from appswitch.model.policy.verdict import decide
 from appswitch.model.service import TCP, UDP
 from appswitch.model.virtual_ip import DEFAULT_RANGE
-from appswitch.switch.program_request import Request
+from appswitch.switch.program_request import ProgramRequest
 from appswitch.switch.registry import Registry
 from appswitch.trap.options import ProgramOptions
 from support.policies import rule
@@ -70,7 +70,7 @@ def test_two_folders_never_share_a_virtual_ip():
     registry = Registry(ipaddress.IPv4Network(DEFAULT_RANGE))
 
     def claim(name, *tags, ip=None):
-        request = Request(name=name, ip=ip, tags=check_tags(tags), options=ProgramOptions(), argv=("x",))
+        request = ProgramRequest(name=name, ip=ip, tags=check_tags(tags), options=ProgramOptions(), argv=("x",))
         return registry.claim(request, uid=0, pid=1)
 
     first = claim("shop", "app.file=aaa")  # claimed, and not attached yet

@@ -56,7 +56,7 @@ def switch(facts: Facts) -> Iterator[Finding]:
         yield Finding(NOTE, f"no switch answers in {facts.run_dir}", "`appswitch up`, or the first `run`, starts one")
         try:
             daemon.check_address_space()
-            membership.recall(membership.memory_path(facts.run_dir, os.environ, facts.uid))
+            membership.load(membership.file_path(facts.run_dir, os.environ, facts.uid))
         except SwitchError as error:
             yield of_sentence(PROBLEM, error)
     elif (lacking := set(capabilities.CURRENT) - capabilities.of(status)) or status["version"] != __version__:
@@ -72,7 +72,7 @@ def switch(facts: Facts) -> Iterator[Finding]:
 
 
 def disk(facts: Facts) -> Iterator[Finding]:
-    places = map(Path, (facts.run_dir.path, membership.memory_path(facts.run_dir, os.environ, facts.uid)))
+    places = map(Path, (facts.run_dir.path, membership.file_path(facts.run_dir, os.environ, facts.uid)))
     folders = [next(filter(os.path.isdir, (place, *place.parents))) for place in places]
     for folder in {folder.stat().st_dev: folder for folder in folders}.values():
         found = os.statvfs(folder)

@@ -58,15 +58,15 @@ def resolver(facts: Facts) -> Iterator[Finding]:
 
 
 def addresses(facts: Facts) -> Iterator[Finding]:
-    taken = address_range.taken()
-    network = other = address_range.free(taken)
+    taken = address_range.host_networks()
+    network = other = address_range.first_free(taken)
     if facts.status:
         network = IPv4Network(facts.status.get("range", DEFAULT_RANGE))
     elif facts.settings and SwitchSpec.network in facts.settings.given:
         network = facts.settings.network
     elif remembered := _remembered(facts):
-        network = address_range.of(remembered.label)
-    if found := address_range.clash(network, taken):
+        network = address_range.of_cluster(remembered.label)
+    if found := address_range.overlap(network, taken):
         yield Finding(
             PROBLEM,
             f"names get addresses in {network}, where {found.interface} has {found.network}",
@@ -77,7 +77,7 @@ def addresses(facts: Facts) -> Iterator[Finding]:
 
 
 def _remembered(facts: Facts) -> membership.Membership | None:
-    return membership.recall(membership.memory_path(facts.run_dir, os.environ, facts.uid))
+    return membership.load(membership.file_path(facts.run_dir, os.environ, facts.uid))
 
 
 def ports(facts: Facts) -> Iterator[Finding]:
@@ -127,7 +127,7 @@ def _stored_problems(facts: Facts) -> Iterator[str]:
         from appswitch.switch.router.secure import identity  # here, because it loads X.509
 
         try:
-            known = identity.load(membership.memory_path(facts.run_dir, os.environ, facts.uid), remembered)
+            known = identity.load(membership.file_path(facts.run_dir, os.environ, facts.uid), remembered)
             if known is not None and not known.is_member:
                 yield identity.removed(known)
         except SwitchError as error:

@@ -19,7 +19,7 @@ from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import GetStatus, JoinCluster, ServeMetrics, SyncSettings, UpgradeSwitch
-from appswitch.switch.fd_store import EARLIER, FORMAT
+from appswitch.switch.fd_store import EARLIER_FORMATS, FORMAT
 from appswitch.switch.membership import SavedOption
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, ClusterSpec
 
@@ -154,7 +154,7 @@ def _upgrade(run_dir: RunDir) -> str:
     request = UpgradeSwitch(
         python=sys.executable,
         path=os.path.dirname(os.path.dirname(os.path.abspath(appswitch.__file__))),
-        formats=[FORMAT, *EARLIER],
+        formats=[FORMAT, *EARLIER_FORMATS],
         version=__version__,
     )
     connection = client.connect(run_dir, uid=os.geteuid())

@@ -64,7 +64,11 @@ def _after_restart(config: Config, switch: RunningSwitch) -> dict[str, list[str]
     settings = startup.standalone(config, switch.run_dir, os.geteuid())
     if SwitchSpec.network not in config.given:
         cluster = switch.cluster
-        network = address_range.of(cluster["label"]) if cluster else address_range.free(address_range.taken())
+        network = (
+            address_range.of_cluster(cluster["label"])
+            if cluster
+            else address_range.first_free(address_range.host_networks())
+        )
         settings = settings.with_value(SwitchSpec.network, network)
     return settings.comparable()
 

@@ -34,14 +34,14 @@ def standalone(config: Config, run_dir: RunDir, uid: int) -> Settings:
     for setting in SWITCH_SETTINGS:
         if setting.needs_gateway and config.texts(setting) and not config.ingress:
             raise config.error(setting, "it requires an ingress gateway: add --gateway, or remove it")
-    memory = membership.memory_path(run_dir, os.environ, uid)
+    memory = membership.file_path(run_dir, os.environ, uid)
     return Settings(with_host_defaults(config, uid).given, run_dir, memory, SwitchSpec.workers not in config.given)
 
 
 def with_cluster(settings: Settings, config: Config) -> Settings:
     """Add the requested cluster, or else the saved one, and choose the virtual range. Raises SwitchError."""
-    last, has_range = membership.recall(settings.memory), SwitchSpec.network in config.given
-    network = config.network if has_range else address_range.free(address_range.taken())
+    last, has_range = membership.load(settings.membership_path), SwitchSpec.network in config.given
+    network = config.network if has_range else address_range.first_free(address_range.host_networks())
     if last is None and not config.cluster.wants_cluster:
         if settings.gateway.wanted:
             role = SwitchSpec.ingress if config.ingress else SwitchSpec.egress_gateway
@@ -49,7 +49,7 @@ def with_cluster(settings: Settings, config: Config) -> Settings:
         return settings.with_value(SwitchSpec.network, network)
     check_interfaces(config)
     member = membership.resolve(config.cluster, last, lambda: membership.default_name(settings.run_dir), network)
-    settings = settings.with_value(SwitchSpec.network, network if has_range else address_range.of(member.label))
+    settings = settings.with_value(SwitchSpec.network, network if has_range else address_range.of_cluster(member.label))
     rejoining = member.continues(last)
     # A token in the settings file has done its job after the first join, and must not delay or stop a boot.
     must_join = config.cluster.token is not None and not (rejoining and config.is_from_file(ClusterSpec.token))
@@ -58,7 +58,7 @@ def with_cluster(settings: Settings, config: Config) -> Settings:
 
 def last_membership(config: Config, run_dir: RunDir, uid: int) -> membership.Membership | None:
     """Return the saved membership, unless a token names another cluster. Raises SwitchError if the file is damaged."""
-    last, token = membership.recall(membership.memory_path(run_dir, os.environ, uid)), config.cluster.token
+    last, token = membership.load(membership.file_path(run_dir, os.environ, uid)), config.cluster.token
     return None if last and token and token.label != last.label else last
 
 

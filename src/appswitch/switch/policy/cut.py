@@ -25,7 +25,7 @@ from appswitch.switch.policy.cut_peers import EXITED, ConnectionKey, PeerResolve
 from appswitch.switch.policy.cut_sockets import Address
 from appswitch.switch.policy.cut_verdict import outcomes
 from appswitch.switch.queries.view import View
-from appswitch.switch.registry import Entry
+from appswitch.switch.registry import ProgramEntry
 from appswitch.table import changes
 from appswitch.table.ends import EGRESS, OF_HOST, End, read_ends
 from appswitch.table.policy import CUT
@@ -119,7 +119,7 @@ class _Sweep:
             identity = Identity(record["name"], pack(record["vip"]), check_tags(record["tags"]), record["uid"])
             worker = self._entries[number].worker if number in self._entries else record["worker"]
             options = ProgramOptions.from_message(record["options"])
-            self._entries[number] = Entry(number, identity, options, (), record["pid"], worker=worker)
+            self._entries[number] = ProgramEntry(number, identity, options, (), record["pid"], worker=worker)
         ends = {end.cookie: end for end in stored if end.program in self._entries}
         self._peers.refresh()
         self._peers.add(ends.values())

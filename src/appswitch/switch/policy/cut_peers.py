@@ -26,7 +26,7 @@ from appswitch.switch.policy import inventory
 from appswitch.switch.policy.cut_sockets import Address
 from appswitch.switch.policy.cut_verdict import PeerCandidate
 from appswitch.switch.queries.view import View
-from appswitch.switch.registry import Entry
+from appswitch.switch.registry import ProgramEntry
 from appswitch.table import gateways
 from appswitch.table.ends import EGRESS, INGRESS, OF_HOST, REMOTE, End
 from appswitch.table.store import Table
@@ -47,7 +47,7 @@ class PeerResolver:
     """
 
     def __init__(
-        self, view: View, table: Table, entries: Mapping[int, Entry], existing: Mapping[int, Address | None]
+        self, view: View, table: Table, entries: Mapping[int, ProgramEntry], existing: Mapping[int, Address | None]
     ) -> None:
         self._view, self._table, self._existing = view, table, existing
         self._access = table.policy.access()

@@ -67,7 +67,7 @@ class History(NamedTuple):
 
 
 def path_beside(membership_path: str) -> str:
-    """Return the path of the history file, given that of the cluster's membership file (`membership.memory_path`)."""
+    """Return the path of the history file, given that of the cluster's membership file (`membership.file_path`)."""
     before, _, after = membership_path.rpartition("cluster")
     return f"{before}policy{after}"
 

@@ -16,14 +16,14 @@ from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party
 from appswitch.switch import member_list
 from appswitch.switch.policy import users
-from appswitch.switch.program_request import Request
-from appswitch.switch.registry import Entry
+from appswitch.switch.program_request import ProgramRequest
+from appswitch.switch.registry import ProgramEntry
 from appswitch.table.store import Table
 
 _MAX_HOSTS_LISTED = 10
 
 
-def refusal(table: Table, entry: Entry) -> Verdict | None:
+def refusal(table: Table, entry: ProgramEntry) -> Verdict | None:
     """Return the denial of the first claim that the program's user may not make on this host, or None."""
     names, routed = [entry.hostname or ""], []
     if entry.container is not None:
@@ -32,7 +32,7 @@ def refusal(table: Table, entry: Entry) -> Verdict | None:
     return table.policy.owners().refusal(_party(table, entry.identity), names, routed)
 
 
-def denied_container(table: Table, container: Container | None, entries: Iterable[Entry]) -> Identity | None:
+def denied_container(table: Table, container: Container | None, entries: Iterable[ProgramEntry]) -> Identity | None:
     """If `container` is an exec in a container that has lost a claim, return that container's identity.
 
     The exec uses this identity instead of being refused, because the container's health checks must still run.
@@ -43,7 +43,7 @@ def denied_container(table: Table, container: Container | None, entries: Iterabl
     return next((entry.identity for entry in container_entries if refusal(table, entry)), None)
 
 
-def check_request(table: Table, request: Request, uid: int) -> None:
+def check_request(table: Table, request: ProgramRequest, uid: int) -> None:
     """Check the claims of a new program's request. Raises Refusal if one is denied, or OSError if the table is full."""
     if not (owners := table.policy.owners()):
         return
@@ -54,7 +54,7 @@ def check_request(table: Table, request: Request, uid: int) -> None:
         _raise_if_denied(owners.vacant_address_refusal(party))
 
 
-def check_program(table: Table, entry: Entry) -> None:
+def check_program(table: Table, entry: ProgramEntry) -> None:
     """Check what the program was assigned too: its address, and its engine's names and tags. Raises Refusal if
     denied.
     """

@@ -15,7 +15,7 @@ from appswitch.model.service import PROTOCOLS, UDP
 from appswitch.model.states import CHECK
 from appswitch.switch.policy import owners
 from appswitch.switch.queries.view import Row, View
-from appswitch.switch.registry import Entry
+from appswitch.switch.registry import ProgramEntry
 from appswitch.table.store import Table
 
 _MAX_NAMES = 2000
@@ -61,7 +61,7 @@ def application(view: View, table: Table, request: GetApp) -> Row:
     }
 
 
-def _program_row(table: Table, entry: Entry) -> Row:
+def _program_row(table: Table, entry: ProgramEntry) -> Row:
     identity, tags, network_namespace = entry.identity, dict(entry.identity.tags), 0
     with suppress(OSError):
         network_namespace = namespace.of_socket(entry.diags.queries)

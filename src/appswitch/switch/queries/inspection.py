@@ -12,7 +12,7 @@ from appswitch.model.address import pack, unpack
 from appswitch.model.identity import Refusal, check_name
 from appswitch.switch import short_names
 from appswitch.switch.queries.resolution import known_names, unknown_name_error
-from appswitch.switch.registry import Entry
+from appswitch.switch.registry import ProgramEntry
 from appswitch.table.store import Table
 
 Row = dict[str, Any]
@@ -22,8 +22,8 @@ _MAX_DENIALS = 20
 
 
 def select(
-    text: str, entries: list[Entry], services: list[Row], table: Table, own_host: str | None
-) -> tuple[list[Entry], list[Row]]:
+    text: str, entries: list[ProgramEntry], services: list[Row], table: Table, own_host: str | None
+) -> tuple[list[ProgramEntry], list[Row]]:
     """Return the local programs and the cluster's services that `text` refers to. Raises SwitchError if there are none.
 
     `text` is a name, virtual IP, program id, pid or instance number. `own_host` is this host's name in its cluster.
@@ -62,7 +62,7 @@ def select(
 
 
 def compose(
-    entries: list[Entry], programs: list[Row], services: list[Row], connections: list[Row], denials: list[Row]
+    entries: list[ProgramEntry], programs: list[Row], services: list[Row], connections: list[Row], denials: list[Row]
 ) -> Row:
     """Return the inspection of the selected programs and services, with the connections and denials that involve
     them.
@@ -87,7 +87,7 @@ def compose(
     }
 
 
-def _options(entry: Entry) -> Row:
+def _options(entry: ProgramEntry) -> Row:
     """Return the program's options in the form in which they were given to `run`."""
     options = entry.options
     return {

@@ -15,7 +15,7 @@ from appswitch.model.opening import Url
 from appswitch.model.service import PROTOCOLS, UDP, Service
 from appswitch.switch import published_ports
 from appswitch.switch.queries.view import View, for_each_diag_socket
-from appswitch.switch.registry import Entry
+from appswitch.switch.registry import ProgramEntry
 
 
 def at_port(view: View, services: list[Service], port: int) -> list[dict[str, Any]]:
@@ -50,7 +50,9 @@ def at_port(view: View, services: list[Service], port: int) -> list[dict[str, An
     ]
 
 
-def select(services: list[Service], entries: list[Entry], port: int) -> list[tuple[Service, Entry, list[Place | Url]]]:
+def select(
+    services: list[Service], entries: list[ProgramEntry], port: int
+) -> list[tuple[Service, ProgramEntry, list[Place | Url]]]:
     """Return the services that match `port`, each with its program and the endpoints where it is published."""
     programs = {entry.number: entry for entry in entries}
     matching = []

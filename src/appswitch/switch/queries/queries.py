@@ -31,7 +31,7 @@ from appswitch.switch.queries.gateways import GatewayListing
 from appswitch.switch.queries.peer_parts import with_peer_parts
 from appswitch.switch.queries.problems import problems
 from appswitch.switch.queries.view import Row, View, iso
-from appswitch.switch.registry import Entry
+from appswitch.switch.registry import ProgramEntry
 from appswitch.table import counters, drained_hosts, gateway_gauges
 from appswitch.table.store import Table
 from appswitch.table.trust import PROBLEMS as TRUST_PROBLEMS
@@ -66,7 +66,7 @@ def status(view: View, table: Table) -> Row:
         "gateway_connections": gateway_gauges.read(view.run_dir.state),
         "unserved": [
             {"pid": row["pid"], "uid": row["uid"], "name": row["name"], "command": row["argv"]}
-            for row in unserved_programs.living(view.run_dir)
+            for row in unserved_programs.running(view.run_dir)
         ],
         "missing": [
             {"feature": name, "since": features.FEATURES[name].since, "without": without}
@@ -230,7 +230,7 @@ def ps(view: View, table: Table, request: ListPrograms) -> list[Row]:
             "generator": None,
             "problem": unserved_programs.REMEDY,
         }
-        for row in unserved_programs.living(view.run_dir)
+        for row in unserved_programs.running(view.run_dir)
     ]
 
 
@@ -258,7 +258,7 @@ def programs(view: View, rows: list[Service]) -> list[Row]:
     ]
 
 
-def _live_pid(entry: Entry) -> int:
+def _live_pid(entry: ProgramEntry) -> int:
     """Return the pid of the program's first process, or of another of its processes if the first has exited."""
     try:
         network_namespace = namespace.of_socket(entry.diags.queries)

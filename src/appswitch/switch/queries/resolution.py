@@ -27,7 +27,7 @@ from appswitch.peer.handoff import Buffers
 from appswitch.switch import short_names
 from appswitch.switch.policy import users
 from appswitch.switch.queries.view import View
-from appswitch.switch.registry import Entry
+from appswitch.switch.registry import ProgramEntry
 from appswitch.table.names import matches
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
@@ -81,14 +81,14 @@ def unknown_name_error(name: str, names: Iterable[str]) -> SwitchError:
     return SwitchError(f"unknown name {name!r}: {hint}")
 
 
-def known_names(table: Table, entries: Iterable[Entry]) -> set[str]:
+def known_names(table: Table, entries: Iterable[ProgramEntry]) -> set[str]:
     """Return the names of this host's programs and of all services."""
     names = {entry.identity.name for entry in entries} | {row.name for row in table.all_services()}
     return {name for name in names if name}
 
 
 def _parse_target(
-    table: Table, entries: list[Entry], text: str, client: Identity, entry: Entry | None
+    table: Table, entries: list[ProgramEntry], text: str, client: Identity, entry: ProgramEntry | None
 ) -> tuple[str | None, bytes, int]:
     """Parse NAME[:PORT], ADDRESS[:PORT] or [ADDRESS]:PORT into (name, virtual IP, port or 0)."""
     try:
@@ -118,7 +118,9 @@ def _parse_target(
     return name, vip, port
 
 
-def _find_client(entries: list[Entry], wanted: str | None, request: ResolveTarget) -> tuple[Identity, Entry | None]:
+def _find_client(
+    entries: list[ProgramEntry], wanted: str | None, request: ResolveTarget
+) -> tuple[Identity, ProgramEntry | None]:
     """Return the client to simulate: the local program `wanted`, or an anonymous one with the request's tags."""
     if wanted is None:
         try:
@@ -148,7 +150,13 @@ def _access(table: Table) -> Access:
 
 
 def _resolve_port(
-    view: View, table: Table, live: set[int], client: Identity, entry: Entry | None, destination: bytes, port: int
+    view: View,
+    table: Table,
+    live: set[int],
+    client: Identity,
+    entry: ProgramEntry | None,
+    destination: bytes,
+    port: int,
 ) -> Row:
     """Return the row for one port. `live` has the cookies of the local listeners that are still open."""
     caller = Caller(client, entry.options.egress, entry.container) if entry else Caller(client)
@@ -176,7 +184,7 @@ def _resolve_port(
     return result | {"rule": f"{service.name}, at its endpoint {show(choice.address, choice.port)}: {result['rule']}"}
 
 
-def _describe(view: View, decision: Decision, client: Identity, entry: Entry | None) -> Row:
+def _describe(view: View, decision: Decision, client: Identity, entry: ProgramEntry | None) -> Row:
     """Return the keys of a port's row that state the decision."""
     if isinstance(decision, Refuse):
         rule = _REASONS.get(decision.reason, decision.reason)
@@ -206,7 +214,7 @@ def _describe(view: View, decision: Decision, client: Identity, entry: Entry | N
     return {"decision": "outside", "rule": rule, "line": verdict.line or None, "audit": verdict.audit}
 
 
-def _is_killed_by_sigpipe(client: Entry | None) -> bool:
+def _is_killed_by_sigpipe(client: ProgramEntry | None) -> bool:
     """Return whether SIGPIPE would kill the client's first process.
 
     Such a client gets a Unix socket pair only if it asks for one (trap/sigpipe.py).
@@ -217,7 +225,7 @@ def _is_killed_by_sigpipe(client: Entry | None) -> bool:
         return False  # the process has just exited
 
 
-def _instance_row(view: View, row: Service, client: Entry | None) -> Row:
+def _instance_row(view: View, row: Service, client: ProgramEntry | None) -> Row:
     """Return the row for one instance, with the transport that this client would use."""
     requested = client.options.transport if client is not None else options.AUTO
     if row.remote:

@@ -14,7 +14,7 @@ from typing import Any
 
 from appswitch.control.paths import RunDir
 from appswitch.model.virtual_ip import DEFAULT_RANGE
-from appswitch.switch.registry import Entry
+from appswitch.switch.registry import ProgramEntry
 
 Row = dict[str, Any]
 _DEFAULT_NETWORK = ipaddress.IPv4Network(DEFAULT_RANGE)
@@ -34,7 +34,7 @@ class View:
     processes: list[tuple[str, int]]
     restarts: int
     workers: int
-    entries: list[Entry]
+    entries: list[ProgramEntry]
     cluster: dict[str, Any] | None = None
     network: ipaddress.IPv4Network = _DEFAULT_NETWORK
     missing: tuple[tuple[str, str], ...] = ()
@@ -60,7 +60,7 @@ def iso(timestamp: float) -> str:
     return datetime.datetime.fromtimestamp(timestamp, datetime.UTC).isoformat(timespec="milliseconds")
 
 
-def for_each_diag_socket(view: View, entries: Iterable[Entry], ask: Callable[[socket.socket], None]) -> None:
+def for_each_diag_socket(view: View, entries: Iterable[ProgramEntry], ask: Callable[[socket.socket], None]) -> None:
     """Call `ask` with a sock_diag socket in each program's network namespace. OSError is ignored."""
     # Other queries share these sockets, so only one may use them at a time.
     with open(f"{view.run_dir.state}/diag.lock", "wb") as lock:

@@ -59,9 +59,9 @@ class HostQueries:
         question = json.dumps({"host": member.name, "uid": uid, "request": request, "signature": signature}).encode()
         try:
             async with (
-                asyncio.timeout(other_hosts.PATIENCE),
+                asyncio.timeout(other_hosts.ANSWER_TIMEOUT),
                 self._places,
-                asyncio.timeout(other_hosts.GREETING) as greeting,
+                asyncio.timeout(other_hosts.FIRST_RESPONSE_TIMEOUT) as greeting,
             ):
                 to = member.address, member.port
                 return wire.decode(await self._node.queries.ask(to, question, lambda: greeting.reschedule(None)))

@@ -11,11 +11,11 @@ from dataclasses import replace
 from appswitch.control.errors import SwitchError
 from appswitch.linux import addresses
 from appswitch.switch import membership
-from appswitch.switch.membership import Address, Here, Membership
+from appswitch.switch.membership import Address, HostAddresses, Membership
 
 log = logging.getLogger("appswitch.router")
 
-NOWHERE = Here("", "")
+NOWHERE = HostAddresses("", "")
 #: Seconds between looks for an address while there is none, should the kernel's word be lost.
 _LOOK = 5.0
 #: The same after it has lost one. The route to the members may come later than the next address.
@@ -38,7 +38,7 @@ class OwnAddress:
         with addresses.watch() as watched:
             while True:
                 try:
-                    self.here = membership.here(self._settings)
+                    self.here = membership.choose_addresses(self._settings)
                     self._last = self.here.bind
                     return
                 except SwitchError as error:
@@ -74,7 +74,7 @@ class OwnAddress:
         if not settings.interface:
             settings = replace(settings, seeds=tuple(members()))
         try:
-            found = membership.here(settings, self._last)
+            found = membership.choose_addresses(settings, self._last)
             self._last = found.bind
         except SwitchError as error:
             if self.here != NOWHERE:

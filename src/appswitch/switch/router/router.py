@@ -258,7 +258,7 @@ class Router:
         if self._serf is not None:
             self.start(self._serf.keep_joined(self._serf_addresses))
         loop.call_later(_STALE_ROW_TIMEOUT, self._replication.disinherit)
-        loop.call_later(_STALE_ROW_TIMEOUT, self._members.listing.disinherit)
+        loop.call_later(_STALE_ROW_TIMEOUT, self._members.listing.drop_inherited)
         loop.call_later(_TIMINGS[self._settings.timings].forget_dead, self._members.absent.forget)
 
     def start(self, work: Coroutine[Any, Any, object]) -> None:
@@ -280,7 +280,7 @@ class Router:
         """Send the address that other hosts connect to: the tunnel's, once traffic is encrypted."""
         here, member = self._own_address.here, self._trust.member
         if member is not None and member.ledger.stage >= ENCRYPTING:
-            here = membership.Here(member.identity.host.address, member.identity.host.address)
+            here = membership.HostAddresses(member.identity.host.address, member.identity.host.address)
             self._is_encrypting = True
             self._supervisor.send(messages.Secured())
         self._supervisor.send(messages.AddressChanged(here.address, here.bind))
@@ -328,7 +328,7 @@ class Router:
     # The interface `secure.member.Surroundings`
 
     @property
-    def here(self) -> membership.Here:
+    def here(self) -> membership.HostAddresses:
         return self._own_address.here
 
     @property

@@ -23,8 +23,8 @@ class Settings(SwitchSpec):
     """The declared settings, and what `up` has worked out from them and from this host."""
 
     run_dir: RunDir
-    #: The path of the file that saves the cluster membership.
-    memory: str = ""
+    #: The path of the file that saves the cluster membership. The keeper's state has it under the key "memory".
+    membership_path: str = ""
     #: `workers` is only a limit: all workers but the first start on demand.
     workers_on_demand: bool = False
     #: The features that this kernel lacks, each with its consequence.
@@ -54,7 +54,7 @@ class Settings(SwitchSpec):
             "network": str(self.network),
             "gateway": self.gateway._asdict(),
             "run_dir": self.run_dir.path,
-            "memory": self.memory,
+            "memory": self.membership_path,
             "workers_on_demand": self.workers_on_demand,
             "missing": self.missing,
             "options": self.options,

@@ -255,7 +255,7 @@ class ClusterSpec(Spec):
 
     @classmethod
     def from_request(cls, request: Mapping[str, str | None]) -> Self:
-        """Raises SwitchError if a key is unknown or a value is invalid."""
+        """Parse the settings of a `join` request. Raises SwitchError if a key is unknown or a value is invalid."""
         settings = {setting.attribute: setting for setting in CLUSTER_SETTINGS}
         if not request.keys() <= settings.keys():
             raise SwitchError("the request is malformed: use `appswitch` of the same version")

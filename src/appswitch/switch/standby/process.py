@@ -27,8 +27,8 @@ from appswitch.model.flow import NO_LISTENER
 from appswitch.model.routing.decision import Refuse
 from appswitch.relay import packets
 from appswitch.switch import logfile
-from appswitch.switch.fd_store import Item, Kept, below
-from appswitch.switch.registry import Entry
+from appswitch.switch.fd_store import FdStore, StoredItem, with_prefix
+from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.standby.directory import Directory
 from appswitch.switch.standby.snapshot import Snapshot, entries_of, item_of
 from appswitch.switch.supervisor import introductions
@@ -48,7 +48,7 @@ _WORKER = "worker/0/"
 class _LocalLink(SupervisorLink):
     """Keeps in this process what a worker asks its supervisor to keep."""
 
-    def __init__(self, kept: Kept, forgotten: Callable[[str], None]) -> None:
+    def __init__(self, kept: FdStore, forgotten: Callable[[str], None]) -> None:
         self._kept, self._forgotten = kept, forgotten
 
     def send(self, message: Message) -> None:
@@ -57,7 +57,7 @@ class _LocalLink(SupervisorLink):
     def store(self, key: str, number: int, fds: list[int]) -> None:
         copies = [os.dup(fd) for fd in fds if fd >= 0]
         _drop(self._kept, _WORKER + key)
-        self._kept[_WORKER + key] = Item({"number": number}, copies)
+        self._kept[_WORKER + key] = StoredItem({"number": number}, copies)
 
     def forget(self, key: str) -> None:
         _drop(self._kept, _WORKER + key)
@@ -69,7 +69,7 @@ class Standby(WorkerLoop):
 
     def __init__(self, directory: Directory, switch: RunDir, settings: WorkerSettings) -> None:
         self._directory, self._switch = directory, switch
-        self._held: Kept = {}
+        self._held: FdStore = {}
         #: The descriptor and watch of each program's network device.
         self._devices: dict[int, tuple[int, int]] = {}
         super().__init__(_LocalLink(self._held, self._forgotten), settings)
@@ -86,7 +86,7 @@ class Standby(WorkerLoop):
             self._exit()
         self.run_in_python()  # the compiled core would make its own decisions
 
-    def _take(self, entry: Entry, kept: dict[str, list[int]]) -> None:
+    def _take(self, entry: ProgramEntry, kept: dict[str, list[int]]) -> None:
         self._held[f"program/{entry.number}"] = item_of(entry)
         self._stored[entry.number] = kept
         for key, fds in kept.items():
@@ -102,7 +102,7 @@ class Standby(WorkerLoop):
     def _start_serving(self, program: TrappedProgram, message: messages.AttachProgram) -> None:
         """No health checks run, and no ports are published."""
 
-    def _refuse_packet(self, entry: Entry, _events: int) -> None:
+    def _refuse_packet(self, entry: ProgramEntry, _events: int) -> None:
         """Answer a datagram with an ICMP error, so that DNS and UDP clients fail at once."""
         fd, watch = self._devices[entry.number]
         try:
@@ -122,13 +122,13 @@ class Standby(WorkerLoop):
     def _detach(self, program: TrappedProgram) -> None:
         super()._detach(program)
         item = self._held[f"program/{program.number}"]
-        for group in Entry.of(program.number, item.document, item.fds).fds.get("cgroup", ()):
+        for group in ProgramEntry.of(program.number, item.document, item.fds).fds.get("cgroup", ()):
             _remove_group(group)
         if not self._worker.programs:
             self._exit()
         self._events.unwatch(*self._devices.pop(program.number))
         _drop(self._held, f"program/{program.number}")
-        for key, item in below(self._held, _WORKER).items():
+        for key, item in with_prefix(self._held, _WORKER).items():
             if item.document["number"] == program.number:
                 _drop(self._held, _WORKER + key)
 
@@ -162,8 +162,8 @@ def _remove_group(group: int) -> None:
         time.sleep(0.002)
 
 
-def _drop(kept: Kept, key: str) -> None:
-    for fd in kept.pop(key, Item()).fds:
+def _drop(kept: FdStore, key: str) -> None:
+    for fd in kept.pop(key, StoredItem()).fds:
         os.close(fd)
 
 

@@ -20,8 +20,8 @@ from appswitch.linux.fd_passing import MAX_FDS, receive_with_fds, send_with_fds
 from appswitch.model.service import TCP
 from appswitch.model.states import CHECK, DRAIN, GATEWAY4, GATEWAY6, Mark
 from appswitch.switch import published_ports
-from appswitch.switch.fd_store import EARLIER, FORMAT, Item, Kept, below, descriptors
-from appswitch.switch.registry import Entry
+from appswitch.switch.fd_store import EARLIER_FORMATS, FORMAT, FdStore, StoredItem, descriptors, with_prefix
+from appswitch.switch.registry import ProgramEntry
 from appswitch.table.codec import encode_service, read_service
 from appswitch.table.ends import read_ends
 from appswitch.table.store import Table
@@ -39,16 +39,16 @@ class Snapshot:
     socket/NUMBER/KEY    what its worker had kept under KEY
     """
 
-    items: Kept = field(default_factory=dict)
+    items: FdStore = field(default_factory=dict)
 
     @classmethod
-    def capture(cls, kept: Kept, run_dir: RunDir, table: Table | None) -> Snapshot:
+    def capture(cls, kept: FdStore, run_dir: RunDir, table: Table | None) -> Snapshot:
         """Of the programs in `kept` that still run. It borrows their descriptors. `table` is None if it was removed."""
-        items = {"numbers": kept["numbers"], "pids": Item({"pids": []})}
+        items = {"numbers": kept["numbers"], "pids": StoredItem({"pids": []})}
         ends, threads = defaultdict(list), defaultdict(list)
         if table is not None:
             pids = memoryview(Path(run_dir.pids).read_bytes()).cast("Q")
-            items["pids"] = Item({"pids": [pid for pid in pids if pid]})
+            items["pids"] = StoredItem({"pids": [pid for pid in pids if pid]})
             for path in Path(run_dir.state).glob("ends-*"):
                 for end in read_ends(str(path)):
                     ends[end.program].append(inheritance.encode(end))
@@ -61,7 +61,7 @@ class Snapshot:
             items[f"program/{number}"] = item_of(entry)
             rows = table.services(number, TCP) if table else []
             marks = table.marks.of(number) if table else {}
-            items[f"state/{number}"] = Item(
+            items[f"state/{number}"] = StoredItem(
                 {
                     "rows": [encode_service(replace(row, real=("", 0), epoch=b"")).hex() for row in rows],
                     "marks": {
@@ -71,10 +71,10 @@ class Snapshot:
                     "threads": threads[number],
                 }
             )
-        for key, item in below(kept, "worker/").items():
+        for key, item in with_prefix(kept, "worker/").items():
             if f"program/{(number := item.document['number'])}" in items:
                 # A listener's other descriptors belong to its real port.
-                items[f"socket/{number}/{key.partition('/')[2]}"] = Item({}, item.fds[:1])
+                items[f"socket/{number}/{key.partition('/')[2]}"] = StoredItem({}, item.fds[:1])
         return cls(items)
 
     @property
@@ -83,7 +83,7 @@ class Snapshot:
 
     def restore_listeners(self, source: RunDir, target: RunDir, table: Table) -> None:
         """Write the listeners into the table of `target`, and link their sockets there. Raises OSError."""
-        for number, state in below(self.items, "state/").items():
+        for number, state in with_prefix(self.items, "state/").items():
             for cause, mark in state.document["marks"].items():
                 table.marks.put([int(number)], cause, Mark(*mark))
             for text in state.document["rows"]:
@@ -94,7 +94,7 @@ class Snapshot:
 
     def for_worker(self, number: int) -> dict[str, list[int]]:
         """What the program's next worker needs, by the worker's own keys."""
-        found = {key: item.fds for key, item in below(self.items, f"socket/{number}/").items()}
+        found = {key: item.fds for key, item in with_prefix(self.items, f"socket/{number}/").items()}
         if (key := inheritance.key_of(number)) not in found:  # else the last worker ended before it read this
             state = self.items[f"state/{number}"].document
             found[key] = [inheritance.write(state["ends"], state["threads"])]
@@ -116,7 +116,7 @@ class Snapshot:
         if not (data := sock.recv(4096)):
             raise wire.Closed("the standby process closed the connection")
         header = json.loads(data)
-        if header["format"] not in (FORMAT, *EARLIER):
+        if header["format"] not in (FORMAT, *EARLIER_FORMATS):
             raise ValueError("a newer version of AppSwitch left them")
         fds: list[int] = []
         try:
@@ -132,17 +132,21 @@ class Snapshot:
                 os.close(fd)
             raise
         rest = iter(fds)
-        return cls({key: Item(document, list(islice(rest, count))) for key, (document, count) in documents.items()})
+        return cls(
+            {key: StoredItem(document, list(islice(rest, count))) for key, (document, count) in documents.items()}
+        )
 
 
-def entries_of(kept: Kept) -> list[Entry]:
-    return [Entry.of(int(number), item.document, item.fds) for number, item in below(kept, "program/").items()]
+def entries_of(kept: FdStore) -> list[ProgramEntry]:
+    return [
+        ProgramEntry.of(int(number), item.document, item.fds) for number, item in with_prefix(kept, "program/").items()
+    ]
 
 
-def running(kept: Kept) -> list[Entry]:
+def running(kept: FdStore) -> list[ProgramEntry]:
     """The programs that still have a process."""
-    return [entry for entry in entries_of(kept) if not published_ports.has_ended(entry)]
+    return [entry for entry in entries_of(kept) if not published_ports.has_exited(entry)]
 
 
-def item_of(entry: Entry) -> Item:
-    return Item(entry.document(), [fd for fds in entry.fds.values() for fd in fds])
+def item_of(entry: ProgramEntry) -> StoredItem:
+    return StoredItem(entry.document(), [fd for fds in entry.fds.values() for fd in fds])

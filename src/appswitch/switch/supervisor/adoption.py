@@ -17,8 +17,8 @@ from appswitch.control.paths import RunDir
 from appswitch.linux import namespace
 from appswitch.model.identity import Refusal
 from appswitch.switch import published_ports, unserved_programs
-from appswitch.switch.fd_store import below, descriptors
-from appswitch.switch.registry import Entry
+from appswitch.switch.fd_store import descriptors, with_prefix
+from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.standby import process
 from appswitch.switch.standby.directory import Directory
@@ -68,7 +68,7 @@ def _close_host_ports(context: Context) -> None:
     """The keeper's copies stay open a moment longer, and must not block the next switch."""
     for entry in entries_of(context.keeper.kept):
         published_ports.release(entry, ())
-    for item in below(context.keeper.kept, "worker/").values():
+    for item in with_prefix(context.keeper.kept, "worker/").values():
         for fd in item.fds[1:2]:
             real_port.close(os.dup(fd))
 
@@ -103,7 +103,7 @@ def adopt_programs(context: Context, programs: Programs, settings: Settings) -> 
     else:
         if snapshot is not None:
             _enter(context, programs, snapshot, settings)
-    for row in unserved_programs.living(context.run_dir):
+    for row in unserved_programs.running(context.run_dir):
         log.warning("process %d (%s) %s", row["pid"], " ".join(row["argv"])[:200], unserved_programs.REMEDY)
 
 
@@ -165,8 +165,8 @@ def _enter(context: Context, programs: Programs, snapshot: Snapshot, settings: S
     log.info("adopted %d programs of the previous switch", len(entries))
 
 
-def _publish_again(entry: Entry, entries: list[Entry]) -> None:
+def _publish_again(entry: ProgramEntry, entries: list[ProgramEntry]) -> None:
     try:
-        published_ports.take(entry, entries, os.geteuid())  # its right to these ports was checked at its start
+        published_ports.reserve(entry, entries, os.geteuid())  # its right to these ports was checked at its start
     except Refusal as refusal:
         log.error("%s is adopted without its published ports: %s", entry.identity.label, refusal)

@@ -11,7 +11,7 @@ from functools import partial
 from appswitch.channel.codec import Message
 from appswitch.linux.timers import Timer
 from appswitch.switch.backoff import FORK_RETRY
-from appswitch.switch.loop import Loop
+from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.processes import Exit
 from appswitch.switch.supervisor.child import Child, PidRing, receive_last
 from appswitch.switch.supervisor.forks import Forks
@@ -32,7 +32,7 @@ class Children:
 
     def __init__(
         self,
-        loop: Loop,
+        loop: SupervisorLoop,
         greet: Callable[[Child], None],
         heard: Callable[[Child, Message], None],
         ended: Callable[[Child], bool],

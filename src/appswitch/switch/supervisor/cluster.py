@@ -182,7 +182,7 @@ class Cluster:
 
     def _join(self, spec: ClusterSpec, *, rejoin: bool) -> None:
         if self.membership is None:
-            remembered = membership.recall(self._file.path)
+            remembered = membership.load(self._file.path)
             name = partial(membership.default_name, self._run_dir)
             settings = membership.resolve(spec, remembered, name, self._network)
             self.begin(settings, must_join=spec.token is not None)
@@ -210,12 +210,12 @@ class Cluster:
 
     def _leave(self, *, force: bool) -> None:
         if not force:
-            trust_file.check_dispensable(self._file.path)
+            trust_file.check_removable(self._file.path)
         if self.membership is None:
-            if membership.forget(self._file.path) | trust_file.forget(self._file.path):
+            if membership.remove(self._file.path) | trust_file.remove(self._file.path):
                 raise SwitchError("this switch is not in a cluster; its saved membership was removed")
             raise SwitchError("this switch is not in a cluster")
-        membership.forget(self._file.path)
+        membership.remove(self._file.path)
         self._begin_leaving(None)
 
     def _begin_leaving(self, failure: str | None) -> None:
@@ -422,7 +422,7 @@ class Cluster:
         self._node = Node()
         self._tell_workers()
         try:
-            trust_file.forget(self._file.path)
+            trust_file.remove(self._file.path)
         except SwitchError as error:
             self.failure = self.failure or f"this switch has left its cluster, but {error}"
         log.info("this switch has left its cluster")
@@ -453,7 +453,7 @@ class Cluster:
     def _joined(self) -> dict[str, Any] | None:
         """As `summary`, with a `remark` if there is something to be said; None when it has left."""
         found = self.summary()
-        if found is not None and (remark := address_range.difference(self._network, found["label"])):
+        if found is not None and (remark := address_range.mismatch_warning(self._network, found["label"])):
             found["remark"] = remark
         return found
 

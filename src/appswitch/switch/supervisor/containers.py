@@ -27,7 +27,7 @@ def serve_runtime(context: Context, sandboxes: Sandboxes, client: Client, reques
         raise SwitchError("the runtime's version differs from the switch's: run `appswitch container install` again")
     init.seccomp_filter()  # built once, here
     entries = [
-        entry for entry in context.registry.attached() if entry.container and not published_ports.has_ended(entry)
+        entry for entry in context.registry.attached() if entry.container and not published_ports.has_exited(entry)
     ]
     fd = client.sock.fileno()
     work = partial(container_runtime.serve, fd, context.run_dir, entries, context.registry.egress)

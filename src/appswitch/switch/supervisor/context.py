@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from appswitch.control.paths import RunDir
-from appswitch.switch.loop import Loop
+from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.registry import Registry
 from appswitch.switch.supervisor.children import Children
 from appswitch.switch.supervisor.control import Control
@@ -20,7 +20,7 @@ class Context:
 
     run_dir: RunDir
     registry: Registry
-    loop: Loop
+    loop: SupervisorLoop
     forks: Forks
     keeper: KeeperLink
     children: Children

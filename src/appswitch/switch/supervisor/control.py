@@ -14,8 +14,8 @@ from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.linux.acceptor import Acceptor
 from appswitch.switch import other_hosts
-from appswitch.switch.loop import Loop
-from appswitch.switch.registry import Entry
+from appswitch.switch.loop import SupervisorLoop
+from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor import descriptors
 
 log = logging.getLogger("appswitch.supervisor")
@@ -39,7 +39,7 @@ class Client:
         self.incoming = wire.Incoming()
         #: The descriptors of the request that is being handled. They are closed unless its handler takes them.
         self.fds: list[int] = []
-        self.entry: Entry | None = None
+        self.entry: ProgramEntry | None = None
         self.is_launcher = False
         self.busy = False
 
@@ -71,7 +71,7 @@ class Control:
 
     def __init__(
         self,
-        loop: Loop,
+        loop: SupervisorLoop,
         handle: Callable[[Client, wire.Message], None],
         late: Callable[[Client], None],
         gone: Callable[[Client], None],

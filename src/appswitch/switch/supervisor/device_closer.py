@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 
 from appswitch.linux.timers import Timer
-from appswitch.switch.loop import Loop
+from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.supervisor.forks import Forks
 
 log = logging.getLogger("appswitch.supervisor")
@@ -29,7 +29,7 @@ _TUNSETPERSIST = 0x400454CB
 class DeviceCloser:
     """Descriptors of devices that are to be closed by and by."""
 
-    def __init__(self, loop: Loop, forks: Forks) -> None:
+    def __init__(self, loop: SupervisorLoop, forks: Forks) -> None:
         self._forks = forks
         self._fds: list[int] = []
         self._timer = Timer(loop, self._close)

@@ -21,7 +21,7 @@ from appswitch.model.identity import Refusal
 from appswitch.switch import short_names
 from appswitch.switch.processes import Exit
 from appswitch.switch.queries.view import View
-from appswitch.switch.registry import Entry
+from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor import stopping
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
@@ -80,7 +80,7 @@ class Draining:
         elif action == draining.UNDRAIN:
             self.stopped = [number for number in self.stopped if number not in numbers]
 
-    def _chosen(self, request: Request, uid: int | None) -> tuple[list[Entry], list[str]]:
+    def _chosen(self, request: Request, uid: int | None) -> tuple[list[ProgramEntry], list[str]]:
         registry = self._context.registry
         meant = {
             entry.number: entry.identity
@@ -113,14 +113,14 @@ class Draining:
             self.attend()
 
 
-def _has(entry: Entry, pid: int | None) -> bool:
+def _has(entry: ProgramEntry, pid: int | None) -> bool:
     try:
         return pid is None or program_cgroup.namespace_of(pid) == namespace.of_socket(entry.diags.queries)
     except OSError:
         return False
 
 
-def _mark(table: Table, request: Request, entries: list[Entry]) -> None:
+def _mark(table: Table, request: Request, entries: list[ProgramEntry]) -> None:
     if request.action == draining.DRAIN:  # it must not call a stop off
         entries = [entry for entry in entries if states.DRAIN not in table.marks.of(entry.number)]
     numbers = [states.HOST] if request.of_host else [entry.number for entry in entries]
@@ -130,7 +130,7 @@ def _mark(table: Table, request: Request, entries: list[Entry]) -> None:
         log.info("%s: %s", request.action, "this host" if request.of_host else f"programs {numbers}")
 
 
-def _row(table: Table, entry: Entry | None) -> wire.Message:
+def _row(table: Table, entry: ProgramEntry | None) -> wire.Message:
     """None: the host."""
     mark = states.gravest(table.marks.of(states.HOST), table.marks.of(entry.number) if entry else {}, 0)
     return {

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from appswitch.switch import processes
-from appswitch.switch.loop import Loop
+from appswitch.switch.loop import SupervisorLoop
 
 OnExit = Callable[[processes.Exit], object]
 
@@ -28,7 +28,7 @@ class Process(NamedTuple):
 class Forks:
     """`forget` makes a forked process let go of the supervisor's descriptors without closing them: `processes.fork`."""
 
-    def __init__(self, loop: Loop, forget: Callable[[], None]) -> None:
+    def __init__(self, loop: SupervisorLoop, forget: Callable[[], None]) -> None:
         self._loop, self._forget = loop, forget
         #: Of processes that have not closed their copies yet: what becomes readable then.
         self._young: set[int] = set()

@@ -7,7 +7,7 @@ import socket
 from functools import partial
 
 from appswitch.channel import messages
-from appswitch.switch.fd_store import below
+from appswitch.switch.fd_store import with_prefix
 from appswitch.switch.processes import kill
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.context import Context
@@ -50,20 +50,20 @@ class GatewayLink:
             self._keeper.put(f"{_FORMER}{item.document['pid']}", {}, item.fds[:1])
             self._keeper.drop(key)
             self._loop.close_later(item.fds[1:])
-        for pid, item in below(self._keeper.kept, _FORMER).items():
+        for pid, item in with_prefix(self._keeper.kept, _FORMER).items():
             self._loop.watch(item.fds[0], select.EPOLLIN, partial(self._drop, _FORMER + pid))
 
     def former(self) -> list[int]:
         """Their process ids."""
-        return [int(pid) for pid in below(self._keeper.kept, _FORMER)]
+        return [int(pid) for pid in with_prefix(self._keeper.kept, _FORMER)]
 
     def end_former(self) -> None:
-        for item in below(self._keeper.kept, _FORMER).values():
+        for item in with_prefix(self._keeper.kept, _FORMER).values():
             kill(item.fds[0])
 
     def greet(self) -> None:
         self._children.tell(self._child, 0, messages.SpliceQueue(self._queue()[1]))
-        for key, item in below(self._keeper.kept, _PORT).items():
+        for key, item in with_prefix(self._keeper.kept, _PORT).items():
             self._children.tell(self._child, 0, messages.Keep(key, item.fds))
         self._children.tell(self._child, 0, messages.StartGateway())
 

@@ -23,9 +23,9 @@ from appswitch.linux import libc
 from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.program_cgroup import namespace_of
 from appswitch.model.address import unpack
-from appswitch.switch.loop import Loop
+from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.processes import Exit
-from appswitch.switch.registry import Entry, Registry
+from appswitch.switch.registry import ProgramEntry, Registry
 from appswitch.switch.supervisor.forks import Forks
 
 log = logging.getLogger("appswitch.supervisor")
@@ -46,7 +46,7 @@ class Program(NamedTuple):
 class HostFiles:
     """Watches /etc from `open` on."""
 
-    def __init__(self, run_dir: RunDir, registry: Registry, loop: Loop, forks: Forks) -> None:
+    def __init__(self, run_dir: RunDir, registry: Registry, loop: SupervisorLoop, forks: Forks) -> None:
         self._run_dir, self._registry, self._loop, self._forks = run_dir, registry, loop, forks
         self._fd = -1
         self._running = self._again = False
@@ -101,7 +101,7 @@ def events(data: bytes) -> Iterator[tuple[int, bytes]]:
 # in a process of its own ----------------------------------------------------------------------------------
 
 
-def _lay_again(entries: Iterable[Entry], resolv_conf: str, aside: str) -> None:
+def _lay_again(entries: Iterable[ProgramEntry], resolv_conf: str, aside: str) -> None:
     programs = _by_network(entries)
     text, found, hostname = host_files.read_hosts(), host_files.beneath(), socket.gethostname()
     for pid, program in _namespaces(programs):
@@ -118,7 +118,7 @@ def _lay_again(entries: Iterable[Entry], resolv_conf: str, aside: str) -> None:
         os.waitpid(child, 0)
 
 
-def _by_network(entries: Iterable[Entry]) -> dict[int, Program]:
+def _by_network(entries: Iterable[ProgramEntry]) -> dict[int, Program]:
     """Programs by their network namespaces, which all of their processes share."""
     found = {}
     for entry in entries:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from appswitch.channel.messages import AttachDevice, AttachProgram
 from appswitch.model.address import unpack
-from appswitch.switch.registry import Entry
+from appswitch.switch.registry import ProgramEntry
 
 
-def to_relay(entry: Entry, *, answer: bool) -> AttachDevice:
+def to_relay(entry: ProgramEntry, *, answer: bool) -> AttachDevice:
     [device] = entry.fds["device"]
     return AttachDevice(
         number=entry.number,
@@ -31,7 +31,7 @@ def to_relay(entry: Entry, *, answer: bool) -> AttachDevice:
     )
 
 
-def to_worker(entry: Entry, *, again: bool) -> AttachProgram:
+def to_worker(entry: ProgramEntry, *, again: bool) -> AttachProgram:
     return AttachProgram(
         number=entry.number,
         identity=entry.identity,
@@ -51,5 +51,5 @@ def to_worker(entry: Entry, *, again: bool) -> AttachProgram:
     )
 
 
-def _optional(entry: Entry, kind: str) -> int | None:
+def _optional(entry: ProgramEntry, kind: str) -> int | None:
     return next(iter(entry.fds.get(kind, ())), None)

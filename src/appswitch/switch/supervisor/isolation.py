@@ -7,7 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 
-from appswitch.switch.registry import Entry, Registry
+from appswitch.switch.registry import ProgramEntry, Registry
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.children import Children
 
@@ -84,7 +84,7 @@ class Isolation:
         """Has it anything to do?"""
         return self.shared(child) or bool(self._registry.programs_of(self._workers.index(child)))
 
-    def left(self, entry: Entry) -> None:
+    def left(self, entry: ProgramEntry) -> None:
         """A program has ended: its worker may have been the last to need it."""
         child = self._workers[entry.worker]
         if not self.wanted(child) and child.alive:

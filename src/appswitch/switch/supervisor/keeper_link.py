@@ -25,8 +25,8 @@ from appswitch.channel.codec import Message
 from appswitch.linux.timers import Timer
 from appswitch.switch import installation, keeper
 from appswitch.switch.backoff import FORK_RETRY, RestartBackoff
-from appswitch.switch.fd_store import Item, Kept, Line, descriptors
-from appswitch.switch.loop import Loop
+from appswitch.switch.fd_store import FdStore, ProcessLink, StoredItem, descriptors
+from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.processes import Exit, kill
 from appswitch.switch.supervisor.forks import Forks
 
@@ -48,10 +48,17 @@ OnUpgraded = Callable[[str | None], None]
 class KeeperLink:
     """Stores state in the keeper, and restarts or upgrades it. `keep` runs a keeper in a forked process."""
 
-    def __init__(self, loop: Loop, kept: Kept, line: Line, keep: Callable[[Kept, Line], None], forks: Forks) -> None:
+    def __init__(
+        self,
+        loop: SupervisorLoop,
+        kept: FdStore,
+        line: ProcessLink,
+        keep: Callable[[FdStore, ProcessLink], None],
+        forks: Forks,
+    ) -> None:
         self._loop, self._keep, self._forks = loop, keep, forks
         self.kept = kept
-        self._line: Line | None = None
+        self._line: ProcessLink | None = None
         self._dropping: dict[str, list[Callable[[], None]]] = {}
         self._backoff = RestartBackoff(ready_at=time.monotonic())
         self._was_executed = False
@@ -86,7 +93,7 @@ class KeeperLink:
 
     def put(self, key: str, document: dict[str, Any], fds: Iterable[int] = ()) -> None:
         """Store a document and copies of descriptors. The caller closes its own, after `drop` or another `put`."""
-        item = self.kept[key] = Item(document, list(fds))
+        item = self.kept[key] = StoredItem(document, list(fds))
         self.tell(messages.Put(key, document, item.fds))
 
     def drop(self, key: str, then: Callable[[], None] | None = None) -> None:
@@ -141,19 +148,19 @@ class KeeperLink:
         if self._line is not None:
             kill(self._line.pidfd)
 
-    def _adopt(self, line: Line) -> None:
+    def _adopt(self, line: ProcessLink) -> None:
         self._line = line
         line.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _SEND_TIMEOUT)
         line.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER)
         self._loop.watch(line.sock.fileno(), select.EPOLLIN, partial(self._on_readable, line))
         self._forks.watch(line.pidfd, partial(self._on_exit, line))
 
-    def _on_readable(self, line: Line, _: int) -> None:
+    def _on_readable(self, line: ProcessLink, _: int) -> None:
         if not self._receive(line):
             self._loop.forget(line.sock.fileno())
             self._kill()
 
-    def _receive(self, line: Line) -> bool:
+    def _receive(self, line: ProcessLink) -> bool:
         """Handle the keeper's pending messages. Returns False if it has closed its socket."""
         while True:
             try:
@@ -186,7 +193,7 @@ class KeeperLink:
         if not self._dropping:
             self._reply_timeout.cancel()
 
-    def _on_exit(self, line: Line, status: Exit) -> None:
+    def _on_exit(self, line: ProcessLink, status: Exit) -> None:
         self._receive(line)
         restart = partial(self._start, may_execute=not self.is_starting)
         self._loop.close_later([line.sock.detach()])
@@ -211,7 +218,7 @@ class KeeperLink:
         self._was_executed = may_execute and not has_changed and "control" in self.kept
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_CLOEXEC)
         own = os.pidfd_open(os.getpid())
-        body = partial(self._run_keeper, Line(theirs, os.getpid(), own))
+        body = partial(self._run_keeper, ProcessLink(theirs, os.getpid(), own))
         try:
             with theirs:
                 pid = self._forks.fork(keeper.NAME, body, [*descriptors(self.kept), theirs.fileno(), own])
@@ -222,10 +229,10 @@ class KeeperLink:
             return
         finally:
             os.close(own)
-        self._adopt(Line(ours, pid, os.pidfd_open(pid)))
+        self._adopt(ProcessLink(ours, pid, os.pidfd_open(pid)))
         self._start_timeout.start(_START_TIMEOUT)
 
-    def _run_keeper(self, line: Line) -> None:
+    def _run_keeper(self, line: ProcessLink) -> None:
         if self._was_executed:
             keeper.execute(sys.executable, installation.PATH, self.kept, line)  # returns only on failure
         self._keep(self.kept, line)

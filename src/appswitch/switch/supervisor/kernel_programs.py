@@ -18,7 +18,7 @@ from appswitch.linux import program_cgroup
 from appswitch.linux.view import view
 from appswitch.model.identity import Refusal
 from appswitch.model.node import Node
-from appswitch.switch.registry import Entry
+from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import Context
 from appswitch.table import compiled
 from appswitch.table.store import Table
@@ -29,7 +29,7 @@ from appswitch.trap.options import DENY, KERNEL
 _REMOVAL_PAUSE, _REMOVAL_TRIES = 0.01, 10
 
 
-def check(entry: Entry, client_uid: int) -> None:
+def check(entry: ProgramEntry, client_uid: int) -> None:
     """Raises Refusal if this program cannot use the kernel generator. `program_request` has checked its options."""
     if entry.options.generator != KERNEL:
         return
@@ -60,7 +60,7 @@ class KernelPrograms:
     def is_wanted(self) -> bool:
         return bool(self._hooks())
 
-    def attach(self, entry: Entry, fds: dict[str, list[int]]) -> None:
+    def attach(self, entry: ProgramEntry, fds: dict[str, list[int]]) -> None:
         """Put the hooks on a program's group, and add their descriptors to `fds`. Raises SwitchError."""
         wanted = entry.options.generator == KERNEL
         if [len(fds["cgroup"]), len(fds["fallback"])] != [wanted] * 2 or not all(
@@ -109,7 +109,7 @@ class KernelPrograms:
     def compiled(self, number: int) -> None:
         self._waiting.pop(number, lambda: None)()
 
-    def left(self, entry: Entry) -> None:
+    def left(self, entry: ProgramEntry) -> None:
         """A program has exited."""
         for group in entry.fds.pop("cgroup", ()):
             self._remove(group, _REMOVAL_TRIES)

@@ -25,7 +25,7 @@ class MembershipFile:
 
     def load(self) -> None:
         try:
-            self._saved = membership.recall(self.path)
+            self._saved = membership.load(self.path)
         except SwitchError:
             self._saved = None  # the next save replaces it
 
@@ -39,7 +39,7 @@ class MembershipFile:
     def save(self, member: Membership) -> None:
         """Sets `error` instead of raising."""
         try:
-            membership.remember(self.path, member)
+            membership.save(self.path, member)
         except OSError as error:
             text = f"cannot save {self.path} ({error.strerror}): free some space there, or make it writable"
             if text != self.error:

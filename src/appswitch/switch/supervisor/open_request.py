@@ -14,7 +14,7 @@ from appswitch.model import opening
 from appswitch.model.identity import Refusal
 from appswitch.model.opening import Opening
 from appswitch.switch import published_ports
-from appswitch.switch.registry import Entry
+from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
 from appswitch.table.store import Table
@@ -23,14 +23,16 @@ from appswitch.table.store import Table
 class OpenRequests:
     """`keep` saves a program for the next supervisor. `end` removes programs whose last process has ended."""
 
-    def __init__(self, context: Context, keep: Callable[[Entry], None], end: Callable[[list[Entry]], None]) -> None:
+    def __init__(
+        self, context: Context, keep: Callable[[ProgramEntry], None], end: Callable[[list[ProgramEntry]], None]
+    ) -> None:
         self._context, self._keep, self._end = context, keep, end
 
     def handle(self, client: Client, request: OpenPort) -> None:
         """Raises SwitchError, and then nothing is changed."""
         number, port = request.program, request.port
         entry = self._context.registry.entries.get(number)
-        if entry is None or not entry.attached or published_ports.has_ended(entry):
+        if entry is None or not entry.attached or published_ports.has_exited(entry):
             raise SwitchError(f"no program {number} runs on this host: `appswitch ps` shows those that do")
         if client.uid not in (0, os.geteuid(), entry.identity.uid):
             raise SwitchError(
@@ -45,13 +47,13 @@ class OpenRequests:
         # The port listens already, so a client that is faster than the worker waits in its queue.
         self._context.control.reply(client, {"ok": True})
 
-    def _open(self, entry: Entry, wanted: Opening, uid: int) -> None:
+    def _open(self, entry: ProgramEntry, wanted: Opening, uid: int) -> None:
         context, entries = self._context, self._context.registry.entries.values()
         options = replace(entry.options, open=opening.check([*entry.options.open, wanted]))
         if not set(wanted.places()).isdisjoint(entry.places):
             return
-        rivals = published_ports.rivals(replace(entry, options=options), entries)
-        if ended := [other for other in rivals if other is not entry and published_ports.has_ended(other)]:
+        rivals = published_ports.conflicting_programs(replace(entry, options=options), entries)
+        if ended := [other for other in rivals if other is not entry and published_ports.has_exited(other)]:
             self._end(ended)
         before = len(entry.places)
         published_ports.add(entry, wanted.places(), entries, uid)

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterable
 
 from appswitch.channel.codec import Message
-from appswitch.switch.fd_store import below
+from appswitch.switch.fd_store import with_prefix
 from appswitch.switch.processes import kill
 from appswitch.switch.supervisor.child import Child, receive_last
 from appswitch.switch.supervisor.keeper_link import KeeperLink
@@ -24,7 +24,7 @@ Heard = Callable[[Child, Message], None]
 
 def await_orphans(keeper: KeeperLink, workers: Iterable[Child], heard: Heard) -> None:
     """Have the children of the supervisor before this one end, and hear what they said last."""
-    orphans = below(keeper.kept, "child/")
+    orphans = with_prefix(keeper.kept, "child/")
     poll = select.poll()
     for item in orphans.values():
         poll.register(item.fds[0], select.POLLIN)

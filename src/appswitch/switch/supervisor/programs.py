@@ -22,8 +22,8 @@ from appswitch.model.service import program_of
 from appswitch.model.virtual_ip import resolver_address
 from appswitch.switch import published_ports, publishing, unit_filters
 from appswitch.switch.policy import exchange, owners, users
-from appswitch.switch.program_request import Request, check_request
-from appswitch.switch.registry import Entry
+from appswitch.switch.program_request import ProgramRequest, check_request
+from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor import containers, descriptors, introductions, kernel_programs
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.cluster import Cluster
@@ -76,9 +76,9 @@ class Programs:
         self.open_requests = OpenRequests(context, self._keep, self._end)
         self._device_closer = DeviceCloser(context.loop, context.forks)
         #: Programs whose last process has ended, to be dealt with.
-        self._over: deque[Entry] = deque()
+        self._over: deque[ProgramEntry] = deque()
         #: Programs that have ended and whose rows are to be removed.
-        self._unstruck: list[Entry] = []
+        self._unstruck: list[ProgramEntry] = []
         self._worker_memory = WorkerMemory(context.loop, context.forks, context.keeper, context.children)
 
     def resume(self) -> None:
@@ -123,7 +123,7 @@ class Programs:
         if not self._control.reply(client, reply):
             self._control.drop(client)
 
-    def admit(self, client: Client, registration: RegisterProgram) -> tuple[Entry, list[str]]:
+    def admit(self, client: Client, registration: RegisterProgram) -> tuple[ProgramEntry, list[str]]:
         """Give the client the identity that a `register` request asks for. Returns it with warnings for its user."""
         if client.entry is not None:
             raise SwitchError("this connection already has an identity: use `appswitch run` of the same version")
@@ -155,7 +155,7 @@ class Programs:
             log.warning("%s: %s", entry.identity.label, sentence)
         return entry, warnings
 
-    def _user(self, request: Request, client: Client) -> int:
+    def _user(self, request: ProgramRequest, client: Client) -> int:
         """Whose the program is. SwitchError when its client may not say so, or this switch not serve that user."""
         if request.user is not None and client.uid != 0:
             raise SwitchError("only root can run a program as another user: leave --user out")
@@ -167,7 +167,7 @@ class Programs:
             )
         return uid
 
-    def _claim(self, table: Table, request: Request, uid: int, pid: int) -> Entry:
+    def _claim(self, table: Table, request: ProgramRequest, uid: int, pid: int) -> ProgramEntry:
         """An identity, in view of the policy's owners and, in a cluster, of those on all hosts. Refusal."""
         try:
             owners.check_request(table, request, uid)
@@ -177,7 +177,7 @@ class Programs:
             ) from None
         return self._registry.claim(request, uid=uid, pid=pid, hosts=table if self._cluster.on else None)
 
-    def _complete(self, table: Table, entry: Entry, client_uid: int) -> list[str]:
+    def _complete(self, table: Table, entry: ProgramEntry, client_uid: int) -> list[str]:
         try:
             kernel_programs.check(entry, client_uid)
             warnings = self.sandboxes.complete(entry)
@@ -187,13 +187,13 @@ class Programs:
             self._registry.release(entry.number)
             raise
 
-    def _take_ports(self, entry: Entry, uid: int) -> None:
+    def _take_ports(self, entry: ProgramEntry, uid: int) -> None:
         """Those of this host that it publishes; Refusal, and it has no identity, when one cannot be had."""
         try:
-            for other in published_ports.rivals(entry, self._registry.entries.values()):
-                if published_ports.has_ended(other):
+            for other in published_ports.conflicting_programs(entry, self._registry.entries.values()):
+                if published_ports.has_exited(other):
                     self._end([other])  # before the kernel's word has come
-            published_ports.take(entry, self._registry.entries.values(), uid)
+            published_ports.reserve(entry, self._registry.entries.values(), uid)
         except Refusal:
             self._registry.release(entry.number)
             raise
@@ -280,14 +280,14 @@ class Programs:
 
     # their lives --------------------------------------------------------------------------------------
 
-    def _introduce_to_relay(self, entry: Entry) -> None:
+    def _introduce_to_relay(self, entry: ProgramEntry) -> None:
         told = introductions.to_relay(entry, answer=self.starting.awaits_relay(entry.number))
         self._children.tell(self._relay, entry.number, told)
 
-    def _introduce_to_worker(self, entry: Entry, *, again: bool) -> None:
+    def _introduce_to_worker(self, entry: ProgramEntry, *, again: bool) -> None:
         self._children.tell(self._workers[entry.worker], entry.number, introductions.to_worker(entry, again=again))
 
-    def _on_listener(self, entry: Entry, events: int) -> None:
+    def _on_listener(self, entry: ProgramEntry, events: int) -> None:
         if events & (select.EPOLLHUP | select.EPOLLERR):
             self._loop.forget(entry.listener)
             self.tracers.ended(entry)
@@ -301,7 +301,7 @@ class Programs:
             self._loop.call_later(0, self._end_some)
         self._end(some)
 
-    def _end(self, entries: list[Entry]) -> None:
+    def _end(self, entries: list[ProgramEntry]) -> None:
         """The last processes of these programs have ended: nothing of them stays."""
         ended = [entry for entry in entries if self._registry.release(entry.number) is not None]
         for entry in ended:
@@ -317,7 +317,7 @@ class Programs:
                 self._loop.close_later(fd for fds in entry.fds.values() for fd in fds)
                 entry.fds = {}
 
-    def _part(self, entry: Entry) -> None:
+    def _part(self, entry: ProgramEntry) -> None:
         """Tell all who know of a program that has ended."""
         self._loop.close_later(published_ports.release(entry, self._registry.entries.values()))
         for child in (self._relay, *self._workers):
@@ -392,7 +392,7 @@ class Programs:
         else:
             self._children.start(successor)
 
-    def _keep(self, entry: Entry) -> None:
+    def _keep(self, entry: ProgramEntry) -> None:
         """For the supervisor after this one."""
         fds = [fd for fds in entry.fds.values() for fd in fds]
         self._keeper.put(f"program/{entry.number}", entry.document(), fds)

@@ -11,7 +11,7 @@ from typing import NoReturn
 from appswitch.model.identity import DOMAIN
 from appswitch.relay import relay
 from appswitch.switch.dns_names import TableDirectory
-from appswitch.switch.registry import LISTENERS_EACH
+from appswitch.switch.registry import LISTENERS_PER_PROGRAM
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.supervisor.child import Child
 from appswitch.table.counters import Counters
@@ -44,7 +44,7 @@ class Roles:
             index,
             len(self.workers),
             virtual_range=str(self._settings.network),
-            listeners_per_user=LISTENERS_EACH * self._settings.per_user,
+            listeners_per_user=LISTENERS_PER_PROGRAM * self._settings.per_user,
             on_demand=self._settings.permanent_workers <= index < self._settings.workers,
         )
 

@@ -24,7 +24,7 @@ from appswitch.model.containers.sandbox import PodFacts, Sandbox
 from appswitch.model.identity import Refusal
 from appswitch.switch.policy import disconnect
 from appswitch.switch.queries.view import View
-from appswitch.switch.registry import Entry
+from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.tagging import Tagging
 from appswitch.table.store import Table
@@ -38,13 +38,13 @@ _RETRY = 1.0
 class Sandboxes:
     """`keep` saves a program for the next supervisor."""
 
-    def __init__(self, context: Context, tagging: Tagging, keep: Callable[[Entry], None]) -> None:
+    def __init__(self, context: Context, tagging: Tagging, keep: Callable[[ProgramEntry], None]) -> None:
         self._context, self._tagging, self._keep = context, tagging, keep
         #: By sandbox: the descriptor that reports changes of its addresses and routes.
         self._watches: dict[int, int] = {}
         self._pods: Mapping[str, PodFacts] = {}
 
-    def complete(self, entry: Entry) -> list[str]:
+    def complete(self, entry: ProgramEntry) -> list[str]:
         """Give a container that is being registered its engine's tags; returns warnings. Raises Refusal."""
         if (container := entry.container) is None:
             return []
@@ -65,7 +65,7 @@ class Sandboxes:
                     plain=entry.identity.derived and not entry.identity.tags,
                 )
 
-    def enter(self, table: Table, entry: Entry) -> None:
+    def enter(self, table: Table, entry: ProgramEntry) -> None:
         """A program has been attached, or has ended. Raises OSError."""
         if entry.container is not None:
             self._update(table, entry.container.sandbox)
@@ -85,7 +85,7 @@ class Sandboxes:
         changed = {POD + name for name in before.keys() | pods.keys() if before.get(name) != pods.get(name)}
         self._refresh(self._ids(lambda container: container.owner in changed))
 
-    def retagged(self, entries: Iterable[Entry]) -> None:
+    def retagged(self, entries: Iterable[ProgramEntry]) -> None:
         self._refresh({entry.container.sandbox for entry in entries if entry.container})
 
     def isolate(self, id_: int) -> None:
@@ -100,13 +100,13 @@ class Sandboxes:
         pod = self._pods.get(container.owner.removeprefix(POD)) if container.in_pod else None
         return None if pod is None or (pod.uid and container.pod_uid not in ("", pod.uid)) else pod
 
-    def _containers(self) -> list[tuple[Entry, Container]]:
+    def _containers(self) -> list[tuple[ProgramEntry, Container]]:
         return [(entry, entry.container) for entry in self._context.registry.attached() if entry.container]
 
     def _ids(self, wanted: Callable[[Container], bool]) -> set[int]:
         return {container.sandbox for _, container in self._containers() if wanted(container)}
 
-    def _members(self, id_: int) -> list[Entry]:
+    def _members(self, id_: int) -> list[ProgramEntry]:
         return [entry for entry, container in self._containers() if container.sandbox == id_]
 
     def _on_addresses(self, id_: int, _events: int) -> None:
@@ -153,7 +153,7 @@ class Sandboxes:
         except OSError as error:
             log.error("%s has left a network, but its connections stay open: %s", members[0].identity.label, error)
 
-    def _follow(self, table: Table, entry: Entry, found: list[Attachment], gateway: str) -> None:
+    def _follow(self, table: Table, entry: ProgramEntry, found: list[Attachment], gateway: str) -> None:
         before = entry.container
         assert before is not None
         if before.in_pod:
@@ -178,7 +178,7 @@ class Sandboxes:
         _update_device(entry, before, container, gateway)
 
 
-def _update_device(entry: Entry, before: Container, now: Container, gateway: str) -> None:
+def _update_device(entry: ProgramEntry, before: Container, now: Container, gateway: str) -> None:
     old, new = ([(each.address, each.prefix) for each in which.attachments] for which in (before, now))
     if old == new and not now.engine_first:
         return
@@ -194,7 +194,7 @@ def _update_device(entry: Entry, before: Container, now: Container, gateway: str
             log.warning("%s does not see its engine's new addresses: %s", entry.identity.label, error)
 
 
-def _record(id_: int, members: list[Entry]) -> Sandbox:
+def _record(id_: int, members: list[ProgramEntry]) -> Sandbox:
     containers = {entry.number: entry.container for entry in members if entry.container is not None}
     mains = [number for number, container in containers.items() if not container.is_exec]
     who, first = members[0].identity, containers[members[0].number]

@@ -17,7 +17,7 @@ from appswitch.model.service import TCP, Service
 from appswitch.model.states import DRAIN, STOPPING, Mark
 from appswitch.switch.queries.connections import connections
 from appswitch.switch.queries.view import View
-from appswitch.switch.registry import Entry
+from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.stop_order import next_targets
 from appswitch.table import changes
 from appswitch.table.store import Table
@@ -32,13 +32,13 @@ _SHARE = 0.1
 _OVERDUE_PAUSE = 0.5
 
 
-def pending(table: Table, entry: Entry) -> Mark | None:
+def pending(table: Table, entry: ProgramEntry) -> Mark | None:
     """Its mark, if it is stopped and its connections or its processes are still waited for."""
     mark = table.marks.of(entry.number).get(DRAIN)
     return mark if mark is not None and (mark.until, mark.overdue_at) != (None, None) else None
 
 
-def attend(view: View, entries: list[Entry]) -> None:
+def attend(view: View, entries: list[ProgramEntry]) -> None:
     """Until none of these is pending: `undrain` and a program's end take the mark away."""
     earliest = time.monotonic() + (_NEWS if view.cluster else 0)
     # Idle at two looks in a row: between its queue and its program a connection is in neither.
@@ -93,7 +93,7 @@ def _busy(view: View, table: Table) -> set[int]:
     return waited_for | {end["program"] for end in connections(view) if end["side"] == "server"}
 
 
-def _signal(entry: Entry, mark: Mark, processes: list[Process], now: float) -> Mark:
+def _signal(entry: ProgramEntry, mark: Mark, processes: list[Process], now: float) -> Mark:
     """Send SIGTERM to the program's processes whose turn it is. Returns `mark` itself if there is nothing to save."""
     tree = []
     with suppress(OSError):

@@ -23,8 +23,8 @@ from appswitch.channel.codec import Message
 from appswitch.control import validation, wire
 from appswitch.control.errors import SwitchError
 from appswitch.switch.cleanup import remove_run_dir
-from appswitch.switch.fd_store import Kept, Line
-from appswitch.switch.loop import Loop
+from appswitch.switch.fd_store import FdStore, ProcessLink
+from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Registry
 from appswitch.switch.settings.effective import Settings
@@ -73,10 +73,12 @@ class Supervisor:
     switch little more than the lock. `keep` runs a replacement keeper in a forked process.
     """
 
-    def __init__(self, settings: Settings, kept: Kept, line: Line, keep: Callable[[Kept, Line], None]) -> None:
+    def __init__(
+        self, settings: Settings, kept: FdStore, line: ProcessLink, keep: Callable[[FdStore, ProcessLink], None]
+    ) -> None:
         self._settings = settings
         registry = Registry(settings.network, settings.shared, settings.per_user, settings.egress)
-        loop = Loop()
+        loop = SupervisorLoop()
         forks = Forks(loop, self._detach_after_fork)
         self._keeper = KeeperLink(loop, kept, line, keep, forks)
         self._children = Children(
@@ -88,7 +90,7 @@ class Supervisor:
         self._context = context
         self._shutdown = Shutdown(context)
         self._api = ApiSockets(context)
-        memory = settings.memory or f"{settings.run_dir}.cluster"
+        memory = settings.membership_path or f"{settings.run_dir}.cluster"
         self._cluster = Cluster(context, memory)
         self._policy = PolicyUpdates(context, self._cluster, self._view, memory)
         self._gateway = GatewayLink(context)

@@ -19,7 +19,7 @@ from appswitch.model.containers.engine_tags import is_reserved
 from appswitch.model.identity import Identity, Refusal, Tags, changed_tags
 from appswitch.switch import short_names
 from appswitch.switch.policy import owners
-from appswitch.switch.registry import Entry
+from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.control import Client
 from appswitch.table.store import Table
@@ -39,8 +39,8 @@ class Tagging:
     def __init__(
         self,
         context: Context,
-        keep: Callable[[Entry], None],
-        retagged: Callable[[list[Entry]], None],
+        keep: Callable[[ProgramEntry], None],
+        retagged: Callable[[list[ProgramEntry]], None],
         when_compiled: Callable[[Callable[[], object]], None],
     ) -> None:
         self._when_compiled = when_compiled
@@ -84,7 +84,7 @@ class Tagging:
         self._retagged(entries)
         self.confirmed(-1)
 
-    def apply(self, entry: Entry, tags: Tags) -> list[int]:
+    def apply(self, entry: ProgramEntry, tags: Tags) -> list[int]:
         """Give the program tags that the table has already. Returns the numbers that its children will confirm."""
         entry.identity = replace(entry.identity, tags=tags)
         self._keep(entry)
@@ -110,7 +110,7 @@ class Tagging:
     def gone(self, client: Client) -> None:
         self._waiting.pop(client, None)
 
-    def _select(self, target: str, uid: int) -> list[Entry]:
+    def _select(self, target: str, uid: int) -> list[ProgramEntry]:
         found = [
             entry
             for entry in self._context.registry.attached()

@@ -17,7 +17,7 @@ from functools import partial
 
 from appswitch.control.errors import SwitchError
 from appswitch.linux import capabilities, own_arguments, priority, program_cgroup
-from appswitch.switch.registry import Entry
+from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import Context
 from appswitch.trap.options import KERNEL
 from appswitch.trap.tracer import process
@@ -38,7 +38,7 @@ class Tracers:
         #: The last programs that were killed with their tracer.
         self.killed: deque[str] = deque(maxlen=_MAX_REMEMBERED)
 
-    def start(self, entry: Entry) -> dict[str, list[int]]:
+    def start(self, entry: ProgramEntry) -> dict[str, list[int]]:
         """Returns descriptors for `entry.fds`: the link, and an eventfd that is set when the tracer's work is done.
 
         Raises SwitchError.
@@ -64,7 +64,7 @@ class Tracers:
         self._loop.watch(read, select.EPOLLIN, partial(self._on_report, entry.number, read))
         return {"listener": [ours], "tracer_done": [done]}
 
-    def _check_not_nested(self, entry: Entry) -> None:
+    def _check_not_nested(self, entry: ProgramEntry) -> None:
         """With a tracer, a program could outrank its own listener and take another identity.
 
         A user's program cannot leave its user namespace, or its control group under the kernel generator. Root's
@@ -88,7 +88,7 @@ class Tracers:
         self._loop.close_later([read])
         self._on_started(number, None if report == _SEIZED else _refusal(report.decode() or "its tracer has died"))
 
-    def ended(self, entry: Entry) -> None:
+    def ended(self, entry: ProgramEntry) -> None:
         """A program has ended. Report it if the death of its tracer was the reason."""
         poll = select.poll()
         for done in entry.fds.get("tracer_done", ()):

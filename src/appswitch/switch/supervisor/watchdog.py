@@ -16,7 +16,7 @@ from functools import partial
 
 from appswitch.linux import procfs, timerfd
 from appswitch.linux.arch import NUMBERS
-from appswitch.switch.loop import Loop
+from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.children import Children
 from appswitch.trap import waiting_calls
@@ -39,7 +39,9 @@ class Watchdog:
     `held_up` is told of a worker that is about to be ended, the program that did it (0: not known) and how.
     """
 
-    def __init__(self, loop: Loop, children: Children, pending: Callable[[Child], str], held_up: Report) -> None:
+    def __init__(
+        self, loop: SupervisorLoop, children: Children, pending: Callable[[Child], str], held_up: Report
+    ) -> None:
         self._loop, self._children, self._pending, self._held_up = loop, children, pending, held_up
         self._alarms: dict[Child, int] = {}
         self._blocked: dict[Child, procfs.Standstill] = {}

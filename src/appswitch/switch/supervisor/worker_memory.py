@@ -7,8 +7,8 @@ from collections import defaultdict
 from functools import partial
 
 from appswitch.channel import messages
-from appswitch.switch.fd_store import below
-from appswitch.switch.loop import Loop
+from appswitch.switch.fd_store import with_prefix
+from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.children import Children
 from appswitch.switch.supervisor.forks import Forks
@@ -18,14 +18,14 @@ from appswitch.switch.supervisor.keeper_link import KeeperLink
 class WorkerMemory:
     """Workers are named by their index. The keeper has all of it, too, under `worker/INDEX/KEY`."""
 
-    def __init__(self, loop: Loop, forks: Forks, keeper: KeeperLink, children: Children) -> None:
+    def __init__(self, loop: SupervisorLoop, forks: Forks, keeper: KeeperLink, children: Children) -> None:
         self._loop, self._forks, self._keeper, self._children = loop, forks, keeper, children
         #: The program's number and the descriptors.
         self._of: defaultdict[int, dict[str, tuple[int, list[int]]]] = defaultdict(dict)
 
     def resume(self) -> None:
         """Take over what a supervisor before this one had."""
-        for key, item in below(self._keeper.kept, "worker/").items():
+        for key, item in with_prefix(self._keeper.kept, "worker/").items():
             worker, _, name = key.partition("/")
             self._of[int(worker)][name] = (item.document["number"], item.fds)
 

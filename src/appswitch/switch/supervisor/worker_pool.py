@@ -11,7 +11,7 @@ from appswitch.model import placement
 from appswitch.model.address import unpack
 from appswitch.model.placement import Candidate, Resident
 from appswitch.model.service import program_of
-from appswitch.switch.registry import Entry
+from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.context import Context
@@ -55,12 +55,12 @@ class WorkerPool:
             if child.alive:
                 load.sample()
 
-    def left(self, entry: Entry) -> None:
+    def left(self, entry: ProgramEntry) -> None:
         """A program has exited."""
         if entry.worker < len(self._loads):
             self._loads[entry.worker].reset()
 
-    def place(self, entry: Entry) -> int:
+    def place(self, entry: ProgramEntry) -> int:
         """The worker for a program that is not attached yet. Starts it if need be."""
         candidates = self._candidates(entry, self._registry.attached())
         running = {index: each for index, each in candidates.items() if self._workers[index].serving}
@@ -79,7 +79,7 @@ class WorkerPool:
                 return placement.choose(running)
         return index
 
-    def distribute(self, entries: list[Entry]) -> None:
+    def distribute(self, entries: list[ProgramEntry]) -> None:
         """Assign adopted programs to workers, in the order of their start. Starts no worker."""
         ordered, listening = sorted(entries, key=lambda entry: entry.number), self._listening()
         residents: dict[int, list[Resident]] = {index: [] for index in range(len(self._loads))}
@@ -87,7 +87,7 @@ class WorkerPool:
             entry.worker = placement.choose({index: Candidate(each) for index, each in residents.items()})
             residents[entry.worker].append(Resident(ordered[-1].since - entry.since, entry.number in listening))
 
-    def _candidates(self, new: Entry, entries: Iterable[Entry]) -> dict[int, Candidate]:
+    def _candidates(self, new: ProgramEntry, entries: Iterable[ProgramEntry]) -> dict[int, Candidate]:
         if len(self._loads) == 1:
             return {0: Candidate()}
         now, listening, called = time.time(), self._listening(), _names_called(new) | placement.words_of(new.argv)
@@ -108,7 +108,7 @@ class WorkerPool:
             return set()
 
 
-def _names_called(entry: Entry) -> set[str]:
+def _names_called(entry: ProgramEntry) -> set[str]:
     """The services that a program's options say it will call."""
     options = entry.options
     return {*options.link.values(), *(options.linked(wanted.name) for wanted in options.wait_for)}

@@ -15,7 +15,7 @@ from appswitch.switch import trust_file
 from appswitch.switch.router.secure import tls
 from appswitch.switch.router.secure.identity import Identity
 from appswitch.switch.settings.parsers import host_name
-from appswitch.switch.trust_file import Stored
+from appswitch.switch.trust_file import TrustState
 from appswitch.trust import certificates, issued_tokens, signing
 from appswitch.trust.ledger import ENFORCED
 from appswitch.trust.signing import Signer, Untrusted
@@ -29,7 +29,7 @@ def proof_of(cluster_secret: bytes) -> bytes:
 
 
 async def enroll(
-    memory: str, stored: Stored, name: str, admin: tuple[str, int], pin: bytes, proof: dict[str, bytes]
+    memory: str, stored: TrustState, name: str, admin: tuple[str, int], pin: bytes, proof: dict[str, bytes]
 ) -> tuple[Identity, Ring]:
     """The keys are saved first, so that a repeated attempt costs no second use of the token. Raises SwitchError."""
     trust_file.save(memory, stored)

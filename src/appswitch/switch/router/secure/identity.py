@@ -7,7 +7,7 @@ import os
 from appswitch.control.errors import SwitchError
 from appswitch.switch import trust_file
 from appswitch.switch.membership import Membership
-from appswitch.switch.trust_file import Stored
+from appswitch.switch.trust_file import TrustState
 from appswitch.trust import signing
 from appswitch.trust.certificates import Authority, Host, Request
 from appswitch.trust.issued_tokens import Issued
@@ -18,7 +18,7 @@ from appswitch.trust.signing import Signer, Untrusted
 class Identity:
     """Of a host that has a certificate. Raises SwitchError if `stored` has none."""
 
-    def __init__(self, memory: str, stored: Stored) -> None:
+    def __init__(self, memory: str, stored: TrustState) -> None:
         self._memory, self._stored = memory, stored
         self.tunnel_secret = stored.tunnel_secret
         try:
@@ -41,7 +41,7 @@ class Identity:
         self.host: Host = host
 
     @classmethod
-    def found(cls, memory: str, stored: Stored, name: str) -> Identity:
+    def found(cls, memory: str, stored: TrustState, name: str) -> Identity:
         """The first admin, with a new authority. It is not saved yet."""
         admin = Signer.generate()
         authority = Authority.create(admin, stored.label)
@@ -96,5 +96,5 @@ def removed(identity: Identity) -> str:
     return f"this host {why} the cluster: run `appswitch leave`; to return, join with a new token"
 
 
-def new_keys(label: str) -> Stored:
-    return Stored(label, Signer.generate().secret, os.urandom(signing.KEY_SIZE))
+def new_keys(label: str) -> TrustState:
+    return TrustState(label, Signer.generate().secret, os.urandom(signing.KEY_SIZE))

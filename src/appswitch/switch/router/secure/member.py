@@ -17,7 +17,7 @@ from appswitch.control.paths import RunDir
 from appswitch.linux.wireguard import Device, TunnelError
 from appswitch.model import tunnel
 from appswitch.switch import trust_file
-from appswitch.switch.membership import MAX_SEEDS, Address, Here
+from appswitch.switch.membership import MAX_SEEDS, Address, HostAddresses
 from appswitch.switch.policy.exchange import HEAD
 from appswitch.switch.router.secure import connections, enrollment, tls
 from appswitch.switch.router.secure.exchange import Exchange
@@ -45,7 +45,7 @@ class Surroundings(Protocol):
     """The rest of the router."""
 
     @property
-    def here(self) -> Here:
+    def here(self) -> HostAddresses:
         """This host's address outside the tunnel."""
 
     @property

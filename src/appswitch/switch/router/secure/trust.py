@@ -22,12 +22,12 @@ from appswitch.control.requests import ManageTrust
 from appswitch.linux import wireguard
 from appswitch.model import tunnel
 from appswitch.switch import trust_file
-from appswitch.switch.membership import FOUND, Membership
+from appswitch.switch.membership import FOUNDER, Membership
 from appswitch.switch.router.secure import enrollment
 from appswitch.switch.router.secure.commands import Commands
 from appswitch.switch.router.secure.identity import Identity, load, new_keys, removed
 from appswitch.switch.router.secure.member import SecureMember, Surroundings
-from appswitch.switch.trust_file import Stored
+from appswitch.switch.trust_file import TrustState
 from appswitch.table.store import Table
 from appswitch.table.trust import AUTHORITY, PROBLEMS, UNREACHED
 from appswitch.trust import ledger, signing
@@ -70,7 +70,7 @@ class Trust:
         Raises SwitchError.
         """
         settings, ring = self._settings, None
-        if settings.enrollment == FOUND:
+        if settings.enrollment == FOUNDER:
             self._identity = Identity.found(self._memory, self._keys(), settings.name)
             self._identity.ledger.add(ledger.advance(self._identity.require_admin("found"), ledger.ENFORCED))
             self._identity.save()
@@ -92,7 +92,7 @@ class Trust:
             raise SwitchError(removed(self._identity))
         return ring
 
-    def _keys(self) -> Stored:
+    def _keys(self) -> TrustState:
         """Those of an earlier attempt in this cluster, or new ones. Raises SwitchError if it cannot have a tunnel."""
         if os.geteuid() != 0:
             raise SwitchError("a secure cluster needs root, to set up its WireGuard tunnel: start the switch with sudo")
