@@ -128,7 +128,7 @@ def ledger_signed(data: bytes) -> None:
     assert place is not None
     assert 0 < place.port < 1 << 16
     assert set(place.address) <= set("0123456789abcdef.:")
-    assert not tunnel.has(place.address)
+    assert not tunnel.is_tunnel_address(place.address)
     theirs.merge(reversed(statements))
     assert theirs.digest == ours.digest
 

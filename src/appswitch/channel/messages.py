@@ -9,9 +9,9 @@ from typing import Any
 
 from appswitch.channel.codec import Fd, Message
 from appswitch.model.containers.container import Container
-from appswitch.model.exposure import Place
+from appswitch.model.exposure import PublishedSocket
 from appswitch.model.identity import Identity, Tags
-from appswitch.model.node import Node
+from appswitch.model.node import LocalNode
 
 # Supervisor to keeper (stable)
 
@@ -129,7 +129,7 @@ class AttachProgram(Message, op="attach_program"):
     listener: Fd
     diag: Fd
     acceptors: list[Fd]
-    places: list[Place]
+    places: list[PublishedSocket]
     ports: list[Fd]  # one for each place
     trace: Fd | None
     runner: Fd | None
@@ -143,7 +143,7 @@ class OpenPorts(Message, op="open_ports"):
     """For a worker: an attached program has opened these, too."""
 
     number: int
-    places: list[Place]
+    places: list[PublishedSocket]
     ports: list[Fd]  # one for each place
 
 
@@ -181,7 +181,7 @@ class SetTags(Message, op="set_tags"):
 
 
 class SetNode(Message, op="set_node"):
-    node: Node
+    node: LocalNode
 
 
 class SetWorkerCount(Message, op="set_worker_count"):
@@ -209,7 +209,7 @@ class StartCompiler(Message, op="start_compiler"):
     """The first message."""
 
     hooks: list[Fd]
-    node: Node
+    node: LocalNode
 
 
 class Compile(Message, op="compile"):

@@ -13,7 +13,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import Drain, ListPrograms, ListServices
 from appswitch.model import app_tags
 from appswitch.model.address import pack, unpack
-from appswitch.model.draining import STOP, Request
+from appswitch.model.draining import STOP, DrainRequest
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.states import DEFAULT_GRACE
 from appswitch.text.number import whole
@@ -90,7 +90,7 @@ class Selection(Fanout):
         known = {word for row in rows for word in (row["name"], app_tags.row_label(row))} - {None, name}
         return f" as {name!r}{suggestion(name, sorted(known))}"
 
-    def send(self, host: str | None, request: Request) -> list[Row]:
+    def send(self, host: str | None, request: DrainRequest) -> list[Row]:
         return self._handled_rows(self.ask([host], _control_request(request)))
 
     def _handled_rows(self, answers: list[Row]) -> list[Row]:
@@ -116,19 +116,21 @@ def main(action: str, values: Values) -> int:
     return selection.report(selection.execute())
 
 
-def _control_request(request: Request) -> Drain:
+def _control_request(request: DrainRequest) -> Drain:
     action, name, programs, pid, seconds, grace = request
     return Drain(action=action, name=name, programs=programs, pid=pid, seconds=seconds, grace=grace, list_skipped=True)
 
 
-def _parse_request(values: Values, action: str, seconds: float) -> Request:
+def _parse_request(values: Values, action: str, seconds: float) -> DrainRequest:
     if len(values.words) > 1:
         raise UsageError(f"unexpected argument {values.words[1]!r}: give only one name")
     program, name = _number_option(values, "--program"), name_or_address(values.words[0]) if values.words else None
-    request = Request(action, name, None if program is None else [program], _number_option(values, "--pid"), seconds)
-    if request.of_host and action == STOP:
+    request = DrainRequest(
+        action, name, None if program is None else [program], _number_option(values, "--pid"), seconds
+    )
+    if request.is_for_host and action == STOP:
         raise UsageError("missing program: give NAME, --program N or --pid PID (`appswitch down` stops the switch)")
-    if request.of_host and not values.flag("--host"):
+    if request.is_for_host and not values.flag("--host"):
         raise UsageError(f"missing what to {action}: give NAME, --program N, --pid PID or --host HOST")
     return request
 

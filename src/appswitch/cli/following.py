@@ -11,14 +11,14 @@ from appswitch.cli.listing import Columns
 from appswitch.cli.main import show, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, either, suggestion
 from appswitch.control.requests import HistoryQuery
-from appswitch.model.flow import LIMIT, LIMIT_MOST
+from appswitch.model.flow import DEFAULT_LIMIT, MAX_LIMIT
 from appswitch.text.documents import indented
 from appswitch.text.number import whole
 
 FOLLOW = Option("--follow", "", "keep printing new ones until Ctrl-C", short="-f")
 OPTIONS = (
     Option("--since", "TIME", "only those of the last 30s, 10m, 1h30m, 2d, …"),
-    Option("--last", "N", f"at most the last N (default: {LIMIT}; with --since {LIMIT_MOST})", short="-n"),
+    Option("--last", "N", f"at most the last N (default: {DEFAULT_LIMIT}; with --since {MAX_LIMIT})", short="-n"),
     FOLLOW,
     listing.WIDE,
     OUTPUT,
@@ -32,9 +32,9 @@ _MAX_SINCE = 1e12
 def parse_last(values: Values, default: int) -> int:
     """Return the value of --last, or `default`. Raises UsageError if it is out of range."""
     text = values.one("--last")
-    number = default if text is None else whole(text.strip(), 0, LIMIT_MOST)
+    number = default if text is None else whole(text.strip(), 0, MAX_LIMIT)
     if number is None:
-        raise UsageError(f"--last takes a number from 0 to {LIMIT_MOST}, not {text!r}")
+        raise UsageError(f"--last takes a number from 0 to {MAX_LIMIT}, not {text!r}")
     return number
 
 
@@ -50,11 +50,11 @@ def parse_choices(values: Values, option: str, choices: Sequence[str]) -> list[s
 def main(values: Values, columns: Columns, request: HistoryQuery) -> int:
     """Run a history query and print its entries. With --follow, continue from the reply's cursor until interrupted."""
     kind, since, as_json = request.op, values.one("--since"), values.one("--output") == "json"
-    limit = parse_last(values, LIMIT if since is None else LIMIT_MOST)
+    limit = parse_last(values, DEFAULT_LIMIT if since is None else MAX_LIMIT)
     seconds = None if since is None else values.seconds("--since", 0, _MAX_SINCE)
     reply = ask(values, request | HistoryQuery(seconds=seconds, limit=limit))
-    if len(reply[kind]) == LIMIT_MOST:
-        reply["warnings"].append(f"only the last {LIMIT_MOST:,} {kind} are shown: use the options to narrow them down")
+    if len(reply[kind]) == MAX_LIMIT:
+        reply["warnings"].append(f"only the last {MAX_LIMIT:,} {kind} are shown: use the options to narrow them down")
     if not values.flag(FOLLOW.name):
         code = show(indented(reply[kind]) if as_json else columns.table(reply[kind], listing.width(values)))
         for warning in reply["warnings"]:
@@ -74,4 +74,4 @@ def main(values: Values, columns: Columns, request: HistoryQuery) -> int:
             return 1
         if not listing.pause(POLL_INTERVAL):
             return 0
-        reply = ask(values, request | HistoryQuery(cursor=reply["cursor"], limit=LIMIT_MOST))
+        reply = ask(values, request | HistoryQuery(cursor=reply["cursor"], limit=MAX_LIMIT))

@@ -38,7 +38,7 @@ def main(values: Values) -> int:
             row["id"],
             row["pid"],
             row["user"],
-            app_tags.shown_tags(row),
+            app_tags.visible_tags(row),
             row["services"],
             age_since(row["since"]),
             row["command"],

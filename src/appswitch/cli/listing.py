@@ -33,7 +33,7 @@ OPTIONS = (
     RUN_DIR,
 )
 #: Cell functions that show a part of an application as `shop/api`, and hide the tags that mark it as a part.
-PART_CELLS: dict[str, Callable[[Row], object]] = {"NAME": app_tags.row_label, "TAGS": app_tags.shown_tags}
+PART_CELLS: dict[str, Callable[[Row], object]] = {"NAME": app_tags.row_label, "TAGS": app_tags.visible_tags}
 #: The columns in which a filter for `shop` also matches `shop/api`.
 _LABEL_COLUMNS = "NAME", "PEER_NAME", "CLIENT", "SERVICE"
 _WATCH_INTERVAL = 1.0

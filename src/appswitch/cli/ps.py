@@ -11,7 +11,7 @@ from appswitch.control import listings
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ListPrograms, ListServices
 from appswitch.model.address import pack, unpack
-from appswitch.model.identity import behind
+from appswitch.model.identity import vip_behind
 from appswitch.text.number import whole
 
 _PROGRAM_COLUMNS = Columns(
@@ -57,7 +57,7 @@ def _list_connections(values: Values) -> int:
     def peer_name(end: Row) -> list[str]:
         if end.get("peer_part"):
             return [end["peer_part"]]
-        address = behind(pack(end["peer"].rpartition(":")[0].strip("[]")))
+        address = vip_behind(pack(end["peer"].rpartition(":")[0].strip("[]")))
         return sorted(names_by_vip.get(unpack(address), ())) if end["transport"] != "ingress" else []
 
     header = "PROGRAM NAME LOCAL PEER SIDE TRANSPORT PEER_NAME"

@@ -11,14 +11,14 @@ from appswitch.cli.draining import Selection
 from appswitch.cli.fanout import Row
 from appswitch.cli.options import Command, Option, Values
 from appswitch.model import app_tags
-from appswitch.model.draining import LONGEST, SHOW, STOP, Request
+from appswitch.model.draining import MAX_DRAIN_TIME, SHOW, STOP, DrainRequest
 from appswitch.model.states import DEFAULT_GRACE, STOPPING
 
 _POLL_INTERVAL = 0.1
 
 
 def main(values: Values) -> int:
-    drain, timeout = values.seconds("--drain", 10.0, LONGEST), values.seconds("--timeout", 30.0, LONGEST)
+    drain, timeout = values.seconds("--drain", 10.0, MAX_DRAIN_TIME), values.seconds("--timeout", 30.0, MAX_DRAIN_TIME)
     selection = Selection(values, STOP, drain, timeout / 2 or DEFAULT_GRACE)
     rows, deadline = selection.execute(), time.monotonic() + drain + timeout
     outcome: list[Row] = []
@@ -34,7 +34,7 @@ def main(values: Values) -> int:
 
 def _wait_for_exit(selection: Selection, rows: list[Row], deadline: float) -> list[Row]:
     """Poll one host until its programs in `rows` have exited or the deadline passes. Return their last states."""
-    request, problem_count = Request(SHOW, programs=[row["program"] for row in rows]), len(selection.problems)
+    request, problem_count = DrainRequest(SHOW, programs=[row["program"] for row in rows]), len(selection.problems)
     while True:
         time.sleep(_POLL_INTERVAL)
         remaining = {row["program"]: row for row in selection.send(rows[0]["host"], request)}

@@ -40,7 +40,7 @@ def main(values: Values) -> int:
     for warning in group_typo_warnings(change.partition("=")[0] for change in changes if "=" in change):
         warn(warning)
     header = ("HOST", "ID", "NAME", "TAGS") if everywhere else ("ID", "NAME", "TAGS")
-    table_rows = [row | {"name": app_tags.row_label(row), "tags": app_tags.shown_tags(row)} for row in rows]
+    table_rows = [row | {"name": app_tags.row_label(row), "tags": app_tags.visible_tags(row)} for row in rows]
     code = report(values, rows, header, [[row[column.lower()] for column in header] for row in table_rows])
     return max(code, fanout.report_problems())
 

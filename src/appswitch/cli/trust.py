@@ -110,7 +110,7 @@ def _enforce(values: Values) -> int:
 def _hosts_in_tunnel(values: Values) -> set[str]:
     """Return the names of the live hosts that already use their tunnel address."""
     rows = ask(values, ListMembers())
-    return {row["name"] for row in rows if row["state"] == "alive" and tunnel.has(row["address"])}
+    return {row["name"] for row in rows if row["state"] == "alive" and tunnel.is_tunnel_address(row["address"])}
 
 
 def _wait_until(is_done: Callable[[], object]) -> bool:

@@ -22,9 +22,9 @@ from typing import Any
 import msgpack
 
 from appswitch.cluster.ring import Ring
-from appswitch.model.identity import TAGS_MOST, Claim, Tags
+from appswitch.model.identity import MAX_TAGS_SIZE, Claim, Tags
 from appswitch.model.routing.balance import METHODS, ROUND_ROBIN
-from appswitch.model.service import Place, Service
+from appswitch.model.service import PeerEndpoint, Service
 from appswitch.model.states import SLOW, STALLED, UP
 from appswitch.table import records
 
@@ -88,7 +88,7 @@ def claims_value(claims: Iterable[Claim]) -> bytes:
     return _pack([[claim.name, claim.uid, claim.derived, claim.open, claim.stamp] for claim in claims])
 
 
-def info_value(programs: int, relay: Place | None = None) -> bytes:
+def info_value(programs: int, relay: PeerEndpoint | None = None) -> bytes:
     told = {} if relay is None else {"relay": [*relay.address, relay.life]}
     return _pack({"programs": programs} | told)
 
@@ -199,7 +199,7 @@ def programs(value: bytes) -> int:
         return 0
 
 
-def relay(value: bytes) -> Place | None:
+def relay(value: bytes) -> PeerEndpoint | None:
     """Where a host says that its relay takes datagrams; None when it says nothing that is understood."""
     try:
         found = _unpack(value)
@@ -208,7 +208,7 @@ def relay(value: bytes) -> Place | None:
             return None
         address, port, life = told[:3]
         _check(isinstance(life, bytes) and len(life) == 8, "life")
-        return Place((_address(address), _number(port, 65536, least=1)), life)
+        return PeerEndpoint((_address(address), _number(port, 65536, least=1)), life)
     except Malformed:
         return None
 
@@ -255,7 +255,7 @@ def _tags(value: Any) -> Tags:
     for pair in value:
         _check(isinstance(pair, list) and len(pair) == 2 and all(isinstance(part, str) for part in pair), "a tag")
         pairs.append((pair[0], pair[1]))
-    _check(sum(len(key.encode()) + len(word.encode()) + 2 for key, word in pairs) <= TAGS_MOST + 2, "tags")
+    _check(sum(len(key.encode()) + len(word.encode()) + 2 for key, word in pairs) <= MAX_TAGS_SIZE + 2, "tags")
     return tuple(pairs)
 
 

@@ -142,8 +142,8 @@ class Drain(ControlRequest, op="drain"):
     name: str | None = None
     programs: list[int] | None = None
     pid: int | None = None
-    seconds: Annotated[float, (0, draining.LONGEST)] = 0.0
-    grace: Annotated[float, (0, draining.LONGEST)] = DEFAULT_GRACE
+    seconds: Annotated[float, (0, draining.MAX_DRAIN_TIME)] = 0.0
+    grace: Annotated[float, (0, draining.MAX_DRAIN_TIME)] = DEFAULT_GRACE
     list_skipped: bool = False
 
 

@@ -27,7 +27,7 @@ from appswitch.header.connection import EPOCH_SIZE, Header, verify
 from appswitch.header.refused import Malformed, Stale, Truncated
 from appswitch.linux.acceptor import Acceptor
 from appswitch.model.address import unpack
-from appswitch.model.service import TCP, Place
+from appswitch.model.service import TCP, PeerEndpoint
 from appswitch.peer import listening
 from appswitch.peer.dialer import LAST_TIMEOUT
 from appswitch.peer.header_reader import Inbound
@@ -55,7 +55,7 @@ class Egress:
         self, context: GatewayContext, stored: StoredSockets, policy: EgressPolicy, on_windows_full: Callable[[], None]
     ) -> None:
         self._context, self._stored, self._policy, self._on_windows_full = context, stored, policy, on_windows_full
-        self.endpoint: Place | None = None
+        self.endpoint: PeerEndpoint | None = None
         self._key = ""
         self._listener: socket.socket | None = None
         self._windows: LastingWindows | None = None
@@ -77,7 +77,7 @@ class Egress:
             self._open(key)
         self.endpoint = None
         if self._listener is not None and self._windows is not None and node.address:
-            self.endpoint = Place((node.address, self._listener.getsockname()[1]), self._windows.epoch)
+            self.endpoint = PeerEndpoint((node.address, self._listener.getsockname()[1]), self._windows.epoch)
 
     def _open(self, key: str) -> None:
         """Take over the previous gateway process's listener and anti-replay windows, or create new ones."""

@@ -9,7 +9,7 @@ from collections.abc import Collection
 
 from appswitch.gateway.context import GatewayContext
 from appswitch.linux.routes import is_routed
-from appswitch.model.identity import behind
+from appswitch.model.identity import vip_behind
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.routing.egress import OUTSIDE, Virtual, is_local
 
@@ -35,7 +35,7 @@ class EgressPolicy:
             destination in self.own_addresses and (destination, port, proto) not in self.published
         ):
             rule = "a gateway does not connect to its own host"  # the host's firewall trusts local traffic
-        elif destination in self._virtual_range or table.names_of(behind(destination)) is not None:
+        elif destination in self._virtual_range or table.names_of(vip_behind(destination)) is not None:
             rule = "a virtual IP is not outside"
         elif (verdict := table.policy.access().verdict(client, outsider(destination), port, proto)).allowed:
             return None

@@ -21,7 +21,7 @@ from appswitch.gateway.waiting_client import WaitingClient
 from appswitch.header import balancer
 from appswitch.linux import clock
 from appswitch.model.address import pack, unpack
-from appswitch.model.exposure import seen_as
+from appswitch.model.exposure import server_address
 from appswitch.model.flow import to_instance
 from appswitch.model.policy.party import outsider
 from appswitch.model.service import Service
@@ -134,7 +134,7 @@ class _IngressDialer(Dialer):
         if not self._hosts.reaches(row):
             raise ConnectionRefusedError
         # A host of version 0.1.0 does not know outside clients. It admits them if they carry the service's own tags.
-        target = seen_as(row, address), row.port
+        target = server_address(row, address), row.port
         self._header = self._hosts.header(row, self._client, target, row.tags, outsider(address))
         self._server = _socket.socket(_INET6 if ":" in row.real[0] else _INET, _STREAM)
         tcp.connect(self._server, row.real)
@@ -170,7 +170,7 @@ class _IngressDialer(Dialer):
             if row.uid != os.geteuid():
                 os.fchown(self._sock.fileno(), row.uid, -1)
             tcp.reset_when_lost(self._sock)
-            note = handoff.Note(INGRESS, *self._client, seen_as(row, self._client[0]), row.port)
+            note = handoff.Note(INGRESS, *self._client, server_address(row, self._client[0]), row.port)
             handoff.send(carrier, self._sock.fileno(), note)
         self._sock.close()
         return True

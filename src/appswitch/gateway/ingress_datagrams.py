@@ -21,9 +21,9 @@ from appswitch.gateway.context import GatewayContext
 from appswitch.gateway.target import Target
 from appswitch.header.datagram import ANSWER, DATA, NOBODY, Datagram
 from appswitch.model.address import pack, unpack
-from appswitch.model.exposure import seen_as
+from appswitch.model.exposure import server_address
 from appswitch.model.flow import to_instance
-from appswitch.model.identity import behind
+from appswitch.model.identity import vip_behind
 from appswitch.model.policy.party import outsider
 from appswitch.model.routing.affinity import must_leave
 from appswitch.model.routing.egress import is_local
@@ -141,7 +141,7 @@ class IngressDatagrams:
         rows: list[Service] = []
         pin, visible_port = digest(repr((client[0].getsockname()[:2], client[1][:2])).encode()), client[1][1]
         # Source addresses can be forged, and the server would mistake a local or virtual one for a program's.
-        if is_local(address) or context.table.names_of(behind(address)) is not None:
+        if is_local(address) or context.table.names_of(vip_behind(address)) is not None:
             context.counters.add("spoofed")
         else:
             if (pinned := self._pins.get(pin)) is not None:
@@ -164,7 +164,7 @@ class IngressDatagrams:
         if not conversation.rows:
             return
         row, client = conversation.rows[0], pack(conversation.client[1][0])
-        server = seen_as(row, client)
+        server = server_address(row, client)
         self._context.flows.add(to_instance(unpack(client), row, "ingress"))
 
         def is_taken(visible_port: int) -> bool:

@@ -14,7 +14,7 @@ from appswitch.gateway.target import Target
 from appswitch.linux.addresses import Assigned
 from appswitch.linux.timers import Timer
 from appswitch.model.exposure import ANY4, ANY6
-from appswitch.model.publication import Port, Publication
+from appswitch.model.publication import GatewayPort, Publication
 from appswitch.model.service import TCP
 
 log = logging.getLogger("appswitch.gateway")
@@ -102,7 +102,7 @@ class Ports:
         self._context.loop.forget(sock.fileno())
         return sock
 
-    def _bind(self, key: str, address: str, port: Port) -> socket.socket:
+    def _bind(self, key: str, address: str, port: GatewayPort) -> socket.socket:
         """Return the socket inherited from the previous gateway process, or bind a new one. Raises OSError."""
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         if inherited := self._stored.inherited.pop(key, None):

@@ -20,7 +20,7 @@ from appswitch.header.refused import Malformed, Misdirected, Replayed, Stale, Un
 from appswitch.header.window import Windows
 from appswitch.model.address import is_loopback
 from appswitch.model.containers.sandbox import Sandbox
-from appswitch.model.identity import TAGS_MOST, Tags
+from appswitch.model.identity import MAX_TAGS_SIZE, Tags
 from appswitch.model.policy.party import Party
 from appswitch.model.routing.resolve import arrives
 from appswitch.model.service import Service
@@ -165,15 +165,15 @@ def _tags_field(tags: Tags) -> bytes:
 def tags_text(tags: Tags) -> bytes:
     """As they travel. ValueError when they are too long."""
     value = ",".join([f"{key}={value}" for key, value in tags]).encode()
-    if len(value) > TAGS_MOST:
-        raise ValueError(f"tags of {len(value)} bytes, more than {TAGS_MOST}")
+    if len(value) > MAX_TAGS_SIZE:
+        raise ValueError(f"tags of {len(value)} bytes, more than {MAX_TAGS_SIZE}")
     return value
 
 
 @lru_cache(maxsize=1024)
 def parse_tags(value: bytes) -> Tags:
     """Of an authentic header: so its writer is of the cluster, but perhaps of another version."""
-    if len(value) > TAGS_MOST:
+    if len(value) > MAX_TAGS_SIZE:
         raise Malformed("too many tags")
     try:
         pairs = [text.partition("=") for text in value.decode().split(",")] if value else []

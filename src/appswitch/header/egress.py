@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from appswitch.model.address import ANY
-from appswitch.model.service import Place, Service
+from appswitch.model.service import PeerEndpoint, Service
 
 #: HURRIED: the program's socket does not block, so the gateway may reply by how the destination fared a moment ago.
 PATIENT, HURRIED = b"\0", b"\1"
@@ -28,7 +28,7 @@ class Reply(NamedTuple):
     size: int
 
 
-def row(gateway: Place, destination: bytes, port: int) -> Service:
+def row(gateway: PeerEndpoint, destination: bytes, port: int) -> Service:
     """The destination as an instance whose real port is the gateway's: headers are written for instances."""
     return Service(
         destination, port, 0, 0, None, (), ANY, True, "", gateway.address, "", "", 0, 0, 0, epoch=gateway.life

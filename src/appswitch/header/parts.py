@@ -13,11 +13,11 @@ from appswitch.header.connection import tags_text
 from appswitch.header.datagram import FIRST, LARGEST, REST, SIZE, Datagram, party_field
 from appswitch.header.party import PARTY_MOST
 from appswitch.linux.timers import Timers
-from appswitch.model.identity import TAGS_MOST
+from appswitch.model.identity import MAX_TAGS_SIZE
 
 #: Parts that wait for the other one at a time, of all senders together, and for how many seconds.
 MOST, WAIT = 64, 1.0
-_SURELY = LARGEST - SIZE - TAGS_MOST - 2 - PARTY_MOST
+_SURELY = LARGEST - SIZE - MAX_TAGS_SIZE - 2 - PARTY_MOST
 
 
 def goes_whole(whole: Datagram) -> bool:

@@ -27,7 +27,7 @@ from appswitch.linux.bpf import maps
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.timers import Timer
 from appswitch.model import tunnel
-from appswitch.model.node import Node
+from appswitch.model.node import LocalNode
 from appswitch.table import changes, compiled
 from appswitch.table.counters import Counters
 from appswitch.table.store import Table
@@ -105,7 +105,7 @@ class Compiler:
                 self._join(node)
         self._compile_soon()
 
-    def _join(self, node: Node) -> None:
+    def _join(self, node: LocalNode) -> None:
         self._node = node
         self._probes.join(node)
         self._set_lease(self._progress.valid_until)

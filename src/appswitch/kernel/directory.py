@@ -14,7 +14,7 @@ from appswitch.kernel import layout
 from appswitch.kernel.hooks import Hooks
 from appswitch.kernel.layout import U64
 from appswitch.kernel.probes import Path, Probes
-from appswitch.model.node import Node
+from appswitch.model.node import LocalNode
 from appswitch.table.compiled import GATES
 from appswitch.table.store import Table
 
@@ -43,7 +43,7 @@ class Directory:
         self.backends: dict[Instance, Backend] = {}
         self._written: dict[int, Backend | None] = {U64.unpack(key)[0]: None for key in hooks.backends.keys()}  # noqa: SIM118
 
-    def refresh(self, node: Node) -> set[Instance]:
+    def refresh(self, node: LocalNode) -> set[Instance]:
         """Returns the instances that have come, gone, or have another gate now."""
         gates = self._hooks.gates().items()
         own = {gate.instance: Backend(gate.id, "", port) for port, gate in gates if gate.kind == layout.SERVICE_GATE}
@@ -88,7 +88,7 @@ class Directory:
             if key.isascii() and key.isdigit()
         }
 
-    def _publish(self, own: dict[int, Backend], node: Node) -> None:
+    def _publish(self, own: dict[int, Backend], node: LocalNode) -> None:
         low, high = node.port_range or (0, 1 << 16)  # a listener may be older than the membership
         wanted = {str(instance): [each.port, each.id] for instance, each in own.items() if low <= each.port <= high}
         wanted = wanted | {_PROBE: list(self._probes.own)} if wanted and self._probes.own else {}

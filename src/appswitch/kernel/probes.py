@@ -23,7 +23,7 @@ from appswitch.linux import program_cgroup
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.timers import Timer
 from appswitch.model.address import ANY4
-from appswitch.model.node import Node
+from appswitch.model.node import LocalNode
 from appswitch.peer import tcp
 
 log = logging.getLogger("appswitch.compiler")
@@ -72,7 +72,7 @@ class Probes:
     def has_untried(self) -> bool:
         return any(result.offset is None and result.failures < 2 for result in self._results.values())
 
-    def join(self, node: Node) -> None:
+    def join(self, node: LocalNode) -> None:
         """Answer other hosts' probes while this one is a member."""
         if self._listener is not None and self.own and (not node.host or node.port_range != self._ports):
             self._hooks.remove_gate(self.own[0])

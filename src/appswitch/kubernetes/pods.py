@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from appswitch.kubernetes.services import Object
 from appswitch.model.containers.engine_tags import LABEL, SERVICE_ACCOUNT
-from appswitch.model.identity import TAG_COUNT_MOST, TAGS_MOST
+from appswitch.model.identity import MAX_TAG_COUNT, MAX_TAGS_SIZE
 
 #: A tag's value cannot be empty, and a label's value cannot be this.
 EMPTY = "-"
@@ -48,11 +48,11 @@ def read_pod(item: Object) -> Pod:
         if key.startswith(_ANNOTATION)
         for value in values.split(",")
     ]
-    room = TAGS_MOST - _RESERVED_BYTES - len(",".join(tags + annotated).encode())
+    room = MAX_TAGS_SIZE - _RESERVED_BYTES - len(",".join(tags + annotated).encode())
     omitted = []
     for key in sorted(labels, key=lambda key: (key.endswith(_GENERATED), len(key), key)):
         tag = f"{tag_key(key)}={labels[key] or EMPTY}"
-        if len(tag) < room and len(tags) + len(annotated) < TAG_COUNT_MOST - _RESERVED_TAGS:
+        if len(tag) < room and len(tags) + len(annotated) < MAX_TAG_COUNT - _RESERVED_TAGS:
             tags.append(tag)
             room -= len(tag) + 1
         else:

@@ -1,8 +1,7 @@
-"""Values and decisions that all processes share. No I/O and no clock: callers hand in what they know.
+"""Values and decisions that all processes of a switch share. There is no I/O and no clock: callers pass the facts in.
 
-`identity` is who a program is, `claims` who holds an address, `service` a row of the table, `node` this host.
-For a connection, `resolve` finds the service, `policy` allows or refuses it, `balance` orders its instances, and
-`egress` decides about addresses of no service. `program_spec` declares the options of `run`;
-`exposure` reads `--expose`, `links` `--link`, and `opening` `--open`, whose HTTP is in `http_host` and `http_errors`.
-`address`, `number`, `duration`, `documents`, `packed` and `relay_messages` are formats.
+`identity` describes a program, `virtual_ip` and `claims` assign its address, `service` is a row of the service table,
+and `states` has that row's states. `program_spec` declares the options of `run`, of which `exposure`, `publication`,
+`opening`, `links` and `health` parse one each. `routing/` decides where a connection goes, `policy/` whether it is
+allowed, and `containers/` covers container networks. `flow`, `event` and `traffic` describe what happened.
 """

@@ -1,4 +1,4 @@
-"""Whether a listener is slow or stalled, from samples of its queue."""
+"""Detects from samples of a listener's accept queue whether its server is slow or has stalled. Pure."""
 
 from __future__ import annotations
 
@@ -7,32 +7,33 @@ from typing import NamedTuple
 
 from appswitch.model.states import SLOW, STALLED, UP
 
-#: Seconds between two samples while connections wait; without an accept until it is stalled; that it stays slow.
-SAMPLE_EVERY, STALLED_AFTER, SLOW_FOR = 0.5, 3.0, 30.0
+#: Seconds: between samples while connections wait, without an accept until STALLED, and for which SLOW persists.
+SAMPLE_INTERVAL, STALLED_AFTER, SLOW_FOR = 0.5, 3.0, 30.0
 REASONS = {
-    SLOW: f"connections wait in its queue for over {SAMPLE_EVERY:g} s",
+    SLOW: f"connections wait in its queue for over {SAMPLE_INTERVAL:g} s",
     STALLED: f"connections wait, and it has accepted none for {STALLED_AFTER:g} s",
 }
 
 
 class AcceptQueue(NamedTuple):
-    """As of the last sample. `accepts`: how many it had accepted; `moved`: when it was last seen to move."""
+    """The queue at the last sample. `accepts` is the total accepted, and `moved_at` the last time it advanced."""
 
     state: str = UP
     length: int = 0
     accepts: int = 0
-    moved: float = -math.inf
+    moved_at: float = -math.inf
     slow_until: float = -math.inf
 
     def after(self, length: int, accepts: int, now: float) -> AcceptQueue:
-        # A listener that was passed to another worker's program is accepted from without our count.
+        """Return the state after a new sample."""
+        # Accepts are not counted if the listener was passed to another worker's program, so a shorter queue counts too.
         taken = max(accepts - self.accepts, self.length - length)
-        moved = now if taken or not self.length else self.moved
+        moved_at = now if taken or not self.length else self.moved_at
         slow_until = now + SLOW_FOR if 0 < taken < self.length else self.slow_until
-        state = STALLED if now - moved >= STALLED_AFTER else SLOW if now < slow_until else UP
-        return AcceptQueue(state, length, accepts, moved, slow_until)
+        state = STALLED if now - moved_at >= STALLED_AFTER else SLOW if now < slow_until else UP
+        return AcceptQueue(state, length, accepts, moved_at, slow_until)
 
     @property
     def settled(self) -> bool:
-        """Time alone does not change its state."""
+        """Whether the state cannot change through the passage of time alone."""
         return self.state == STALLED or (self.state == UP and not self.length)

@@ -1,4 +1,7 @@
-"""`drain`, `undrain` and `stop`: which programs of a host are meant, and who may."""
+"""The requests of `appswitch drain`, `undrain` and `stop`: which programs they select, and who may make them. Pure.
+
+A drained program gets no new connections. `stop` drains it, waits for its open connections, and then signals it.
+"""
 
 from __future__ import annotations
 
@@ -10,17 +13,21 @@ from appswitch.model.identity import Identity, Refusal
 from appswitch.model.states import DEFAULT_GRACE, DRAINING, STOPPING, Mark
 
 DRAIN, UNDRAIN, STOP = "drain", "undrain", "stop"
-#: As STOP, but whoever asks sends the signal.
+#: Like STOP, but the requester sends the signal itself.
 WITHDRAW = "withdraw"
-#: Changes nothing.
+#: Only reports the state.
 SHOW = "show"
 ACTIONS = (DRAIN, UNDRAIN, STOP, WITHDRAW, SHOW)
-#: Seconds that open connections may be given.
-LONGEST = 86400.0
+#: The maximum number of seconds to wait for open connections.
+MAX_DRAIN_TIME = 86400.0
 
 
-class Request(NamedTuple):
-    """`name`: or virtual IP, or part. Without a name, `programs` or `pid` the whole host is meant."""
+class DrainRequest(NamedTuple):
+    """A request to drain, undrain or stop programs. The field names are JSON keys.
+
+    `name` is a name, virtual IP or part label. Without `name`, `programs` and `pid`, the whole host is selected.
+    `seconds` is the wait for open connections, and `grace` the time that a program gets to stop its children.
+    """
 
     action: str
     name: str | None = None
@@ -30,31 +37,35 @@ class Request(NamedTuple):
     grace: float = DEFAULT_GRACE
 
     @property
-    def of_host(self) -> bool:
+    def is_for_host(self) -> bool:
         return self.name is None and self.programs is None and self.pid is None
 
-    def means(self, number: int, who: Identity) -> bool:
-        """As far as name and number say."""
-        is_named = self.name in (None, who.name, who.label, unpack(who.vip))
+    def selects(self, number: int, identity: Identity) -> bool:
+        """Return whether the program's name and number match the request. The caller checks `pid`."""
+        is_named = self.name in (None, identity.name, identity.label, unpack(identity.vip))
         return is_named and (self.programs is None or number in self.programs)
 
     def mark(self, now: float) -> Mark | None:
+        """Return the mark that sets the programs' state, or None to clear it."""
         if self.action == DRAIN:
-            return Mark(DRAINING, "the host is drained" if self.of_host else "")
+            return Mark(DRAINING, "the host is drained" if self.is_for_host else "")
         if self.action == UNDRAIN:
             return None
         return Mark(STOPPING, "", now + self.seconds, self.action == STOP, self.grace)
 
 
-def permitted(request: Request, meant: Mapping[int, Identity], uid: int | None) -> list[int]:
-    """Those of the programs that this user may do it to. None: root, or the switch's user. Refusal."""
-    if uid is not None and request.of_host:
+def permitted(request: DrainRequest, selected: Mapping[int, Identity], uid: int | None) -> list[int]:
+    """Return the selected programs that `uid` may act on. None stands for root or the switch's user.
+
+    Raises Refusal if it may act on none of them, or not on the whole host.
+    """
+    if uid is not None and request.is_for_host:
         raise Refusal(f"only root and the switch's user may {request.action} a host: name a program of your own")
-    own = [number for number, who in meant.items() if uid in (None, who.uid)]
-    if meant and not own:
-        raise Refusal(not_permitted(request, next(iter(meant.values()))))
+    own = [number for number, identity in selected.items() if uid in (None, identity.uid)]
+    if selected and not own:
+        raise Refusal(not_permitted_message(request, next(iter(selected.values()))))
     return own
 
 
-def not_permitted(request: Request, who: Identity) -> str:
-    return f"{who.label} is a program of user {who.uid}: {request.action} it as that user, or as root"
+def not_permitted_message(request: DrainRequest, identity: Identity) -> str:
+    return f"{identity.label} is a program of user {identity.uid}: {request.action} it as that user, or as root"

@@ -1,4 +1,7 @@
-"""Events: what came, went or changed. Each function compares a thing before and after; None is its absence."""
+"""Builds the events that `appswitch events` lists. Pure.
+
+Each function compares an object before and after a change, where None means absent, and returns the resulting events.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +17,13 @@ from appswitch.model.states import UP
 SERVICE, PROGRAM, HOST, POLICY, KEY = KINDS = "service", "program", "host", "policy", "key"
 CAME, WENT, CHANGED = "came", "went", "changed"
 _Record = Mapping[str, Any] | None
-_GONE = "failed", "left"
-_COMMAND = 120
+_GONE_STATES = "failed", "left"
+_MAX_COMMAND_LENGTH = 120
 
 
 class Event(NamedTuple):
+    """One event. `kind` is one of KINDS, and `action` is CAME, WENT or CHANGED."""
+
     kind: str
     action: str
     name: str
@@ -42,27 +47,29 @@ def of_program(number: int, before: _Record, after: _Record) -> list[Event]:
     if before and after:
         detail = f"program {number} has the tags: {', '.join(record['tags']) or 'none'}"
     else:
-        detail = f"program {number}, pid {record.get('pid')}: {shlex.join(record.get('argv', ()))[:_COMMAND]}"
+        detail = (
+            f"program {number}, pid {record.get('pid')}: {shlex.join(record.get('argv', ()))[:_MAX_COMMAND_LENGTH]}"
+        )
     label = app_tags.label(record.get("name"), app_tags.pairs(record.get("tags", ())))
     return [Event(PROGRAM, _action(before, after), label or record.get("vip", ""), detail)]
 
 
 def of_host(name: str, before: _Record, after: _Record) -> list[Event]:
-    was_there, is_there = (record is not None and record["state"] not in _GONE for record in (before, after))
+    was_member, is_member = (record is not None and record["state"] not in _GONE_STATES for record in (before, after))
     old, new = (
         record and f"{record['state']}, at {record['address']}, version {record['version']}"
         for record in (before, after)
     )
-    if old == new or not (was_there or is_there):
+    if old == new or not (was_member or is_member):
         return []
-    return [Event(HOST, _action(was_there, is_there), name, str(new or "forgotten"))]
+    return [Event(HOST, _action(was_member, is_member), name, str(new or "forgotten"))]
 
 
 def of_keys(before: Sequence[str], after: Sequence[str]) -> list[Event]:
-    """By their names; the first seals."""
-    found = [Event(KEY, CAME, name, "installed") for name in after if name not in before]
-    found += [Event(KEY, CHANGED, name, "it is now the primary key") for name in after[:1] if name not in before[:1]]
-    return found + [Event(KEY, WENT, name, "removed") for name in before if name not in after]
+    """Compare two lists of cluster key names, each of which starts with the primary key."""
+    events = [Event(KEY, CAME, name, "installed") for name in after if name not in before]
+    events += [Event(KEY, CHANGED, name, "it is now the primary key") for name in after[:1] if name not in before[:1]]
+    return events + [Event(KEY, WENT, name, "removed") for name in before if name not in after]
 
 
 def _action(before: object, after: object) -> str:

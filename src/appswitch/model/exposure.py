@@ -1,6 +1,6 @@
-"""`--expose`: which ports of this host lead to which service, for clients outside AppSwitch.
+"""`--expose`: publishes a service's port at a port of this host, for clients outside AppSwitch. Pure.
 
-Pure: what was asked for, what of it clashes, and which listeners it is for.
+This module parses the option, detects conflicting ports, and selects the listeners that get the clients.
 """
 
 from __future__ import annotations
@@ -15,27 +15,29 @@ from appswitch.model.states import DOWN
 from appswitch.text.number import whole
 
 ANY4, ANY6 = "0.0.0.0", "::"
-#: The `port` of a place of `--open`: each request's Host header chooses the service and its port.
+#: The `port` of a socket of `--open`, where each request's Host header chooses the service and its port.
 BY_HOST = 0
-#: Seconds from its start until a program that does not listen where it said so is told of.
-PATIENCE = 30.0
+#: Seconds after a program's start until a warning that nothing listens on its published port.
+LISTEN_WARNING_DELAY = 30.0
 
 
 class Exposure(NamedTuple):
-    """`port` of a service is to be reached at `host_port` of an address of this host; "" is all, of both families."""
+    """One `--expose`: a service's `port` is published at `address`:`host_port`. "" means all IPv4 and IPv6
+    addresses.
+    """
 
     address: str
     host_port: int
     port: int
 
-    def places(self) -> list[Place]:
-        """The sockets that this takes."""
+    def places(self) -> list[PublishedSocket]:
+        """Return the sockets of the host that this needs."""
         addresses = [self.address] if self.address else [ANY4, ANY6]
-        return [Place(address, self.host_port, self.port) for address in addresses]
+        return [PublishedSocket(address, self.host_port, self.port) for address in addresses]
 
 
-class Place(NamedTuple):
-    """One socket of this host for `port` of a service."""
+class PublishedSocket(NamedTuple):
+    """One listening socket of this host that leads to `port` of a service. The field names are sent as JSON keys."""
 
     address: str
     host_port: int
@@ -48,17 +50,16 @@ class Place(NamedTuple):
     def by_host(self) -> bool:
         return self.port == BY_HOST
 
-    def overlaps(self, other: Place) -> bool:
-        """Can the two not both be listened to (bind(2))?"""
+    def overlaps(self, other: PublishedSocket) -> bool:
+        """Return whether bind(2) would refuse to bind both sockets."""
         if self.host_port != other.host_port or (":" in self.address) != (":" in other.address):
             return False
         return self.address == other.address or bool({ANY4, ANY6}.intersection((self.address, other.address)))
 
     def is_for(self, row: Service) -> bool:
-        """Does what comes in here go to this listener, which is of a program that asked for it?
+        """Return whether this socket's clients can go to `row`, a listener of a program that published it.
 
-        As bind(2) has it: what is bound to loopback is reached only from loopback, and a client of one family does
-        not come to a listener of the other.
+        As with bind(2), a listener on loopback is reached only from loopback, and the address families must agree.
         """
         if row.port != self.port or row.alone or row.state == DOWN:
             return False
@@ -68,58 +69,60 @@ class Place(NamedTuple):
         return (row.dual and is_any(row.bound)) or is_v4(row.bound) == (":" not in self.address)
 
     def select(self, rows: Iterable[Service]) -> list[Service]:
-        """The listeners that get its clients. One on loopback does only if its program has no other that can."""
-        found = [row for row in rows if self.is_for(row)]
-        public = {row.program for row in found if not is_loopback(row.bound)}
-        return [row for row in found if not (is_loopback(row.bound) and row.program in public)]
+        """Return the listeners that get this socket's clients. One on loopback is used only if its program has no
+        other.
+        """
+        matching = [row for row in rows if self.is_for(row)]
+        public = {row.program for row in matching if not is_loopback(row.bound)}
+        return [row for row in matching if not (is_loopback(row.bound) and row.program in public)]
 
 
-def seen_as(row: Service, client: bytes) -> bytes:
-    """The address that the program has, as its client's family shows it: as if it had come to the virtual IP."""
+def server_address(row: Service, client: bytes) -> bytes:
+    """Return the server's own address for a connection from `client`, as if that had connected to the virtual IP."""
     if not is_any(row.bound) and row.bound != OWN_LINK:
         return row.bound
     return Identity(row.name, row.vip, row.tags, row.uid).source_for(client)
 
 
-def unanswered(exposures: Iterable[Exposure], rows: Iterable[Service]) -> str | None:
-    """What is wrong when nothing can answer at a published port, by the program's rows; None when all is well."""
+def unserved_port_warning(exposures: Iterable[Exposure], rows: Iterable[Service]) -> str | None:
+    """Return a warning if none of a program's `rows` serves one of its published ports, or else None."""
     tcp = [row for row in rows if row.proto == TCP]
-    for wanted in exposures:
-        if any(place.is_for(row) for place in wanted.places() for row in tcp):
+    for exposure in exposures:
+        if any(published.is_for(row) for published in exposure.places() for row in tcp):
             continue
-        instead = "it has no listener"
-        if here := sorted({show(row.bound, row.port) for row in tcp if row.port == wanted.port}):
-            instead = f"it listens at {', '.join(here)}, which cannot be published there"
+        reason = "it has no listener"
+        if addresses := sorted({show(row.bound, row.port) for row in tcp if row.port == exposure.port}):
+            reason = f"it listens at {', '.join(addresses)}, which cannot be published there"
         elif tcp:
-            instead = f"it listens on {', '.join(sorted({str(row.port) for row in tcp}))}"
-        where = f"port {wanted.host_port} of the host, published for its port {wanted.port}"
-        return f"nothing answers at {where}: {instead}"
+            reason = f"it listens on {', '.join(sorted({str(row.port) for row in tcp}))}"
+        where = f"port {exposure.host_port} of the host, published for its port {exposure.port}"
+        return f"nothing answers at {where}: {reason}"
     return None
 
 
 def parse(text: str) -> Exposure:
-    """HOSTPORT:PORT, ADDRESS:HOSTPORT:PORT, [V6ADDRESS]:HOSTPORT:PORT, or PORT for both; Refusal."""
+    """Parse PORT, HOSTPORT:PORT, ADDRESS:HOSTPORT:PORT or [V6ADDRESS]:HOSTPORT:PORT. Raises Refusal if invalid."""
     if text.startswith("["):
         address, bracket, rest = text[1:].partition("]:")
         ports = rest.split(":") if bracket and ":" in address else []
         if len(ports) != 2:
-            raise _wrong(text)
+            raise _syntax_error(text)
     else:
         *addresses, host_port, port = [text, text] if ":" not in text else text.split(":")
         if len(addresses) > 1:
-            raise _wrong(text)
+            raise _syntax_error(text)
         address, ports = "".join(addresses), [host_port, port]
         if addresses and not address:
-            raise _wrong(text)
+            raise _syntax_error(text)
     if any(whole(port, 1, 65535) is None for port in ports):
-        raise _wrong(text)
+        raise _syntax_error(text)
     try:
         return Exposure(unpack(pack(address)) if address else "", int(ports[0]), int(ports[1]))
     except ValueError as error:
         raise Refusal(f"--expose {text}: {error}; give one of this host's, or leave it out") from None
 
 
-def _wrong(text: str) -> Refusal:
+def _syntax_error(text: str) -> Refusal:
     return Refusal(
         "--expose takes HOSTPORT:PORT, ADDRESS:HOSTPORT:PORT or one PORT for both, with ports from 1 to 65535, "
         f"not {text[:80]!r}"

@@ -1,4 +1,4 @@
-"""A flow: what became of one connect() or of one conversation over UDP."""
+"""The flow record, which `appswitch flows` lists: the outcome of one connect() or of one UDP conversation. Pure."""
 
 from __future__ import annotations
 
@@ -17,16 +17,20 @@ from appswitch.model.states import OPEN
 
 ALLOWED, AUDIT, DENIED, REFUSED, FAILED = VERDICTS = "allowed", "audit", "denied", "refused", "failed"
 PASSED = ALLOWED, AUDIT
-#: Flows or events in one answer: by default, and at most.
-LIMIT, LIMIT_MOST = 100, 10_000
+#: The default and the maximum number of flows or events in one reply.
+DEFAULT_LIMIT, MAX_LIMIT = 100, 10_000
 NO_LISTENER, NO_OWNER = "no instance is ready at this port", "no program has this address"
-#: Transports: between two programs that use the kernel generator; and through the switch, to or from one.
+#: Transports of the kernel generator: directly between two of its programs, or through the switch to or from one.
 KERNEL, FALLBACK = "kernel", "fallback"
 ALL_DRAINING = "all instances are draining"
 
 
 class Flow(NamedTuple):
-    """`program`: the client's on this host. `host`: the instance's; "" is this one. `rule`: or the reason."""
+    """One flow. The field names are JSON keys.
+
+    `program` is the client's number if it runs on this host. `host` is the instance's host, or "" for this one. `rule`
+    is the deciding policy rule, or the reason for a failure.
+    """
 
     client: str
     program: int | None
@@ -42,7 +46,7 @@ class Flow(NamedTuple):
 
     @property
     def is_lookup(self) -> bool:
-        """Whether it stands for a name that did not resolve. Then `destination` is that name."""
+        """Whether this records a DNS name that did not resolve. `destination` is then that name."""
         return self.port == 0 and self.verdict == FAILED and self.protocol == UDP and self.transport is None
 
     def decided(self, decision: Leave | Deny | Refuse) -> Flow:
@@ -54,14 +58,14 @@ class Flow(NamedTuple):
             verdict = FAILED if decision.error == errno.ENETUNREACH else REFUSED
             return flow._replace(verdict=verdict, rule=decision.reason)
         flow = self._replace(service=decision.service) if isinstance(decision, ByEngine) and decision.service else self
-        return flow.judged(decision.verdict, "gateway" if isinstance(decision, ByGateway) else "egress")
+        return flow.with_verdict(decision.verdict, "gateway" if isinstance(decision, ByGateway) else "egress")
 
-    def judged(self, verdict: Verdict, transport: str) -> Flow:
-        """Policy has let it pass."""
+    def with_verdict(self, verdict: Verdict, transport: str) -> Flow:
+        """Return the flow as allowed or audited by policy."""
         return self._replace(verdict=AUDIT if verdict.audit else ALLOWED, rule=verdict.rule, transport=transport)
 
     def to_part(self, service: str | None) -> Flow:
-        """Name the server more exactly, if `service` is a part's label."""
+        """Return the flow with `service` as its server, if that is the label of an application's part."""
         return self._replace(service=service) if service and app_tags.split(service)[1] else self
 
     def denied(self, rule: str) -> Flow:
@@ -74,40 +78,45 @@ class Flow(NamedTuple):
         return self._replace(verdict=FAILED, rule="no answer before the client gave up")
 
     def ended(self, code: int) -> Flow:
-        """With this errno, or 0."""
+        """Return the flow of a connect that ended with the errno `code`, or 0 for success."""
         if code in (0, errno.EINPROGRESS):
             return self
         return self._replace(verdict=REFUSED if code == errno.ECONNREFUSED else FAILED, rule=os.strerror(code))
 
 
 def unresolved(client: str, program: int, name: str, reason: str) -> Flow:
-    """A failed DNS lookup. It has no `service`, so the name never becomes a label of a metric."""
+    """Return the flow of a failed DNS lookup. It has no `service`, so the name never becomes a metric's label."""
     return Flow(client, program, None, name, 0, UDP, FAILED, reason)
 
 
 def to_instance(client: str, row: Service, transport: str | None = None) -> Flow:
-    """Of a client that is no program of this host."""
-    found = Flow(client, None, row.label, unpack(row.vip), row.port, row.proto)
-    return found._replace(transport=transport, instance=row.instance, host=row.host)
+    """Return a flow to the instance `row` from a client that is not a program of this host."""
+    flow = Flow(client, None, row.label, unpack(row.vip), row.port, row.proto)
+    return flow._replace(transport=transport, instance=row.instance, host=row.host)
 
 
 def reached(program: int, reach: Reach, row: Service, transport: str) -> Flow:
-    """`row`: the one of its instances that was picked."""
+    """Return the flow of a local program to `row`, the instance that was picked from `reach`."""
     if row.transport == KERNEL_LISTENER and transport != KERNEL:
         transport = FALLBACK
     pairs = zip(reach.instances, reach.verdicts, strict=True)
-    verdict = next((one for each, one in pairs if each.instance == row.instance and each.host == row.host), None)
+    verdict = next(
+        (candidate for instance, candidate in pairs if instance.instance == row.instance and instance.host == row.host),
+        None,
+    )
     return (
-        to_instance(reach.client.label, row)._replace(program=program).judged(verdict or reach.verdicts[0], transport)
+        to_instance(reach.client.label, row)
+        ._replace(program=program)
+        .with_verdict(verdict or reach.verdicts[0], transport)
     )
 
 
 def matches(pattern: str | None, *texts: object) -> bool:
-    """Does one of them fit a pattern with `*` and `?`, in any case? All fit None."""
+    """Return whether any text matches a pattern with `*` and `?`, ignoring case. None matches everything."""
     if pattern is None:
         return True
-    plain = pattern.lower().replace("[", "[[]")  # brackets belong to addresses
-    return any(text is not None and fnmatchcase(str(text).lower(), plain) for text in texts)
+    escaped = pattern.lower().replace("[", "[[]")  # brackets are literal, as in IPv6 addresses
+    return any(text is not None and fnmatchcase(str(text).lower(), escaped) for text in texts)
 
 
 def refusal_reason(rows: Sequence[Service]) -> str:

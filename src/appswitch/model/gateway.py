@@ -1,4 +1,4 @@
-"""A host as a gateway: what `appswitch up` asks of it, and what it tells the others."""
+"""The settings and the announcement of a gateway: a host that carries the cluster's traffic from or to the outside."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from fnmatch import fnmatchcase
 from typing import NamedTuple
 
 from appswitch.model.address import ANY
-from appswitch.model.service import Place
+from appswitch.model.service import PeerEndpoint
 
-#: Connections and conversations at a time, unless `up` says otherwise.
-CONNECTIONS = 50_000
-#: The destination by which a datagram asks an egress gateway's own DNS servers.
+#: The default limit on a gateway's simultaneous TCP connections and UDP conversations.
+DEFAULT_MAX_CONNECTIONS = 50_000
+#: A datagram with this destination is a query for the egress gateway's own DNS servers.
 RESOLVER = ANY
-NO_WAY_OUT = "the program uses egress gateways, and no host with --egress-gateway is up"
+NO_EGRESS_GATEWAY = "the program uses egress gateways, and no host with --egress-gateway is up"
 ALL_DRAINED = "all egress gateways are drained"
 
 Publishers = Sequence[tuple[int, str]]
@@ -21,26 +21,29 @@ Publishers = Sequence[tuple[int, str]]
 
 
 class GatewaySettings(NamedTuple):
-    """`ingress`: interfaces and addresses at which clients come in. `egress`: programs may go out here.
+    """The gateway options of `appswitch up`. The field names are stored.
 
-    `balancers`: networks whose connections begin with a PROXY header.
+    `ingress` lists the interfaces and addresses at which outside clients connect. With `egress`, programs may reach the
+    outside through this host. Connections from the networks in `balancers` begin with a PROXY protocol header.
     """
 
     ingress: Sequence[str] = ()
     egress: bool = False
     publishers: Publishers = ()
     balancers: Sequence[str] = ()
-    connections: int = CONNECTIONS
+    connections: int = DEFAULT_MAX_CONNECTIONS
 
     @property
     def wanted(self) -> bool:
+        """Whether this host is a gateway at all."""
         return bool(self.ingress) or self.egress
 
 
 class Gateway(NamedTuple):
-    """`host`: its member name. `addresses`: where clients come in now. `problems`: why a port is not open.
+    """What the gateway on the member `host` announces to the other hosts.
 
-    `connections`, `datagrams`: where an egress gateway takes these from other hosts.
+    `addresses` are its current ingress addresses, and `problems` says why a port is not open. `connections` and
+    `datagrams` are the endpoints at which an egress gateway receives TCP and UDP from other hosts.
     """
 
     host: str
@@ -48,10 +51,11 @@ class Gateway(NamedTuple):
     publishers: Publishers
     addresses: Sequence[str] = ()
     problems: Mapping[str, str] = {}
-    connections: Place | None = None
-    datagrams: Place | None = None
+    connections: PeerEndpoint | None = None
+    datagrams: PeerEndpoint | None = None
 
     def allows(self, uid: int, name: str | None) -> bool:
+        """Return whether this user may publish this name at the gateway."""
         return any(uid == user and fnmatchcase(name or "", pattern) for user, pattern in self.publishers)
 
     @property

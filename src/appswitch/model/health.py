@@ -1,4 +1,4 @@
-"""Health checks: what `run --health` asks for, and what a row of results comes to."""
+"""Health checks: parses `run --health`, formats and judges HTTP checks, and turns results into a state. Pure."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from appswitch.model.states import STARTING, UNHEALTHY, UP
 from appswitch.text.number import whole
 
 TCP, HTTP, COMMAND = "tcp", "http", "cmd"
-_TEXT_MOST = 2000
+_MAX_CHECK_LENGTH = 2000
 
 
 class Check(NamedTuple):
-    """`port` 0: the program's lowest. `target`: the path, or the command. Times are seconds."""
+    """A health check. `port` 0 means the program's lowest. `target` is the path or command. Times are in seconds."""
 
     kind: str
     port: int
@@ -26,17 +26,18 @@ class Check(NamedTuple):
     successes: int
 
 
-class Health(NamedTuple):
-    """`streak`: so many results in a row were passes; failures, if it is negative."""
+class HealthState(NamedTuple):
+    """A program's health. `streak` counts consecutive passes, or consecutive failures if it is negative."""
 
     state: str = STARTING
     streak: int = 0
 
-    def after(self, check: Check, *, passed: bool) -> Health:
+    def after(self, check: Check, *, passed: bool) -> HealthState:
+        """Return the health after one more result."""
         streak = max(self.streak, 0) + 1 if passed else min(self.streak, 0) - 1
         if streak >= (1 if self.state == STARTING else check.successes):
-            return Health(UP, streak)
-        return Health(UNHEALTHY if -streak >= check.failures else self.state, streak)
+            return HealthState(UP, streak)
+        return HealthState(UNHEALTHY if -streak >= check.failures else self.state, streak)
 
 
 def check_of(spec: ProgramSpec) -> Check | None:
@@ -53,12 +54,13 @@ def check_of(spec: ProgramSpec) -> Check | None:
         timeout = min(interval, timeout)
     if timeout > interval:
         raise Refusal("--health-timeout is longer than --health-interval: a check must finish before the next starts")
-    return Check(*_what(spec.health), interval, timeout, spec.health_failures, spec.health_successes)
+    return Check(*_parse_check(spec.health), interval, timeout, spec.health_failures, spec.health_successes)
 
 
-def _what(text: str) -> tuple[str, int, str]:
-    if len(text) > _TEXT_MOST or re.search("[\0\ud800-\udfff]", text):
-        raise Refusal(f"--health takes at most {_TEXT_MOST} characters of UTF-8: put a command into a script")
+def _parse_check(text: str) -> tuple[str, int, str]:
+    """Parse the value of --health into kind, port and target. Raises Refusal if it is invalid."""
+    if len(text) > _MAX_CHECK_LENGTH or re.search("[\0\ud800-\udfff]", text):
+        raise Refusal(f"--health takes at most {_MAX_CHECK_LENGTH} characters of UTF-8: put a command into a script")
     kind, _, rest = text.strip().partition(":")
     kind = kind.lower()
     if kind == COMMAND and rest.strip():
@@ -80,13 +82,13 @@ def http_request(check: Check, host: str, port: int) -> bytes:
     return "\r\n".join([*lines, "", ""]).encode()
 
 
-def http_failure(answer: bytes) -> str | None:
-    """Why an answer that begins so fails the check; "" when it passes; None when more must come."""
-    while b"\n" in answer:
-        found = re.match(rb"HTTP/1\.[01] ([0-9]{3})\s", answer)
-        if found is None:
+def http_failure(response: bytes) -> str | None:
+    """Judge the start of an HTTP response. Return "" if it passes, the reason if it fails, or None if incomplete."""
+    while b"\n" in response:
+        match = re.match(rb"HTTP/1\.[01] ([0-9]{3})\s", response)
+        if match is None:
             return "the answer is not HTTP"
-        if (status := int(found[1])) >= 200:
+        if (status := int(match[1])) >= 200:
             return "" if status < 400 else f"HTTP status {status}"
-        answer = answer.partition(b"\r\n\r\n")[2]  # an interim one
+        response = response.partition(b"\r\n\r\n")[2]  # skip a 1xx response
     return None

@@ -1,4 +1,4 @@
-"""The responses that the switch itself sends at a port of `--open`. Pure."""
+"""The HTTP error responses that the switch itself sends at a port of `--open` (http://NAME.localhost). Pure."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import NamedTuple
 from appswitch.model.http_host import is_local
 from appswitch.model.opening import Url
 
-#: Keeps a response within a new socket's send buffer.
+#: The maximum number of names in a response, which must fit into a new socket's send buffer.
 MAX_LISTED = 50
 _REASONS = {
     400: "Bad Request",
@@ -37,7 +37,7 @@ class HttpError(NamedTuple):
 
 
 def unknown_host(host: str, host_port: int, names: Iterable[str]) -> HttpError:
-    """`names`: those served at the port. A page of another origin must not learn them."""
+    """Return a 404 that lists the `names` served at the port, except to a page of another origin."""
     if not is_local(host):
         return HttpError(404, "This port does not serve that host: use http://NAME.localhost.")
     lines = [str(Url(name, host_port)) for name in sorted(names)]

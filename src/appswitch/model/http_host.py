@@ -9,7 +9,7 @@ import re
 
 from appswitch.model.address import is_loopback, pack
 
-#: The Host header must end within so many bytes.
+#: The Host header must end within this many bytes.
 MAX_HEAD = 32 * 1024
 
 _METHOD = rb"[!#$%&'*+.^_`|~0-9A-Za-z-]++"
@@ -20,7 +20,7 @@ _AUTHORITY = re.compile(rb"(\[[0-9a-f:.]{2,45}\]|[0-9a-z_.-]{1,255})(?::[0-9]*+)
 
 
 class BadRequest(ValueError):
-    """The message is for the client."""
+    """Raised for a request that cannot be routed. The message and `status` are sent to the client."""
 
     def __init__(self, message: str, status: int = 400) -> None:
         super().__init__(message)
@@ -28,7 +28,10 @@ class BadRequest(ValueError):
 
 
 def host_of(data: bytes) -> str | None:
-    """The host in lower case, without port and trailing dot. None if more bytes are needed. Raises BadRequest."""
+    """Return the host in lower case, without port or trailing dot, or None if more bytes are needed.
+
+    Raises BadRequest if the data is not HTTP/1 or has no valid Host header.
+    """
     data = data[:MAX_HEAD]
     if line := _REQUEST_LINE.match(data):
         if header := _HOST_OR_END.search(data, line.end()):
@@ -50,7 +53,7 @@ def _normalize(value: bytes | None) -> str:
 
 
 def is_local(host: str) -> bool:
-    """Whether the host always means this machine. Any other may be a web site's that resolves to loopback."""
+    """Return whether `host` always means this machine. Any other may be a web site's name that resolves to loopback."""
     if host == "localhost" or host.endswith(".localhost"):
         return True
     try:

@@ -1,6 +1,6 @@
-"""Who a program is: a name, a virtual address, tags, an owner.
+"""A program's identity (name, virtual IP, tags and user), and the validation of names, addresses and tags. Pure.
 
-Pure: the live identities come in as values, the answer goes out as a value or as a `Refusal`.
+`virtual_ip.py` assigns the virtual IP.
 """
 
 from __future__ import annotations
@@ -14,34 +14,35 @@ from appswitch.model import app_tags
 from appswitch.model.address import MAPPED, is_any, is_loopback, is_multicast, is_v4, pack, unpack
 
 DOMAIN = "appswitch"
-#: Unique local prefix (RFC 4193) under which IPv4-only identities show themselves to IPv6 peers.
+#: The unique local prefix (RFC 4193) under which a program with an IPv4 virtual IP appears to IPv6 peers.
 ULA = b"\xfdappswitch\0\0"
 
 
-def behind(address: bytes) -> bytes:
-    """The virtual IP that an address stands for: itself, unless an IPv4 one is shown to IPv6 peers by it."""
+def vip_behind(address: bytes) -> bytes:
+    """Return the virtual IP that `address` stands for: the embedded IPv4 address under ULA, or else itself."""
     return MAPPED + address[len(ULA) :] if address.startswith(ULA) else address
 
 
 _LABEL = re.compile(r"(?!-)[a-z0-9_-]{1,63}(?<!-)")
 _TAG = re.compile(r"[A-Za-z0-9_.-]{1,63}=[^\s,=]{1,255}")
-#: Characters of a name, and those of a text that is shown because it is wrong.
-_NAME_MOST, _SHOWN = 200, 80
+#: The maximum length of a name, and of a text that an error message quotes.
+_MAX_NAME_LENGTH, _MAX_QUOTED = 200, 80
 Tags = tuple[tuple[str, str], ...]
-#: Bytes that a program's tags may have together, as "key=value,key=value": they travel with its connections.
-TAGS_MOST = 1024
-TAG_COUNT_MOST = 64
+#: The maximum size in bytes of a program's tags, as "key=value,key=value". They are sent with its connections.
+MAX_TAGS_SIZE = 1024
+MAX_TAG_COUNT = 64
 
 
 class Refusal(Exception):
-    """An identity that cannot be had; the text says why and what to do."""
+    """Raised when a request is invalid or not permitted. The message tells the user why, and what to do."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """What a program is called and reached by.
+    """The identity of a program. The field names are sent as JSON keys.
 
-    `vip` is 16 bytes; `named` is False for link-local clients; `derived`: the address was made of the name.
+    `vip` has 16 bytes. `named` is False for a client that has only a link-local address. `derived` is True if the
+    address was derived from the name.
     """
 
     name: str | None
@@ -53,12 +54,12 @@ class Identity:
 
     @property
     def source4(self) -> bytes:
-        """The IPv4 address this identity shows to IPv4 peers."""
+        """The address under which IPv4 peers see this program."""
         return self.vip if is_v4(self.vip) else link_local(self.vip)
 
     @property
     def source6(self) -> bytes:
-        """The IPv6 address this identity shows to IPv6 peers: its own, or a ULA (RFC 4193) made of its IPv4 one."""
+        """The address under which IPv6 peers see this program: its own, or its IPv4 address under the ULA prefix."""
         return self.vip if not is_v4(self.vip) else ULA + self.vip[12:]
 
     def source_for(self, peer: bytes) -> bytes:
@@ -66,7 +67,7 @@ class Identity:
 
     @property
     def name_or_address(self) -> str:
-        """What clients connect to."""
+        """The name or address that clients connect to."""
         return self.name or unpack(self.vip)
 
     @property
@@ -75,16 +76,16 @@ class Identity:
 
     @property
     def label(self) -> str:
-        """What listings and messages call it. It is not a DNS name: a part's is `shop/api`."""
+        """The name in listings and messages. It is not a DNS name: that of an application's part is like `shop/api`."""
         return app_tags.label(self.name, self.tags) or unpack(self.vip)
 
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """A live identity, as far as others must respect it.
+    """A running program's claim to a name and a virtual IP, which other programs must respect.
 
-    `derived`: the address was made of the name; `open`: everybody may join the name. `stamp` orders the claims of
-    all hosts (model.claims); `host` is the member name of the host where it lives, "" for this one.
+    `derived` is True if the address was derived from the name, and `open` if any user may join the name. `stamp` orders
+    the claims of all hosts (model.claims). `host` is the member name of its host, or "" for this one.
     """
 
     name: str | None
@@ -97,26 +98,30 @@ class Claim:
 
 
 def check_name(name: str) -> str:
-    """A name in its stored form: lower case, DNS labels (RFC 1123, underscore allowed), no `.appswitch`."""
-    low = name.lower().rstrip(".")
-    low = low.removesuffix("." + DOMAIN)
-    if len(low) > _NAME_MOST or not all(_LABEL.fullmatch(part) for part in low.split(".")):
+    """Return a name in lower case and without `.appswitch`. Raises Refusal unless it is a valid, unreserved name.
+
+    A name consists of DNS labels (RFC 1123), in which underscores are also allowed.
+    """
+    normalized = name.lower().rstrip(".")
+    normalized = normalized.removesuffix("." + DOMAIN)
+    if len(normalized) > _MAX_NAME_LENGTH or not all(_LABEL.fullmatch(part) for part in normalized.split(".")):
         raise Refusal(
             f"{quoted(name)} cannot be a name: use letters, digits and, between them, '-' or '_', in parts of "
-            f"at most 63 joined by dots, {_NAME_MOST} characters in all"
+            f"at most 63 joined by dots, {_MAX_NAME_LENGTH} characters in all"
         )
-    if low == "localhost" or low.endswith(".localhost") or low == DOMAIN:
+    if normalized == "localhost" or normalized.endswith(".localhost") or normalized == DOMAIN:
         raise Refusal(f"{name!r} cannot be a name: it is reserved (RFC 6761); choose another")
-    if re.fullmatch(r"[0-9.]+", low):
+    if re.fullmatch(r"[0-9.]+", normalized):
         raise Refusal(f"{name!r} cannot be a name: it reads as an address; give it as --ip")
-    return low
+    return normalized
 
 
 def quoted(text: str) -> str:
-    return repr(text if len(text) <= _SHOWN else text[:_SHOWN] + "…")
+    return repr(text if len(text) <= _MAX_QUOTED else text[:_MAX_QUOTED] + "…")
 
 
 def check_address(text: str) -> bytes:
+    """Return the packed form of a virtual IP. Raises Refusal if the address cannot be one."""
     try:
         address = pack(text)
     except ValueError:
@@ -129,38 +134,42 @@ def check_address(text: str) -> bytes:
     if address[0] == 0xFE and address[1] & 0xC0 == 0x80:
         raise Refusal(f"{text} cannot be a virtual IP: link-local IPv6 addresses need an interface; choose another")
     if address.startswith(ULA):
-        raise Refusal(f"{text} cannot be a virtual IP: it stands for {unpack(behind(address))}; give that as --ip")
+        raise Refusal(f"{text} cannot be a virtual IP: it stands for {unpack(vip_behind(address))}; give that as --ip")
     return address
 
 
 def check_tags(texts: Iterable[str]) -> Tags:
-    """`k=v` texts as sorted pairs; the same key may carry several values."""
+    """Parse `key=value` strings into sorted pairs. A key may have several values. Raises Refusal if invalid."""
     texts = list(texts)
     for text in texts:
         if not (_TAG.fullmatch(text) and text.isprintable()):
-            several = "; for several values give --tag several times" if "," in text else ""
-            raise Refusal(f"{quoted(text)} is not a tag: write key=value, such as --tag group=1{several}")
+            hint = "; for several values give --tag several times" if "," in text else ""
+            raise Refusal(f"{quoted(text)} is not a tag: write key=value, such as --tag group=1{hint}")
     pairs = {tuple(text.split("=", 1)) for text in texts}
-    if len(",".join("=".join(pair) for pair in pairs).encode()) > TAGS_MOST:
-        raise Refusal(f"the tags are longer than {TAGS_MOST} bytes together; they travel with connections: use fewer")
+    if len(",".join("=".join(pair) for pair in pairs).encode()) > MAX_TAGS_SIZE:
+        raise Refusal(
+            f"the tags are longer than {MAX_TAGS_SIZE} bytes together; they travel with connections: use fewer"
+        )
     return tuple(sorted((key, value) for key, value in pairs))
 
 
-def changed_tags(tags: Tags, words: Sequence[str]) -> Tags:
-    """`key=value` replaces the values that the key had; `key-` removes them."""
-    removals = {word for word in words if "=" not in word and word.endswith("-")}
+def changed_tags(tags: Tags, edits: Sequence[str]) -> Tags:
+    """Apply edits to tags: `key=value` replaces the key's values, and `key-` removes them. Raises Refusal if
+    invalid.
+    """
+    removals = {edit for edit in edits if "=" not in edit and edit.endswith("-")}
     try:
-        added = check_tags(word for word in words if word not in removals)
+        added = check_tags(edit for edit in edits if edit not in removals)
     except Refusal as refusal:
         raise Refusal(str(refusal).replace("give --tag", "give the key").replace("--tag ", "")) from None
-    keys = {word[:-1] for word in removals} | {key for key, _ in added}
+    keys = {edit[:-1] for edit in removals} | {key for key, _ in added}
     new = [*added, *(pair for pair in tags if pair[0] not in keys)]
-    if len(new) > TAG_COUNT_MOST:
-        raise Refusal(f"{len(new)} tags are too many: a program has at most {TAG_COUNT_MOST}")
+    if len(new) > MAX_TAG_COUNT:
+        raise Refusal(f"{len(new)} tags are too many: a program has at most {MAX_TAG_COUNT}")
     return check_tags(map("=".join, new))
 
 
 def link_local(seed: bytes) -> bytes:
-    """An address of 169.254.1.0 - 169.254.254.255 (RFC 3927, 2.1) made of a seed."""
+    """Derive an address in 169.254.1.0 - 169.254.254.255 (RFC 3927, 2.1) from a seed."""
     number = int.from_bytes(hashlib.sha256(seed).digest()[:4], "big") % (254 * 256)
     return MAPPED + bytes((169, 254, 1 + number // 256, number % 256))

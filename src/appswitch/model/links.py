@@ -1,4 +1,4 @@
-"""`--link ALIAS=NAME`: names that mean another name, for one program. Pure."""
+"""Parses `--link ALIAS=NAME`, which makes ALIAS resolve like NAME for one program. Pure."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from appswitch.model.identity import Refusal, check_name
 
 MAX_LINKS = 1000
-#: Of all links together. A program's options must fit into one message between the switch's processes.
+#: The limit for all links together. A program's options must fit into one message between the switch's processes.
 MAX_CHARACTERS = 32_000
 
 
 def parse(texts: Sequence[str]) -> dict[str, str]:
-    """The name that each alias stands for. Raises Refusal."""
+    """Return the name that each alias stands for. Raises Refusal if a link is invalid or there are too many."""
     if len(texts) > MAX_LINKS:
         raise Refusal(f"--link: give at most {MAX_LINKS}, each as ALIAS=NAME")
     if sum(map(len, texts)) > MAX_CHARACTERS:

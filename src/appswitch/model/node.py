@@ -1,4 +1,4 @@
-"""This host as a member of a cluster, as the supervisor tells its workers and the relay."""
+"""This host's name, addresses and keys in a cluster. The supervisor sends them to its workers and the relay."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from typing import Any
 
 
 @dataclass(frozen=True, slots=True)
-class Node:
-    """Sent at their start and at each change.
+class LocalNode:
+    """Sent when a process starts and after each change. The field names are JSON keys.
 
-    `address`: where other hosts reach this one, for its rows; "" when there is none now. `bind`: the local address that
-    sockets for other hosts are bound to, which is another behind address translation. `port_range`: from which these
-    take their ports (both ends included). `keys`: 32 bytes each, already derived for headers (cluster.keys.HEADER); the
-    first signs, all are tried. `host` "": it is in no cluster.
+    `host` is the member name, or "" outside a cluster. `address` is where other hosts reach this one, or "" if there is
+    none now. `bind` is the local address of sockets for other hosts, which differs behind NAT, and `port_range` has
+    their first and last port. `keys` are 32-byte keys for headers (cluster.keys.HEADER): the first signs, and all
+    verify.
     """
 
     host: str = ""
@@ -24,11 +24,11 @@ class Node:
 
     @property
     def local(self) -> str:
-        """The address to bind sockets for other hosts to; "" when there is none now."""
+        """The address to which sockets for other hosts are bound, or "" if there is none now."""
         return self.bind or self.address
 
     def document(self) -> dict[str, Any]:
-        """As the keeper holds it."""
+        """Return the JSON form, which the keeper process stores."""
         return {
             "host": self.host,
             "address": self.address,
@@ -38,8 +38,8 @@ class Node:
         }
 
     @classmethod
-    def of(cls, document: dict[str, Any]) -> Node:
-        """Raises KeyError, TypeError or ValueError."""
+    def from_document(cls, document: dict[str, Any]) -> LocalNode:
+        """Parse the result of `document`. Raises KeyError, TypeError or ValueError if it is malformed."""
         ports = document["port_range"]
         return cls(
             str(document["host"]),

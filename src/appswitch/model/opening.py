@@ -1,4 +1,7 @@
-"""`--open`: which port of the host's loopback serves http://NAME.localhost, and which listener gets a client. Pure."""
+"""`--open`: serves a program's port as http://NAME.localhost on the host's loopback. Pure.
+
+This module parses the option, and selects the listener that gets a client. `http_host.py` finds the NAME in a request.
+"""
 
 from __future__ import annotations
 
@@ -6,29 +9,29 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from appswitch.model.address import is_any, is_loopback, is_v4, loopback_like
-from appswitch.model.exposure import BY_HOST, Place
+from appswitch.model.exposure import BY_HOST, PublishedSocket
 from appswitch.model.identity import Refusal
 from appswitch.model.service import TCP, Service
 from appswitch.text.number import whole
 
-#: Host ports that one program may open.
+#: The maximum number of host ports that one program may open.
 MAX_OPENINGS = 32
 SUFFIX = ".localhost"
 NEEDS_NAME = "--open serves http://NAME.localhost, and this program has no name: give it one with --name"
 
 
 class Opening(NamedTuple):
-    """A program's `port` is served at `host_port` of the host's loopback."""
+    """One `--open`: a program's `port` is served at `host_port` of the host's loopback."""
 
     host_port: int
     port: int
 
-    def places(self) -> list[Place]:
-        """The sockets that this takes. They are equal for all programs that open the host port."""
-        return [Place(address, self.host_port, BY_HOST) for address in ("127.0.0.1", "::1")]
+    def places(self) -> list[PublishedSocket]:
+        """Return the sockets of the host that this needs. All programs that open the host port share them."""
+        return [PublishedSocket(address, self.host_port, BY_HOST) for address in ("127.0.0.1", "::1")]
 
     def is_for(self, row: Service) -> bool:
-        """Whether it leads to this listener of its program."""
+        """Return whether this leads to `row`, a listener of the same program."""
         reachable = is_any(row.bound) or is_loopback(row.bound) or row.bound == row.vip
         return row.proto == TCP and row.port == self.port and reachable
 
@@ -42,7 +45,7 @@ class Url(NamedTuple):
 
 
 def parse(text: str) -> Opening:
-    """HOSTPORT:PORT, or one PORT for both. Raises Refusal."""
+    """Parse HOSTPORT:PORT, or one PORT for both. Raises Refusal if it is invalid."""
     first, colon, second = text.partition(":")
     host_port, port = whole(first, 1, 65535), whole(second if colon else first, 1, 65535)
     if host_port is None or port is None:
@@ -51,12 +54,12 @@ def parse(text: str) -> Opening:
 
 
 def check(openings: Iterable[Opening]) -> tuple[Opening, ...]:
-    """All of one program, without duplicates. Raises Refusal."""
+    """Return one program's openings without duplicates. Raises Refusal if they conflict or are too many."""
     by_host_port: dict[int, Opening] = {}
-    for each in openings:
-        if (first := by_host_port.setdefault(each.host_port, each)) != each:
+    for opening in openings:
+        if (first := by_host_port.setdefault(opening.host_port, opening)) != opening:
             raise Refusal(
-                f"--open leads port {each.host_port} of this host to both {first.port} and {each.port}: give each "
+                f"--open leads port {opening.host_port} of this host to both {first.port} and {opening.port}: give each "
                 "port of the host once"
             )
     if len(by_host_port) > MAX_OPENINGS:
@@ -65,7 +68,7 @@ def check(openings: Iterable[Opening]) -> tuple[Opening, ...]:
 
 
 def nearest(rows: Iterable[Service], client: bytes) -> list[Service]:
-    """Each program's best listeners: those that the client would reach natively, else those of the other family."""
+    """Return each program's best listeners: those that the client would reach natively, else the other family's."""
 
     def rank(row: Service) -> tuple[bool, bool, int]:
         return row.takes(loopback_like(client)), row.bound != row.vip, row.nearness
@@ -75,8 +78,8 @@ def nearest(rows: Iterable[Service], client: bytes) -> list[Service]:
     return [row for value, row in ranked if value == best[row.program]]
 
 
-def seen_by(row: Service, client: bytes) -> tuple[bytes, bytes]:
-    """The client's address and the server's own, in a family that the listener accepts."""
+def visible_addresses(row: Service, client: bytes) -> tuple[bytes, bytes]:
+    """Return the client's and the server's address as the server sees them, in a family that it accepts."""
     if is_v4(client) != is_v4(row.bound) and not (row.dual and is_any(row.bound)):
         client = loopback_like(row.bound)
     return client, loopback_like(client) if is_any(row.bound) else row.bound

@@ -1,7 +1,7 @@
-"""Which worker serves a new program.
+"""Chooses the worker process that will answer a new program's trapped calls. Pure.
 
 A worker and its programs take turns on one processor, so programs that call each other should have different workers.
-The choice is made before the program has run, and is final: it is a guess from what the others do now.
+The choice is made before the program runs and is final, so it is a guess from what the other programs do now.
 """
 
 from __future__ import annotations
@@ -14,16 +14,16 @@ from appswitch.model.identity import DOMAIN
 
 #: By default there is a worker for each processor, up to this number.
 MAX_DEFAULT_WORKERS = 8
-#: Trapped calls per second from which a worker counts as busy: a few percent of what it can answer.
+#: A worker counts as busy from this many trapped calls per second: a few percent of its capacity.
 BUSY_RATE = 1000.0
-#: Seconds after its start in which a program that others can reach may be about to listen.
-_STARTUP = 2.0
+#: For this many seconds after its start, a reachable program is assumed to be about to listen.
+_STARTUP_TIME = 2.0
 #: The age in seconds at which a server is half as likely to be the new program's peer.
 _HALF_WEIGHT_AGE = 10.0
 
 
 class Resident(NamedTuple):
-    """A program that a worker serves already. `peer`: it names the new program, or the new program names it."""
+    """A program that a worker already serves. `peer` is true if it or the new program mentions the other by name."""
 
     age: float
     listens: bool = False
@@ -32,34 +32,36 @@ class Resident(NamedTuple):
 
     @property
     def server_weight(self) -> float:
-        """How likely the new program is to call it: clients tend to start soon after their servers."""
-        weight = 1.0 if self.listens else 0.5 if self.reachable and self.age < _STARTUP else 0.0
+        """How likely the new program is to call this one. Clients tend to start soon after their servers."""
+        weight = 1.0 if self.listens else 0.5 if self.reachable and self.age < _STARTUP_TIME else 0.0
         return weight / (1 + max(0.0, self.age) / _HALF_WEIGHT_AGE)
 
 
 class Candidate(NamedTuple):
-    """A worker. `rate`: its recent trapped calls per second."""
+    """A worker that could be chosen. `rate` is its recent number of trapped calls per second."""
 
     residents: Sequence[Resident] = ()
     rate: float = 0.0
 
 
-def words_of(argv: Sequence[str]) -> set[str]:
-    """What may be a name or an IPv4 address in a command line, such as `web` in `curl http://web:80/`."""
+def mentioned_names(argv: Sequence[str]) -> set[str]:
+    """Return the possible names and IPv4 addresses in a command line, such as `web` in `curl http://web:80/`."""
     words = re.findall(r"[a-z0-9_.-]+", " ".join(argv[1:]).lower())
     return {word.rstrip(".").removesuffix(f".{DOMAIN}") for word in words}
 
 
 def choose(candidates: Mapping[int, Candidate]) -> int:
-    """The index of the best worker. Avoids, in this order: load, named peers, the likeliest server, many programs."""
-    weights = {index: sum(each.server_weight for each in worker.residents) for index, worker in candidates.items()}
+    """Return the best worker's index. Avoid, in this order: load, named peers, the likeliest server, many programs."""
+    weights = {
+        index: sum(resident.server_weight for resident in worker.residents) for index, worker in candidates.items()
+    }
     heaviest = max(weights.values())
 
     def cost(index: int) -> tuple[float, ...]:
         residents, rate = candidates[index]
         return (
             bool(residents) and rate >= BUSY_RATE,
-            sum(each.peer for each in residents),
+            sum(resident.peer for resident in residents),
             weights[index] == heaviest > 0,
             len(residents),
             weights[index],

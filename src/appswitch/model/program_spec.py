@@ -42,7 +42,7 @@ class Field(Generic[T]):
             raise Refusal(f"{self.flag} {error}") from None
 
     def parse(self, given: object) -> T:
-        """Raises ValueError with a message that continues the option's name."""
+        """Return the parsed value. Raises ValueError with a message that follows the option's name."""
         raise NotImplementedError
 
     def encode(self, given: object) -> object:
@@ -69,7 +69,7 @@ class Repeated(Field[tuple[str, ...]]):
 
 
 class Choice(Field[str]):
-    """The first choice is the default."""
+    """An option that takes one of a fixed set of values. The first is the default."""
 
     def __init__(self, metavar: str, help: str, choices: tuple[str, ...]) -> None:
         super().__init__(metavar, help)
@@ -95,7 +95,7 @@ class Count(Field[int]):
 
 
 class Duration(Field[float]):
-    """In seconds."""
+    """An option that takes a duration, parsed to seconds."""
 
     def __init__(self, help: str, *, default: float, limits: tuple[float, float]) -> None:
         super().__init__("TIME", f"{help} (default: {default:g}s)")
@@ -116,7 +116,7 @@ class Duration(Field[float]):
 
 
 class ProgramSpec:
-    """What was asked for one program. Reading an attribute raises Refusal if its value is invalid.
+    """The options that were requested for one program. Reading an attribute raises Refusal if its value is invalid.
 
     `switch.program_request` checks names, addresses, and how the options combine.
     """
@@ -158,12 +158,12 @@ class ProgramSpec:
     )
 
     def __init__(self, given: Mapping[Field[Any], object]) -> None:
-        """`given`: the values as written, not yet validated. None means not given."""
+        """Store the values as written, without validating them. A value of None means that the option was not given."""
         self.given = {field: value for field, value in given.items() if value is not None}
 
     @classmethod
     def from_request(cls, request: Mapping[str, Any]) -> ProgramSpec:
-        """Unknown keys are ignored: see `control.capabilities`."""
+        """Read the options of a `register` request. Unknown keys are ignored: see `control.capabilities`."""
         options = request.get("options", {})
         return cls({field: (request if field in _TOP_LEVEL else options).get(field.key) for field in FIELDS})
 

@@ -1,6 +1,6 @@
-"""What a worker and the relay of its host tell each other. A datagram is one message: its kind, then its fields.
+"""The messages between a worker and its host's relay (the UDP process). Each is a datagram: a kind byte, then fields.
 
-Both are of one version, for an upgrade replaces them together.
+The format needs no version, because an upgrade replaces both processes together.
 """
 
 from __future__ import annotations
@@ -8,14 +8,14 @@ from __future__ import annotations
 import struct
 from typing import NamedTuple
 
-#: The relay's socket, in the run directory.
+#: The name of the relay's socket in the run directory.
 SOCKET = "udp.sock"
-#: Bytes of the number that joins a question and its answer. It is random: anybody on the host may send to a worker.
-NUMBER = 8
+#: Bytes of the ID (`number`) that pairs a query with its answer. It is random, as any local user can send to a worker.
+ID_SIZE = 8
 
 
 class WhoListens(NamedTuple):
-    """Has any host a TCP listener there, of which the table does not tell yet? The relay may not answer."""
+    """Asks whether any host has a TCP listener at this address that is not in the table yet. There may be no answer."""
 
     destination: bytes
     port: int
@@ -23,7 +23,7 @@ class WhoListens(NamedTuple):
 
 
 class WillBind(NamedTuple):
-    """A program is about to bind a UDP port. The relay answers when it is ready for that."""
+    """Announces that a program is about to bind a UDP port. The relay answers when it is ready."""
 
     program: int
     port: int
@@ -31,30 +31,32 @@ class WillBind(NamedTuple):
 
 
 class Bound(NamedTuple):
-    """A program's bind(2) of a UDP socket is over. `announced`: the port of its `WillBind`, or 0."""
+    """Reports that a program's bind(2) of a UDP socket has finished. `announced` is the port of its `WillBind`, or
+    0.
+    """
 
     program: int
     cookie: int
     announced: int
 
 
-class Answer(NamedTuple):
-    """The relay's, to the question with this number."""
+class RelayAnswer(NamedTuple):
+    """The relay's answer to the query with this `number`."""
 
     number: bytes
     yes: bool
 
 
-Message = WhoListens | WillBind | Bound | Answer
+Message = WhoListens | WillBind | Bound | RelayAnswer
 
 _FORMATS: dict[type[Message], tuple[bytes, struct.Struct]] = {
-    WhoListens: (b"L", struct.Struct(f"!16sH{NUMBER}s")),
-    WillBind: (b"W", struct.Struct(f"!QH{NUMBER}s")),
+    WhoListens: (b"L", struct.Struct(f"!16sH{ID_SIZE}s")),
+    WillBind: (b"W", struct.Struct(f"!QH{ID_SIZE}s")),
     Bound: (b"B", struct.Struct("!QQH")),
-    Answer: (b"A", struct.Struct(f"!{NUMBER}s?")),
+    RelayAnswer: (b"A", struct.Struct(f"!{ID_SIZE}s?")),
 }
-#: Bytes to receive: more than any message has, so that a longer datagram is not cut to a message.
-BUFFER = max(len(kind) + fields.size for kind, fields in _FORMATS.values()) + 1
+#: The receive size. It exceeds every message, so that a longer datagram is not truncated to a valid one.
+RECEIVE_SIZE = max(len(kind) + fields.size for kind, fields in _FORMATS.values()) + 1
 
 
 def encode(message: Message) -> bytes:
@@ -63,7 +65,7 @@ def encode(message: Message) -> bytes:
 
 
 def decode(datagram: bytes) -> Message | None:
-    """None when it is no message."""
+    """Return the message in a datagram, or None if it is not valid."""
     for message, (kind, fields) in _FORMATS.items():
         if datagram.startswith(kind) and len(datagram) == len(kind) + fields.size:
             return message(*fields.unpack_from(datagram, len(kind)))

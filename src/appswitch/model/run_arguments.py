@@ -1,4 +1,4 @@
-"""Turns the arguments of `appswitch run` into a `ProgramSpec`: for the command, and for the compiled launcher."""
+"""Turns the arguments of `appswitch run` into a `ProgramSpec`, for the Python command and for the compiled launcher."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def _option(field: Field[Any]) -> Option:
     return Option(field.flag, field.metavar, field.help, field.choices, many, optional=optional)
 
 
-#: Those that describe the program.
+#: The options of `run` that describe the program.
 OPTIONS = tuple(map(_option, FIELDS))
 
 
@@ -25,13 +25,13 @@ def spec_of(values: Values) -> ProgramSpec:
 
 
 def health_command(spec: ProgramSpec) -> str | None:
-    """The COMMAND of --health cmd:COMMAND."""
+    """Return the COMMAND of --health cmd:COMMAND, or None for any other check."""
     kind, _, command = (spec.health or "").strip().partition(":")
     return command if kind.lower() == "cmd" else None
 
 
 def _hostname(values: Values) -> str | None:
-    """The program's own, if it is to have one. UsageError when it is not said which."""
+    """Return the program's own hostname, if any. Raises UsageError for a bare --hostname without --name."""
     given = values.one("--hostname")
     if given != "":
         return given
@@ -43,10 +43,10 @@ def _hostname(values: Values) -> str | None:
 
 def shortened(argv: list[str]) -> list[str]:
     """Return the start of a command line, for `appswitch ps`."""
-    room, shown = _MAX_COMMAND_LENGTH, []
-    for word in argv:
-        shown.append(word[:room])
-        room -= len(word) + 1
-        if room <= 0:
+    remaining, result = _MAX_COMMAND_LENGTH, []
+    for arg in argv:
+        result.append(arg[:remaining])
+        remaining -= len(arg) + 1
+        if remaining <= 0:
             break
-    return shown
+    return result

@@ -18,17 +18,20 @@ _SERIAL_BITS = 24
 
 
 def instance_number(program: int, serial: int = 0) -> int:
-    """Of an instance of this program; `serial` tells the program's instances apart, and may be any number."""
+    """Return the number of one of a program's instances. `serial` may be any number that distinguishes them."""
     return program << _SERIAL_BITS | serial & (1 << _SERIAL_BITS) - 1
 
 
 def program_of(instance: int) -> int:
-    """The number of the instance's program, on the host that it runs on."""
+    """Return the number of the instance's program on its own host."""
     return instance >> _SERIAL_BITS
 
 
-class Place(NamedTuple):
-    """Where a host's relay takes other hosts' datagrams, and the relay's life (`header.datagram`), 8 bytes."""
+class PeerEndpoint(NamedTuple):
+    """The address at which a relay or an egress gateway receives traffic from other hosts.
+
+    `life` is 8 bytes that identify the current incarnation of that process (`header.datagram`).
+    """
 
     address: tuple[str, int]
     life: bytes
@@ -36,18 +39,16 @@ class Place(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """A listener that can be connected to, or a UDP port.
+    """A TCP listener or a UDP port. Rows are stored as lists, so the order of the fields is fixed.
 
-    `bound` is the address given to bind() (any, loopback, or the virtual IP); `dual` tells that an IPv6
-    listener takes IPv4 too. `listener` names the local Unix listener, below the run directory; `real` is the
-    host's address and port where other hosts arrive, ("", 0) when there is none. `since` orders instances, and
-    travels with the row, so that all hosts see one order: seconds since the epoch of the author's clock when it
-    began to listen. `alone`: its program has no identity that others could reach. `state`: see model.states.
+    `bound` is the address given to bind(): any, loopback or the virtual IP. `dual` means that an IPv6 listener accepts
+    IPv4 too. `alone` means that the program has no identity that others could reach. `state` is from model.states.
+    `since` is when it began to listen, in Unix time on its own host; all hosts order instances by it.
 
-    `host` is the member name of the host whose row this is, and its only author; "" is this host. `epoch`: 8
-    random bytes of the real listener, chosen when it was opened, by which a caller's header is fresh; b"" when
-    there is none. `listener`, `program` and `cookie` mean something on the author's host only; in the rows of
-    others `listener` is "" and `cookie` is 0.
+    `host` is the member name of the row's only author, or "" for this host. `real` is the address and port of that host
+    to which other hosts connect, or ("", 0). `epoch` is 8 random bytes chosen when that port was opened, or b""; they
+    prove that a caller's header is fresh. `listener` names the Unix listener below the run directory. It, `program` and
+    `cookie` (SO_COOKIE) are meaningful only on the author's host; elsewhere `listener` is "" and `cookie` is 0.
     """
 
     vip: bytes
@@ -79,29 +80,31 @@ class Service:
 
     @property
     def label(self) -> str | None:
-        """`shop/api` for a part's instance, else the name."""
+        """A label such as `shop/api` for an instance of an application's part, otherwise the name."""
         return app_tags.label(self.name, self.tags)
 
     @property
     def remote(self) -> bool:
-        """Another host's."""
+        """Whether the instance runs on another host."""
         return self.host != ""
 
     @property
     def own_only(self) -> bool:
-        """Bound to loopback, or of a link-local client: for programs of the same virtual IP alone."""
+        """Whether only programs with the same virtual IP can reach it: it is on loopback, or its program has no
+        identity.
+        """
         return self.alone or is_loopback(self.bound)
 
     def takes(self, destination: bytes) -> bool:
-        """Does a connection to this destination address arrive at this listener, as bind(2) has it?"""
+        """Return whether a connection to this address would arrive at this listener, by the rules of bind(2)."""
         if not is_any(self.bound):
             return self.bound == destination
         return self.dual or is_v4(self.bound) == is_v4(destination)
 
     @property
     def nearness(self) -> int:
-        """Of two listeners of one program that take the same connection, the kernel gives it to the nearer one.
+        """The priority among one program's listeners that match a connection. The highest wins, as in the kernel.
 
-        That is the one bound to the very address, then the one of its family.
+        A listener on the exact address comes first, then a wildcard of the same family.
         """
         return 2 if not is_any(self.bound) else int(is_v4(self.bound))

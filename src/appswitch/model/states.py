@@ -1,4 +1,4 @@
-"""The states of an instance, and which one it is in when several causes meet."""
+"""The states of a service's instance. Each cause, such as a health check, sets a *mark*; the most severe one wins."""
 
 from __future__ import annotations
 
@@ -6,41 +6,40 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 UP = "up"
-#: It accepts, but connections wait long in its queue.
+#: It accepts connections, but they wait long in its queue.
 SLOW = "slow"
-#: It does not accept though connections wait.
+#: It accepts none although connections are waiting.
 STALLED = "stalled"
 #: Its program has not passed its first health check yet.
 STARTING = "starting"
 UNHEALTHY = "unhealthy"
 DRAINING = "draining"
 STOPPING = "stopping"
-#: Of a listener that is closed; never in the table.
+#: The listener is closed. This state is never stored in the table.
 DOWN = "down"
-#: It claims what the policy's owners reserve for others; only in listings.
+#: It claims something that the policy's owners reserve for others. This state appears only in listings.
 DENIED = "denied"
 
 HEALTHY = frozenset({UP, SLOW, STALLED})
-#: These may get new connections.
+#: Instances in these states may get new connections.
 OPEN = HEALTHY | {STARTING, UNHEALTHY}
-_GRAVITY = (UP, SLOW, STALLED, STARTING, UNHEALTHY, DRAINING, STOPPING)
+_BY_SEVERITY = (UP, SLOW, STALLED, STARTING, UNHEALTHY, DRAINING, STOPPING)
 
-#: Causes that concern all instances of a program.
+#: The causes that affect all instances of a program.
 CHECK, DRAIN = "check", "drain"
-#: Marks that change no state. Their reason names the program's egress gateway, for each address family.
+#: Causes whose marks change no state. Their `reason` names the program's egress gateway for one address family.
 GATEWAY4, GATEWAY6 = "gateway 4", "gateway 6"
-#: In place of a program's number: all programs of this host, future ones too.
+#: Used in place of a program's number to mark all programs of this host, including future ones.
 HOST = 0
 DEFAULT_GRACE = 15.0
 
 
 class Mark(NamedTuple):
-    """What one cause says.
+    """The state that one cause imposes, and its reason. The other fields apply to a program that is being stopped.
 
-    `until`: so long a stopped program's connections are waited for (monotonic clock). `signal`: it gets SIGTERM then.
-    `grace`: the seconds that it then has to end its own children, until `overdue_at`. `original` and `signalled` are
-    the progress of that, for the next supervisor (supervisor.stop_order). `refusing`: its real ports take no more
-    connections.
+    Its connections are awaited until `until` (monotonic clock). With `signal`, it then gets SIGTERM, and has `grace`
+    seconds, until `overdue_at`, to stop its own children. `original` and `signalled` save the progress for a restarted
+    supervisor (supervisor.stop_order). `refusing` means that its ports for other hosts accept no more connections.
     """
 
     state: str
@@ -55,14 +54,15 @@ class Mark(NamedTuple):
 
 
 Marks = Mapping[str, Mark]
-"""By cause."""
+"""The marks of a program or of the host, by cause."""
 
 
-def queue_of(instance: int) -> str:
-    """The cause that concerns one listener alone."""
+def queue_cause(instance: int) -> str:
+    """Return the cause for one listener's accept queue."""
     return f"queue {instance}"
 
 
-def gravest(of_host: Marks, of_program: Marks, instance: int) -> Mark:
-    marks = [*of_host.values(), *(of_program.get(cause) for cause in (CHECK, DRAIN, queue_of(instance)))]
-    return max(filter(None, marks), key=lambda mark: _GRAVITY.index(mark.state), default=Mark(UP))
+def most_severe(host_marks: Marks, program_marks: Marks, instance: int) -> Mark:
+    """Return the most severe of the marks that apply to an instance."""
+    marks = [*host_marks.values(), *(program_marks.get(cause) for cause in (CHECK, DRAIN, queue_cause(instance)))]
+    return max(filter(None, marks), key=lambda mark: _BY_SEVERITY.index(mark.state), default=Mark(UP))

@@ -1,4 +1,4 @@
-"""Sums of flows over a length of time."""
+"""Aggregated flows over a period of time, as the API and the map report them. Pure."""
 
 from __future__ import annotations
 
@@ -11,10 +11,11 @@ _DETAILS: dict[str, Any] = {"denied": int, "unresolved": int, "refused_port": in
 
 
 @dataclass(slots=True)
-class Load:
-    """`setups`: how many connects took so many microseconds. `reason`, `refused_port`: of the last refusal.
+class TrafficLoad:
+    """The traffic between a client and a service. The fields in _DETAILS are sent by name.
 
-    `denied` and `unresolved` are parts of `refusals`.
+    `setups` is a histogram of connect times in microseconds. `reason` and `refused_port` describe the last refusal.
+    `denied` and `unresolved` are included in `refusals`.
     """
 
     connects: int = 0
@@ -29,7 +30,7 @@ class Load:
     refused_port: int | None = None
     dns_name: str | None = None
 
-    def add(self, other: Load) -> None:
+    def add(self, other: TrafficLoad) -> None:
         self.connects += other.connects
         self.connects_per_s += other.connects_per_s
         self.refusals += other.refusals
@@ -43,36 +44,51 @@ class Load:
         self.setups.update(other.setups)
 
     def packed(self) -> list[Any]:
+        """Return the list that is sent to other hosts. Its form is fixed by version 0.2.0."""
         counts = self.connects, self.connects_per_s, self.refusals, self.refusals_per_s, self.open
         return [*counts, self.reason, list(self.setups.items())]
 
     def details(self) -> dict[str, Any]:
-        """What hosts send beside `packed`, whose form version 0.2.0 fixes."""
+        """Return the newer fields, which hosts send beside `packed`."""
         return {key: getattr(self, key) for key in _DETAILS}
 
-    def with_details(self, details: dict[str, Any]) -> Load:
-        """Raises TypeError if they are malformed."""
+    def with_details(self, details: dict[str, Any]) -> TrafficLoad:
+        """Return a copy with the fields of `details`. Raises TypeError if they are malformed."""
         known = {key: details[key] for key in _DETAILS if key in details}
         if not all(isinstance(value, _DETAILS[key]) for key, value in known.items()):
             raise TypeError("the load's details are malformed")
         return replace(self, **known)
 
     @classmethod
-    def of(cls, packed: object) -> Load:
-        """ValueError or TypeError."""
+    def from_packed(cls, packed: object) -> TrafficLoad:
+        """Parse the result of `packed`. Raises ValueError or TypeError if it is malformed."""
         match packed:
-            case [int(a), float(b), int(c), float(d), int(e), str() | None as reason, list(setups)] if math.isfinite(
-                b + d
-            ):
-                return cls(a, b, c, d, e, reason, Counter({int(time): int(count) for time, count in setups}))
+            case [
+                int(connects),
+                float(connect_rate),
+                int(refusals),
+                float(refusal_rate),
+                int(open_count),
+                str() | None as reason,
+                list(setups),
+            ] if math.isfinite(connect_rate + refusal_rate):
+                return cls(
+                    connects,
+                    connect_rate,
+                    refusals,
+                    refusal_rate,
+                    open_count,
+                    reason,
+                    Counter({int(time): int(count) for time, count in setups}),
+                )
         raise ValueError("the load is malformed")
 
     def quantile(self, share: float) -> int | None:
-        """The shortest time that this share of the connects did not exceed."""
-        left = share * self.setups.total()
+        """Return the connect time in microseconds that this share of the connects did not exceed, or None if empty."""
+        remaining = share * self.setups.total()
         for microseconds in sorted(self.setups):
-            left -= self.setups[microseconds]
-            if left <= 0:
+            remaining -= self.setups[microseconds]
+            if remaining <= 0:
                 return microseconds
         return None
 

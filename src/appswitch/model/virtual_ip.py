@@ -11,11 +11,12 @@ from appswitch.model.address import MAPPED, unpack
 from appswitch.model.identity import Claim, Identity, Refusal, Tags, link_local, quoted
 
 DEFAULT_RANGE = "100.64.0.0/10"
-#: Left out of every range: network address, resolver (+53) and neighbours, for the switch itself.
+#: The number of addresses at the start of every range that the switch keeps for itself, such as the resolver (+53).
 RESERVED = 256
 
 
 def check_range(text: str) -> ipaddress.IPv4Network:
+    """Parse a range for virtual IPs. Raises Refusal if it is invalid or too small."""
     try:
         network = ipaddress.IPv4Network(text)
     except ValueError:
@@ -26,19 +27,19 @@ def check_range(text: str) -> ipaddress.IPv4Network:
 
 
 def resolver_address(network: ipaddress.IPv4Network) -> str:
-    """Where programs send their DNS queries."""
+    """Return the address to which programs send their DNS queries."""
     return str(network.network_address + 53)
 
 
 def derived_vip(name: str, network: ipaddress.IPv4Network, attempt: int = 0) -> bytes:
-    """The name's virtual IP: a hash into the range, so the same on every host; `attempt` counts collisions."""
+    """Hash a name into the range, which gives the same virtual IP on every host. `attempt` counts collisions."""
     digest = hashlib.sha256(f"{attempt}:{name}".encode()).digest()
     offset = RESERVED + int.from_bytes(digest[:8], "big") % (network.num_addresses - RESERVED - 1)
     return MAPPED + (network.network_address + offset).packed
 
 
 def is_shared(name: str | None, patterns: Iterable[str]) -> bool:
-    """May every user join this name?"""
+    """Return whether every user may join this name."""
     return name is not None and any(fnmatchcase(name, pattern) for pattern in patterns)
 
 
@@ -53,11 +54,11 @@ def assign(
     seed: bytes,
     shared: Iterable[str] = (),
 ) -> Identity:
-    """The identity a request gets, given the live ones by virtual IP; `Refusal` when it would take another's.
+    """Return the identity for a new program. `live` has the current claims by virtual IP.
 
-    A name stands for one address and an address belongs to one user (root may join any; `shared` holds
-    patterns of names that everybody may join). Of two names that hash to one address the first to live keeps
-    it and the other takes the next of its own sequence.
+    A name has one address, and an address belongs to one user. Root may join any address, and anybody may join a name
+    that matches a pattern in `shared`. If two names hash to one address, the later one takes its next hash. Raises
+    Refusal if the request conflicts with a running program.
     """
     if ip is None and name is None:
         vip = link_local(seed)
@@ -86,17 +87,17 @@ def assign(
             vip = derived_vip(name, network, attempt)
         derived = True
     claims = list(live.get(vip, ()))
-    # A shared name opens the address that it lives at, and no other one.
+    # A shared name opens only the address that it already has.
     open_to_all = is_shared(name, shared) and any(is_shared(claim.name, shared) for claim in claims)
     if uid != 0 and not open_to_all:
         joined = any(claim.uid == uid for claim in claims)
         for claim in claims:
-            # root may have joined this user's programs: they are still this user's
+            # The address is still this user's if root has joined it.
             if claim.uid != uid and not (claim.uid == 0 and joined):
-                what = f"the name {name!r}" if claim.name == name and name else f"the address {unpack(vip)}"
+                subject = f"the name {name!r}" if claim.name == name and name else f"the address {unpack(vip)}"
                 where = f" on host {claim.host}" if claim.host else ""
                 raise Refusal(
-                    f"{what} belongs to a running program of user {claim.uid}{where}: choose another, or start "
+                    f"{subject} belongs to a running program of user {claim.uid}{where}: choose another, or start "
                     "the switch with --share for it"
                 )
     return Identity(name, vip, tags, uid, derived=derived)

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterable
 
 from appswitch.header import egress
-from appswitch.model.gateway import NO_WAY_OUT
+from appswitch.model.gateway import NO_EGRESS_GATEWAY
 from appswitch.model.service import Service
 from appswitch.peer.dialer import CONNECT_TIMEOUT, LAST_TIMEOUT, Dialer
 from appswitch.peer.egress_gateways import THIS_HOST
@@ -39,7 +39,7 @@ class GatewayDialer(Dialer):
     def __init__(self, hosts: Hosts, rows: Iterable[Service], clock: Callable[[], float] = time.monotonic) -> None:
         super().__init__(hosts, rows, LAST_TIMEOUT, clock)
         #: After FAILED: the errno for the program, and the cause in words.
-        self.program_error, self.failure = errno.ENETUNREACH, NO_WAY_OUT
+        self.program_error, self.failure = errno.ENETUNREACH, NO_EGRESS_GATEWAY
         #: After CONNECTED: whether the program is to use this gateway from now on.
         self.is_new_home = False
         self._give_up_at = clock() + DESTINATION_TIMEOUT

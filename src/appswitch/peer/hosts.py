@@ -12,7 +12,7 @@ from typing import Final
 from appswitch.header.connection import Sender
 from appswitch.header.keys import KeyRing
 from appswitch.model.identity import Tags
-from appswitch.model.node import Node
+from appswitch.model.node import LocalNode
 from appswitch.model.policy.party import Party
 from appswitch.model.routing.balance import endpoint
 from appswitch.model.service import Service
@@ -66,14 +66,14 @@ class Hosts:
     """`node` is this host as a member; outside a cluster there are no keys, and no other hosts."""
 
     def __init__(self) -> None:
-        self.node = Node()
+        self.node = LocalNode()
         self.ring: KeyRing | None = None
         self._sender: Final = Sender(os.urandom)
         self._peers: Final[OrderedDict[str, Peer]] = OrderedDict()
         #: Addresses that did not answer → until when they are tried last.
         self._silent: Final[dict[str, float]] = {}
 
-    def join(self, node: Node) -> None:
+    def join(self, node: LocalNode) -> None:
         """What the supervisor says of this host, now."""
         if (node.host, node.address, node.bind) != (self.node.host, self.node.address, self.node.bind):
             self._peers.clear()  # the network may be another

@@ -9,7 +9,7 @@ import socket
 
 from appswitch.linux.ports import bind_in
 from appswitch.model import tunnel
-from appswitch.model.node import Node
+from appswitch.model.node import LocalNode
 
 log = logging.getLogger("appswitch.worker")
 
@@ -19,7 +19,7 @@ _TRIES = 16
 OVERLAP = 30.0
 
 
-def listen(node: Node, family: int) -> tuple[socket.socket, str] | None:
+def listen(node: LocalNode, family: int) -> tuple[socket.socket, str] | None:
     """(a new one, the address that other hosts reach it at); None when there is none to be had, which is logged.
 
     At the node's address, in the family of the program's listener if possible, so that what it accepts looks like
@@ -41,9 +41,9 @@ def listen(node: Node, family: int) -> tuple[socket.socket, str] | None:
         return None
 
 
-def enters_tunnel(node: Node, before: str) -> bool:
+def enters_tunnel(node: LocalNode, before: str) -> bool:
     """Whether a port at the address `before` is being replaced because the cluster becomes secure."""
-    return tunnel.has(node.address) and bool(before) and not tunnel.has(before)
+    return tunnel.is_tunnel_address(node.address) and bool(before) and not tunnel.is_tunnel_address(before)
 
 
 def _bound(family: int, address: str, port_range: tuple[int, int] | None) -> socket.socket:

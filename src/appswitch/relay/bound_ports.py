@@ -22,7 +22,7 @@ from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.udp_diag import UdpSocket
 from appswitch.model import relay_messages
 from appswitch.model.address import MAPPED, is_loopback
-from appswitch.model.relay_messages import Answer, Bound, WhoListens, WillBind
+from appswitch.model.relay_messages import Bound, RelayAnswer, WhoListens, WillBind
 from appswitch.model.service import UDP, Service, instance_number
 from appswitch.relay.host_socket import PeerRelays
 from appswitch.relay.loopback import Loopback
@@ -56,7 +56,7 @@ class BoundPorts:
         hosts: PeerRelays,
         sharing: Loopback,
         closed: Callable[[Program, int], None],
-        asked: Callable[[WhoListens, Callable[[Answer], None]], None] = lambda question, answer: None,
+        asked: Callable[[WhoListens, Callable[[RelayAnswer], None]], None] = lambda question, answer: None,
         served: Callable[[Program, list[int]], None] = lambda program, ports: None,
     ) -> None:
         self._served = served
@@ -126,7 +126,7 @@ class BoundPorts:
     def _on_message(self, _events: int) -> None:
         for _ in range(_BATCH):
             try:
-                datagram, worker = self._socket.recvfrom(relay_messages.BUFFER)
+                datagram, worker = self._socket.recvfrom(relay_messages.RECEIVE_SIZE)
             except OSError:
                 return
             match relay_messages.decode(datagram):
@@ -135,14 +135,14 @@ class BoundPorts:
                 case WillBind() as told:
                     if (program := self._by_id.get(told.program)) is not None:
                         self._loopback.announce(program, told.port)
-                    self._answer(worker, Answer(told.number, True))
+                    self._answer(worker, RelayAnswer(told.number, True))
                 case Bound() as bound if (program := self._by_id.get(bound.program)) is not None:
                     if bound.announced:
                         self._loopback.over(program, bound.announced)
                     self._named[program].add(bound.cookie)
                     self._changed(program)
 
-    def _answer(self, worker: str | bytes, answer: Answer) -> None:
+    def _answer(self, worker: str | bytes, answer: RelayAnswer) -> None:
         with suppress(OSError):  # it has ended
             self._socket.sendto(relay_messages.encode(answer), socket.MSG_DONTWAIT, worker)
 

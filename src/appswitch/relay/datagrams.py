@@ -20,14 +20,14 @@ from appswitch.model.address import is_link_local
 from appswitch.model.containers import engine_tags
 from appswitch.model.flow import NO_LISTENER
 from appswitch.model.gateway import RESOLVER
-from appswitch.model.identity import Tags, behind
-from appswitch.model.node import Node
+from appswitch.model.identity import Tags, vip_behind
+from appswitch.model.node import LocalNode
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.routing import balance
 from appswitch.model.routing.affinity import must_leave, undrained
 from appswitch.model.routing.decision import ByGateway, Deny, Leave, Reach, Refuse
 from appswitch.model.routing.resolve import where
-from appswitch.model.service import UDP, Place, Service
+from appswitch.model.service import UDP, PeerEndpoint, Service
 from appswitch.relay import packets
 from appswitch.relay.affinity import Affinity
 from appswitch.relay.bound_ports import BoundPorts
@@ -132,7 +132,7 @@ class Datagrams:
             table,
             stats,
             self._outcomes,
-            lambda address: self._under.get(behind(address), ()),
+            lambda address: self._under.get(vip_behind(address), ()),
             self._programs.get,
             write,
             self._refuse,
@@ -164,7 +164,7 @@ class Datagrams:
         else:
             self._asking.told(said, now)
 
-    def join(self, node: Node) -> None:
+    def join(self, node: LocalNode) -> None:
         """This host's place in its cluster, at the start and whenever it changes."""
         self._hosts.join(node)
         self._place()
@@ -402,7 +402,7 @@ class Datagrams:
         """If this answers a client on this host from before a restart, open the conversation as that client would."""
         (source_port,) = struct.unpack_from("!H", packet.raw, packet.at)
         back = packet.destination + packet.source + struct.pack("!HH", packet.port, source_port)
-        for client in self._under.get(behind(packets.stored(packet.destination)), ())[:ASKED]:
+        for client in self._under.get(vip_behind(packets.stored(packet.destination)), ())[:ASKED]:
             if self.affinity.awaits(client, back, server) and back not in self._flows.hops(client.id):
                 raw = packets.udp(packet.destination, packet.port, packet.source, source_port, b"")
                 if raw is not None and (question := packets.parse(raw)) is not None:
@@ -464,7 +464,7 @@ class Datagrams:
         flow = self._flows.begin(program.id, now, DENIED)
         return self._flows.lead(flow, program.id, key, _Refused(Reason.POLICY))
 
-    def _found(self, question: Question, host: str, place: Place, instance: int, now: float) -> None:
+    def _found(self, question: Question, host: str, place: PeerEndpoint, instance: int, now: float) -> None:
         """Another host has said who takes what waits."""
         program, key, first = question.program, question.key, question.packets[0]
         assert program.identity is not None

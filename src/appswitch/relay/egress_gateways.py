@@ -16,7 +16,7 @@ from appswitch.header.datagram import DATA, Datagram
 from appswitch.linux.event_loop import EventLoop
 from appswitch.model.gateway import RESOLVER
 from appswitch.model.routing import balance
-from appswitch.model.service import UDP, Place, Service
+from appswitch.model.service import UDP, PeerEndpoint, Service
 from appswitch.model.states import OPEN
 from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.relay.host_socket import OtherHost, PeerRelays
@@ -57,7 +57,7 @@ class DatagramGateways:
     def _read(self) -> None:
         rows = self._gateways.all()
         self.any = bool(rows)
-        servers = tuple((socket.AF_UNSPEC, Place(row.real, row.epoch)) for row in balance.usable(rows) or rows)
+        servers = tuple((socket.AF_UNSPEC, PeerEndpoint(row.real, row.epoch)) for row in balance.usable(rows) or rows)
         self.resolvers = dataclasses.replace(self.resolvers, servers=servers, rotate=True)
 
     def pick(self, rows: Sequence[Service], program: int, vip: bytes, destination: bytes) -> Service:

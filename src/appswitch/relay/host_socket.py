@@ -22,9 +22,9 @@ from appswitch.linux.ports import bind_in
 from appswitch.linux.sockopt import IP_MTU_DISCOVER, IPV6_MTU_DISCOVER, PMTUDISC_DONT, SO_RCVBUFFORCE
 from appswitch.model import tunnel
 from appswitch.model.identity import Tags
-from appswitch.model.node import Node
+from appswitch.model.node import LocalNode
 from appswitch.model.policy.party import Party
-from appswitch.model.service import Place
+from appswitch.model.service import PeerEndpoint
 from appswitch.peer.source_check import check_source
 from appswitch.table.store import Table
 
@@ -73,7 +73,7 @@ class PeerRelays:
         self, loop: EventLoop, table: Table, stats: Stats, arrived: Callable[[Datagram, tuple[str, int]], None]
     ) -> None:
         self._loop, self._table, self._stats, self._arrived = loop, table, stats, arrived
-        self._node = Node()
+        self._node = LocalNode()
         self._ring: KeyRing | None = None
         self._socket: socket.socket | None = None
         self._sender = Sender(os.urandom)
@@ -95,16 +95,16 @@ class PeerRelays:
         return self._node.address, self._socket.getsockname()[1]
 
     @property
-    def place(self) -> Place | None:
+    def place(self) -> PeerEndpoint | None:
         """Both."""
-        return Place(self.real, self.life) if self.real[0] else None
+        return PeerEndpoint(self.real, self.life) if self.real[0] else None
 
-    def join(self, node: Node) -> None:
+    def join(self, node: LocalNode) -> None:
         """This host's place in the cluster, at the start and whenever it changes."""
         before, self._node = self._node, node
         moved = (node.bind, node.port_range, bool(node.host)) != (before.bind, before.port_range, bool(before.host))
         self._ring = KeyRing(node.keys) if node.host and node.keys else None
-        if not self._sender.life.startswith(tunnel.mark(node.address)):
+        if not self._sender.life.startswith(tunnel.host_bytes(node.address)):
             self._begin_life()
         if moved or (self._socket is None and node.address):
             self.close()
@@ -112,7 +112,7 @@ class PeerRelays:
                 self._open()
 
     def _begin_life(self) -> None:
-        mark = tunnel.mark(self._node.address)
+        mark = tunnel.host_bytes(self._node.address)
         self._sender, self._windows = Sender(lambda size: mark + os.urandom(size - len(mark))), Windows()
 
     def _open(self) -> None:
@@ -171,7 +171,7 @@ class PeerRelays:
 
     def _check_source(self, found: Datagram, source: str) -> None:
         """Conversations are found by their sender's life, so no host may use another's. Raises Unauthenticated."""
-        if not found.sender.startswith(tunnel.mark(source)):
+        if not found.sender.startswith(tunnel.host_bytes(source)):
             raise Unauthenticated("it has the life of another host's relay")
         check_source(self._table, source, found.party, opens=found.kind & ~datagram.FIRST == datagram.DATA)
 

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 
 from appswitch.header import datagram
 from appswitch.header.datagram import Datagram
-from appswitch.model.identity import behind
-from appswitch.model.relay_messages import Answer, WhoListens
+from appswitch.model.identity import vip_behind
+from appswitch.model.relay_messages import RelayAnswer, WhoListens
 from appswitch.model.service import TCP
 from appswitch.model.states import OPEN
 from appswitch.relay.host_socket import OtherHost, PeerRelays
@@ -31,7 +31,7 @@ _OPEN = 1024
 
 @dataclass(slots=True)
 class _Question:
-    answer: Callable[[Answer], None]
+    answer: Callable[[RelayAnswer], None]
     number: bytes
     until: float
     asked: set[bytes]
@@ -46,13 +46,13 @@ class ListenerQuestions:
         self._numbers = 0
         self._questions: dict[int, _Question] = {}
 
-    def ask(self, question: WhoListens, answer: Callable[[Answer], None]) -> None:
+    def ask(self, question: WhoListens, answer: Callable[[RelayAnswer], None]) -> None:
         """Pass a worker's question on; `answer` takes what goes back to it, which may be nothing."""
         destination, port, number = question
         now = time.monotonic()
         for old in [key for key, each in self._questions.items() if each.until <= now]:
             del self._questions[old]
-        asked, complete = places(self._table, behind(destination))
+        asked, complete = places(self._table, vip_behind(destination))
         if self._hosts.place is None or not asked or len(self._questions) >= _OPEN:
             return
         self._numbers += 1
@@ -73,10 +73,10 @@ class ListenerQuestions:
         if there or not question.asked:
             del self._questions[key]
             if there or question.all_asked:
-                question.answer(Answer(question.number, there))
+                question.answer(RelayAnswer(question.number, there))
 
 
 def listens(table: Table, destination: bytes, port: int) -> bool:
     """Has this host a listener that others may connect to?"""
-    rows, _ = table.lookup(behind(destination), port, TCP)
+    rows, _ = table.lookup(vip_behind(destination), port, TCP)
     return any(not row.remote and not row.own_only and row.state in OPEN and row.takes(destination) for row in rows)

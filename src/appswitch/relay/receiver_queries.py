@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from appswitch.header import datagram
 from appswitch.header.datagram import Datagram
 from appswitch.linux.timers import Timers
-from appswitch.model.service import Place
+from appswitch.model.service import PeerEndpoint
 from appswitch.relay.host_socket import OtherHost, PeerRelays
 from appswitch.relay.packets import Packet, Reason
 from appswitch.relay.program import Program
@@ -48,14 +48,14 @@ class Question:
     source: bytes
     destination: bytes
     number: int
-    asked: dict[bytes, tuple[str, Place]]
+    asked: dict[bytes, tuple[str, PeerEndpoint]]
     packets: list[Packet] = field(default_factory=list)
     size: int = 0
     denied: bool = False
     timer: int = 0
 
 
-def places(table: Table, vip: bytes) -> tuple[dict[bytes, tuple[str, Place]], bool]:
+def places(table: Table, vip: bytes) -> tuple[dict[bytes, tuple[str, PeerEndpoint]], bool]:
     """The other hosts that have programs under a virtual IP, by the lives of their relays, and whether that is all."""
     others = dict.fromkeys(claim.host for claim in table.claims(vip) if claim.host)
     found = ((host, table.relay(host)) for host in others)
@@ -72,7 +72,7 @@ class TakerQuestions:
         hosts: PeerRelays,
         table: Table,
         stats: Stats,
-        found: Callable[[Question, str, Place, int, float], None],
+        found: Callable[[Question, str, PeerEndpoint, int, float], None],
         nobody: Callable[[Question, Reason, float], None],
     ) -> None:
         self._hosts, self._table, self._stats, self._found, self._nobody = hosts, table, stats, found, nobody

@@ -13,14 +13,14 @@ from appswitch.header import datagram
 from appswitch.header.datagram import Datagram
 from appswitch.linux import device
 from appswitch.model.address import is_loopback, is_v4
-from appswitch.model.identity import behind
+from appswitch.model.identity import vip_behind
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import remote_client
 from appswitch.model.routing import balance
 from appswitch.model.routing.affinity import FAILING
 from appswitch.model.routing.decision import Reach
 from appswitch.model.routing.resolve import arrives
-from appswitch.model.service import UDP, Place, Service, program_of
+from appswitch.model.service import UDP, PeerEndpoint, Service, program_of
 from appswitch.relay import packets
 from appswitch.relay.affinity import Affinity
 from appswitch.relay.conntrack import Change, Flows, Hop, free_port
@@ -110,14 +110,14 @@ class RemoteConversations:
             return not away.provisional
         version = self._table.version()
         if version != away.version:
-            place: Place | None = None
+            place: PeerEndpoint | None = None
             if away.host:
                 place = self._table.relay(away.host)
-                rows, _ = self._table.lookup(behind(away.destination), away.port, UDP)
+                rows, _ = self._table.lookup(vip_behind(away.destination), away.port, UDP)
                 instance = away.host, program_of(away.instance)
                 away.failing = any((row.host, row.program) == instance and row.state in FAILING for row in rows)
             elif (row := self._table.service(away.row)) is not None:
-                place, away.failing = Place(row.real, row.epoch), row.state in FAILING
+                place, away.failing = PeerEndpoint(row.real, row.epoch), row.state in FAILING
             if place != (away.address, away.life):
                 return False
             away.version = version
@@ -311,7 +311,7 @@ class RemoteConversations:
         said = [(each, self._refuses(each, found)) for each in islice(self._programs(found.destination), ASKED)]
         takers = [program.row(found.port, found.destination) for program, refused in said if refused is None]
         # Without those whose claim to the address is barred (`table.claims`).
-        rows = self._table.lookup(behind(found.destination), found.port, UDP, more=takers)[0]
+        rows = self._table.lookup(vip_behind(found.destination), found.port, UDP, more=takers)[0]
         takers = balance.usable([row for row in rows if not row.remote and not row.cookie])
         denied = [(each, refused[1]) for each, refused in said if refused and refused[0] is Reason.POLICY]
         verdict = datagram.NOBODY

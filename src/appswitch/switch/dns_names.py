@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from appswitch.model.address import pack, unpack
-from appswitch.model.identity import behind
+from appswitch.model.identity import vip_behind
 from appswitch.model.states import OPEN
 from appswitch.table.store import Table
 
@@ -20,7 +20,7 @@ class TableDirectory:
 
     def names(self, address: str) -> list[str]:
         try:
-            return self._table.names_of(behind(pack(address))) or []
+            return self._table.names_of(vip_behind(pack(address))) or []
         except ValueError:
             return []
 

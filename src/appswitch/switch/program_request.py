@@ -8,7 +8,7 @@ from typing import Any
 
 from appswitch.model import exposure, health, links, opening
 from appswitch.model.identity import (
-    TAG_COUNT_MOST,
+    MAX_TAG_COUNT,
     Refusal,
     Tags,
     check_address,
@@ -50,8 +50,8 @@ class ProgramRequest:
 def check_request(message: Mapping[str, Any], argv: Sequence[str] = (), user: int | None = None) -> ProgramRequest:
     """Validate the `ProgramSpec` in a `register` message. Raises Refusal if it is invalid."""
     spec = ProgramSpec.from_request(message)
-    if len(spec.tags) > TAG_COUNT_MOST:
-        raise Refusal(f"{len(spec.tags)} tags are too many: give at most {TAG_COUNT_MOST}")
+    if len(spec.tags) > MAX_TAG_COUNT:
+        raise Refusal(f"{len(spec.tags)} tags are too many: give at most {MAX_TAG_COUNT}")
     tags, options = check_tags(spec.tags), _options(spec)
     if options.generator == KERNEL:
         _check_kernel(options)

@@ -18,7 +18,7 @@ import socket
 from collections.abc import Iterable, Iterator
 
 from appswitch.linux import ports
-from appswitch.model.exposure import PATIENCE, Place, unanswered
+from appswitch.model.exposure import LISTEN_WARNING_DELAY, PublishedSocket, unserved_port_warning
 from appswitch.model.identity import Refusal
 from appswitch.model.opening import Url
 from appswitch.model.service import TCP, Service
@@ -37,12 +37,12 @@ def conflicting_programs(entry: ProgramEntry, entries: Iterable[ProgramEntry]) -
     ]
 
 
-def _wanted(entry: ProgramEntry) -> list[list[Place]]:
+def _wanted(entry: ProgramEntry) -> list[list[PublishedSocket]]:
     """Return the addresses that each `--expose` and `--open` option of a program needs."""
     return [item.places() for item in entry.options.expose] + [item.places() for item in entry.options.open]
 
 
-def leading_to(entry: ProgramEntry | None, row: Service, rows: Iterable[Service]) -> list[Place | Url]:
+def leading_to(entry: ProgramEntry | None, row: Service, rows: Iterable[Service]) -> list[PublishedSocket | Url]:
     """Return the host addresses and URLs that lead to one of a program's listeners. `rows` includes its others."""
     if entry is None or not entry.places or row.remote or row.proto != TCP:
         return []
@@ -69,13 +69,13 @@ def problem(entry: ProgramEntry, rows: Iterable[Service], now: float) -> str | N
     """Return a message if a program still does not listen on a published port some time after its start, or None."""
     if (entry.options.expose or entry.options.open) and not entry.places:
         return "its published ports were not available when this switch adopted it: free them, and restart it"
-    if now - entry.since < PATIENCE:
+    if now - entry.since < LISTEN_WARNING_DELAY:
         return None
     own_rows = [row for row in rows if row.program == entry.number]
     for port in entry.options.publish:
         if not any((row.port, row.proto) == (port.inner, port.proto) for row in own_rows):
             return f"nothing answers at port {port.name} of the gateways: it does not listen on its port {port.inner}"
-    return unanswered(entry.options.expose, own_rows)
+    return unserved_port_warning(entry.options.expose, own_rows)
 
 
 def reserve(entry: ProgramEntry, entries: Iterable[ProgramEntry], uid: int) -> None:
@@ -94,7 +94,7 @@ def reserve(entry: ProgramEntry, entries: Iterable[ProgramEntry], uid: int) -> N
         raise
 
 
-def add(entry: ProgramEntry, places: list[Place], entries: Iterable[ProgramEntry], uid: int) -> None:
+def add(entry: ProgramEntry, places: list[PublishedSocket], entries: Iterable[ProgramEntry], uid: int) -> None:
     """Like `reserve`, for one option's addresses. A second one is IPv6, which the host may lack."""
     others, already_held = [other for other in entries if other is not entry], len(entry.places)
     try:
@@ -132,7 +132,7 @@ def release(entry: ProgramEntry, entries: Iterable[ProgramEntry], keep: int = 0)
     return fds
 
 
-def _shared(place: Place, entry: ProgramEntry, others: list[ProgramEntry]) -> int | None:
+def _shared(place: PublishedSocket, entry: ProgramEntry, others: list[ProgramEntry]) -> int | None:
     """Return a copy of another instance's socket for this port, or None. Raises Refusal if another service has it."""
     for other, taken, fd in _held_ports(others):
         if taken.overlaps(place):
@@ -146,26 +146,26 @@ def _shared(place: Place, entry: ProgramEntry, others: list[ProgramEntry]) -> in
     return None
 
 
-def _conflict_error(place: Place, taken: Place, other: ProgramEntry) -> Refusal:
+def _conflict_error(place: PublishedSocket, taken: PublishedSocket, other: ProgramEntry) -> Refusal:
     holder = f"{other.identity.label} (program {other.number}, at {taken})"
     use = f"opened with --open, by {holder}" if taken.by_host else f"published, for port {taken.port} of {holder}"
     remedy = "choose another with --open HOSTPORT:PORT" if place.by_host else "choose another"
     return Refusal(f"port {place.host_port} of this host is already {use}: {remedy}, or stop that program")
 
 
-def _held_ports(entries: Iterable[ProgramEntry]) -> Iterator[tuple[ProgramEntry, Place, int]]:
+def _held_ports(entries: Iterable[ProgramEntry]) -> Iterator[tuple[ProgramEntry, PublishedSocket, int]]:
     for entry in entries:
         for place, fd in zip(entry.places, entry.fds.get("ports", ()), strict=True):
             yield entry, place, fd
 
 
-def _check_privilege(place: Place, uid: int) -> None:
+def _check_privilege(place: PublishedSocket, uid: int) -> None:
     first = ports.first_unprivileged()
     if uid not in (0, os.geteuid()) and place.host_port < first:
         raise _privilege_error(place, first)
 
 
-def _bind(place: Place, uid: int, *, optional: bool) -> int | None:
+def _bind(place: PublishedSocket, uid: int, *, optional: bool) -> int | None:
     """Return a bound socket, or None if it is `optional` and the host lacks the address. Raises Refusal."""
     _check_privilege(place, uid)
     family = socket.AF_INET6 if ":" in place.address else socket.AF_INET
@@ -187,7 +187,7 @@ def _bind(place: Place, uid: int, *, optional: bool) -> int | None:
         raise _bind_error(place, error, ports.first_unprivileged()) from None
 
 
-def _bind_error(place: Place, error: OSError, first: int) -> Refusal:
+def _bind_error(place: PublishedSocket, error: OSError, first: int) -> Refusal:
     if error.errno in (errno.EACCES, errno.EPERM):
         return _privilege_error(place, first)
     if error.errno == errno.EADDRINUSE:
@@ -205,7 +205,7 @@ def _bind_error(place: Place, error: OSError, first: int) -> Refusal:
     return Refusal(f"port {place.host_port} of this host cannot be opened at {place}: {error.strerror or error}")
 
 
-def _privilege_error(place: Place, first: int) -> Refusal:
+def _privilege_error(place: PublishedSocket, first: int) -> Refusal:
     option, port = ("--open", place.host_port) if place.by_host else ("--expose", place.port)
     return Refusal(
         f"port {place.host_port} of this host requires root: publish one from {first} up, such as {option} "

@@ -7,7 +7,7 @@ from contextlib import closing
 
 from appswitch.model import publication
 from appswitch.model.identity import Refusal
-from appswitch.model.publication import Port, Publication
+from appswitch.model.publication import GatewayPort, Publication
 from appswitch.table import gateways
 from appswitch.table.records import Records
 from appswitch.table.store import Table
@@ -25,7 +25,7 @@ def check_at(values: Iterable[str]) -> tuple[str, ...]:
     return (publication.ALL,) if publication.ALL in map(str.lower, names) else tuple(sorted(names))
 
 
-def check_ports(texts: Iterable[str]) -> tuple[Port, ...]:
+def check_ports(texts: Iterable[str]) -> tuple[GatewayPort, ...]:
     """Parse the values of --expose as gateway ports. Raises Refusal if they are invalid."""
     ports = tuple(dict.fromkeys(map(publication.parse, texts)))
     if not ports:
@@ -35,7 +35,7 @@ def check_ports(texts: Iterable[str]) -> tuple[Port, ...]:
     return ports
 
 
-def claim(wanted: list[Publication], local: list[Publication], records: Records, own: str) -> tuple[Port, ...]:
+def claim(wanted: list[Publication], local: list[Publication], records: Records, own: str) -> tuple[GatewayPort, ...]:
     """Return the wanted ports with the stamps that order their claims. Raises Refusal on a conflict.
 
     `local` are the publications of this host, whose name is `own`.

@@ -14,9 +14,9 @@ from typing import Any, NamedTuple, Protocol
 from appswitch.model import app_tags
 from appswitch.model.address import unpack
 from appswitch.model.containers.container import Container
-from appswitch.model.exposure import Place
+from appswitch.model.exposure import PublishedSocket
 from appswitch.model.identity import Claim, Identity, Refusal
-from appswitch.model.publication import Port, Publication
+from appswitch.model.publication import GatewayPort, Publication
 from appswitch.model.virtual_ip import assign, derived_vip, is_shared, resolver_address
 from appswitch.switch import publishing
 from appswitch.switch.fd_store import FdStore, with_prefix
@@ -58,7 +58,7 @@ class ProgramEntry:
     worker: int = 0
     fds: dict[str, list[int]] = field(default_factory=dict)
     device: str = ""
-    places: list[Place] = field(default_factory=list)
+    places: list[PublishedSocket] = field(default_factory=list)
     fenced: str = ""
     hostname: str | None = None
     container: Container | None = None
@@ -111,7 +111,7 @@ class ProgramEntry:
         entry.fenced, entry.hostname = document.get("fenced", ""), document.get("hostname")
         entry.container = Container.from_document(document["container"]) if document.get("container") else None
         entry.chose_egress = document.get("chose_egress", options.egress != trap_options.ALLOW)
-        entry.places = [Place(*place) for place in document["places"]]
+        entry.places = [PublishedSocket(*place) for place in document["places"]]
         rest = iter(fds)
         entry.fds = {kind: list(itertools.islice(rest, count)) for kind, count in document["fds"].items()}
         return entry
@@ -154,11 +154,11 @@ def _check_hostname(hostname: str, vip: bytes, live: dict[bytes, list[Claim]], h
 
 def _check_application(identity: Identity, others: Iterable[Identity]) -> None:
     """Raise Refusal if a program of another application file has the virtual IP: the two would share a loopback."""
-    files = app_tags.files(identity.tags)
+    files = app_tags.file_digests(identity.tags)
     if not files:
         return
     for other in others:
-        if other.vip == identity.vip and app_tags.files(other.tags) not in (set(), files):
+        if other.vip == identity.vip and app_tags.file_digests(other.tags) not in (set(), files):
             same_name = identity.name is not None and other.name == identity.name
             what = f"the name {identity.name!r}" if same_name else f"the address {unpack(identity.vip)}"
             raise Refusal(
@@ -258,7 +258,7 @@ class Registry:
         self.entries[number] = entry
         return entry
 
-    def _claim_ports(self, entry: ProgramEntry, hosts: ClusterClaims | None) -> tuple[Port, ...]:
+    def _claim_ports(self, entry: ProgramEntry, hosts: ClusterClaims | None) -> tuple[GatewayPort, ...]:
         if hosts is None:
             raise Refusal("--at needs a cluster, and this switch is not in one: join one, or leave --at out")
         own = hosts.own_name()

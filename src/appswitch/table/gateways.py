@@ -8,8 +8,8 @@ from typing import Any
 
 from appswitch.model.address import pack
 from appswitch.model.gateway import Gateway
-from appswitch.model.publication import Port, Publication
-from appswitch.model.service import PROTOCOLS, Place
+from appswitch.model.publication import GatewayPort, Publication
+from appswitch.model.service import PROTOCOLS, PeerEndpoint
 from appswitch.table.records import Records
 
 GATEWAY, PUBLICATION = "gateway", "publication"
@@ -61,10 +61,10 @@ def real_addresses(value: Any) -> list[str]:
         return []
 
 
-def _place(value: Any) -> Place | None:
+def _place(value: Any) -> PeerEndpoint | None:
     match value:
         case [[str(address), int(port)], bytes(life)] if _is_port(port) and len(life) == 8:
-            return Place((str(ip_address(address)), port), life)
+            return PeerEndpoint((str(ip_address(address)), port), life)
     return None
 
 
@@ -76,11 +76,11 @@ def publications(records: Records, own: str) -> Iterator[Publication]:
                     yield Publication(host or own, int(key), name, vip, uid, tuple(map(str, at)), port)
 
 
-def _port(value: Any) -> Port | None:
+def _port(value: Any) -> GatewayPort | None:
     match value:
         case [int(outer), int(inner), int(proto), int(stamp), *_]:
             if _is_port(outer) and _is_port(inner) and proto in PROTOCOLS and 0 <= stamp < 1 << 62:
-                return Port(outer, inner, proto, stamp)
+                return GatewayPort(outer, inner, proto, stamp)
     return None
 
 

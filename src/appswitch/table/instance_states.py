@@ -11,7 +11,7 @@ from typing import Any
 
 from appswitch.model.event import Event, of_service
 from appswitch.model.service import Service
-from appswitch.model.states import CHECK, DRAIN, HOST, Mark, gravest
+from appswitch.model.states import CHECK, DRAIN, HOST, Mark, most_severe
 from appswitch.table import changes, events
 from appswitch.table.codec import encode_service, pack, read_service, unpack
 from appswitch.table.generations import Generations
@@ -43,7 +43,7 @@ class Marks:
 
     def reason(self, row: Service) -> str | None:
         """Why it is in its state, as far as this host knows."""
-        return None if row.remote else gravest(self.of(HOST), self.of(row.program), row.instance).reason or None
+        return None if row.remote else most_severe(self.of(HOST), self.of(row.program), row.instance).reason or None
 
     def put(self, programs: Iterable[int], cause: str, mark: Mark | None) -> None:
         """None takes the mark away. OSError when there is no room; nothing is changed then."""
@@ -67,7 +67,7 @@ class Marks:
 
     def applied(self, row: Service, txn: Any) -> Service:
         """A row of this host with the state that it has now."""
-        state = gravest(self._of(HOST, txn), self._of(row.program, txn), row.instance).state
+        state = most_severe(self._of(HOST, txn), self._of(row.program, txn), row.instance).state
         return row if state == row.state else replace(row, state=state)
 
     def forget(self, program: int, txn: Any) -> None:
@@ -79,7 +79,9 @@ class Marks:
         if row is not before:
             txn.put(key, encode_service(row), db=self._services)
             self._generations.changed(row.vip, txn)
-        return of_service(before, row, gravest(self._of(HOST, txn), self._of(row.program, txn), row.instance).reason)
+        return of_service(
+            before, row, most_severe(self._of(HOST, txn), self._of(row.program, txn), row.instance).reason
+        )
 
     def _of(self, program: int, txn: Any) -> dict[str, Mark]:
         value = txn.get(_key(program), db=self._marks)

@@ -9,7 +9,7 @@ from functools import lru_cache
 
 from appswitch.model.address import unpack
 from appswitch.model.flow import REFUSED, Flow, to_instance
-from appswitch.model.identity import Identity, behind
+from appswitch.model.identity import Identity, vip_behind
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.routing.decision import Audited, ByEngine, Decision, Deny, Leave, Refuse
@@ -71,7 +71,7 @@ class Outcomes(Recorder):
 
     def named(self, client: Party, source: bytes) -> Party:
         """Another host's client, with the name to record it under. Version 0.1.0 sends no name."""
-        names = self._table.names_of(behind(source)) if client.groups_only else None
+        names = self._table.names_of(vip_behind(source)) if client.groups_only else None
         return client._replace(name=names[0] if names else client.name or unpack(source))
 
     def admit_outsider(

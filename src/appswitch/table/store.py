@@ -21,7 +21,7 @@ import lmdb
 from appswitch.linux.storage import reserve
 from appswitch.model import event
 from appswitch.model.identity import Claim, Identity
-from appswitch.model.service import TCP, Place, Service
+from appswitch.model.service import TCP, PeerEndpoint, Service
 from appswitch.table import changes as watchers
 from appswitch.table import events, gateways
 from appswitch.table.claims import Claims, allowed, one_of_each_host
@@ -316,16 +316,16 @@ class Table:
                         txn.put(key, value, db=self._services)
                         self._generations.changed(vip_of_key(key), txn)
 
-    def relay(self, host: str) -> Place | None:
+    def relay(self, host: str) -> PeerEndpoint | None:
         """Where the relay of a host ("": this one) takes others' datagrams; None when there is no such place."""
         with self._env.begin() as txn:
             value = txn.get(host_id(host), db=self._relays)
         if value is None:
             return None
         _, address, port, life = unpack(value)
-        return Place((address, port), life)
+        return PeerEndpoint((address, port), life)
 
-    def set_relay(self, host: str, place: Place | None) -> None:
+    def set_relay(self, host: str, place: PeerEndpoint | None) -> None:
         """Write (or, for None, delete) it. OSError when there is no room for it."""
         with self._writer.transaction() as txn:
             if place is None:

@@ -29,7 +29,7 @@ class TrustTable:
 
     def host_at(self, address: str) -> str | None:
         """The member that has this tunnel address."""
-        name = self._get(tunnel.plain(address).encode() or b"-")
+        name = self._get(tunnel.unmapped(address).encode() or b"-")
         return None if name is None else name.decode()
 
     def put(self, authority: bytes | None, hosts: Mapping[str, str]) -> None:

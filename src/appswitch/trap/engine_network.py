@@ -12,7 +12,7 @@ from contextlib import AbstractContextManager, suppress
 from appswitch.linux import other_namespace, ports, sock_diag
 from appswitch.linux.sockopt import SO_NETNS_COOKIE
 from appswitch.model.containers.container import Container
-from appswitch.model.exposure import Place
+from appswitch.model.exposure import PublishedSocket
 
 #: The engines' namespaces by cookie, with one entry for each program. Their sockets count as the host's (`namespaces`).
 by_cookie: dict[bytes, list[EngineNetwork]] = {}
@@ -37,7 +37,7 @@ class EngineNetwork:
         """Return a context manager that runs its block inside the namespace."""
         return other_namespace.of_socket(self.diag.fileno())
 
-    def bind(self, endpoint: Place) -> int:
+    def bind(self, endpoint: PublishedSocket) -> int:
         """Return a TCP socket that is bound in the namespace. Raises OSError."""
         family = socket.AF_INET6 if ":" in endpoint.address else socket.AF_INET
         with self.entered(), socket.socket(family) as sock:

@@ -26,7 +26,7 @@ from appswitch.linux.arch import NUMBERS
 from appswitch.linux.seccomp import Call
 from appswitch.linux.storage import reserve
 from appswitch.model.containers.container import NOBODY
-from appswitch.model.node import Node
+from appswitch.model.node import LocalNode
 from appswitch.model.wait_budget import WaitBudget
 from appswitch.table.counters import Counters
 from appswitch.table.ends import RESERVED, TCP
@@ -189,7 +189,7 @@ class WorkerLoop:
             case messages.Forgotten(key):
                 self._worker.listeners.reserved_ports.forgotten(key)
 
-    def _set_node(self, node: Node) -> None:
+    def _set_node(self, node: LocalNode) -> None:
         """Apply this host's cluster membership, at the worker's start and on every change."""
         hosts = self._worker.hosts
         before = hosts.node

@@ -9,7 +9,7 @@ from appswitch.model.exposure import Exposure
 from appswitch.model.health import Check
 from appswitch.model.opening import Opening
 from appswitch.model.program_spec import ProgramSpec
-from appswitch.model.publication import Port
+from appswitch.model.publication import GatewayPort
 from appswitch.model.service import KERNEL_LISTENER
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 
@@ -52,7 +52,7 @@ class ProgramOptions:
     expose: tuple[Exposure, ...] = ()
     weight: int = ProgramSpec.weight.default
     health: Check | None = None
-    publish: tuple[Port, ...] = ()
+    publish: tuple[GatewayPort, ...] = ()
     at: tuple[str, ...] = ()
     open: tuple[Opening, ...] = ()
     link: dict[str, str] = field(default_factory=dict)
@@ -85,7 +85,7 @@ class ProgramOptions:
             message = message | {"health": Check(*message["health"])}
         waits = tuple(WaitFor(name, port, bytes.fromhex(vip)) for name, port, vip in message["wait_for"])
         expose = tuple(Exposure(*item) for item in message["expose"])
-        publish = tuple(Port(*item) for item in message.get("publish", ()))
+        publish = tuple(GatewayPort(*item) for item in message.get("publish", ()))
         message = message | {"publish": publish, "at": tuple(message.get("at", ()))}
         opened = tuple(Opening(*item) for item in message.get("open", ()))
         return cls(**(message | {"wait_for": waits, "expose": expose, "open": opened}))

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 
 from appswitch.model import relay_messages
-from appswitch.model.relay_messages import NUMBER, Answer, Bound, Message, WhoListens, WillBind
+from appswitch.model.relay_messages import ID_SIZE, Bound, Message, RelayAnswer, WhoListens, WillBind
 from appswitch.trap.events import Events
 
 #: The maximum number of unanswered requests that are remembered.
@@ -46,7 +46,7 @@ class RelayClient:
         """Register a callback, and return the id of its request."""
         if len(self._callbacks) >= _MAX_PENDING:
             del self._callbacks[next(iter(self._callbacks))]
-        request_id = os.urandom(NUMBER)
+        request_id = os.urandom(ID_SIZE)
         self._callbacks[request_id] = on_answer
         return request_id
 
@@ -68,6 +68,9 @@ class RelayClient:
         assert self._socket is not None
         with suppress(OSError):
             for _ in range(_MAX_PENDING):
-                answer = relay_messages.decode(self._socket.recv(relay_messages.BUFFER))
-                if isinstance(answer, Answer) and (on_answer := self._callbacks.pop(answer.number, None)) is not None:
+                answer = relay_messages.decode(self._socket.recv(relay_messages.RECEIVE_SIZE))
+                if (
+                    isinstance(answer, RelayAnswer)
+                    and (on_answer := self._callbacks.pop(answer.number, None)) is not None
+                ):
                     on_answer(answer.yes)

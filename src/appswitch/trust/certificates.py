@@ -84,7 +84,7 @@ class Authority:
                 raise ValueError("altered outside its signed part")
             names = _alternative_names(certificate)
             [address] = map(str, names.get_values_for_type(x509.IPAddress))
-            if not tunnel.has(address):
+            if not tunnel.is_tunnel_address(address):
                 raise ValueError(address)
             return Host(*_request(certificate), address, _uri(names, _TOKEN), certificate.serial_number, der)
 

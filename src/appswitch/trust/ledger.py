@@ -222,4 +222,4 @@ def _is_endpoint(address: str, gossip_port: int) -> bool:
         is_plain = str(ipaddress.ip_address(address)) == address and "%" not in address
     except ValueError:
         return False
-    return is_plain and not tunnel.has(address) and type(gossip_port) is int and 0 < gossip_port < 65535
+    return is_plain and not tunnel.is_tunnel_address(address) and type(gossip_port) is int and 0 < gossip_port < 65535

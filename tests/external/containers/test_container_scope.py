@@ -14,7 +14,7 @@ from appswitch.model.address import pack
 from appswitch.model.containers import engine_tags, sandbox, sandbox_changes
 from appswitch.model.containers.container import Attachment, Container
 from appswitch.model.containers.sandbox import PodFacts, Sandbox
-from appswitch.model.identity import TAGS_MOST, Identity, Refusal, check_name, check_tags
+from appswitch.model.identity import MAX_TAGS_SIZE, Identity, Refusal, check_name, check_tags
 from appswitch.model.policy.verdict import Access
 from appswitch.model.virtual_ip import derived_vip
 from appswitch.table import sandboxes, store
@@ -110,7 +110,7 @@ def test_labels_that_do_not_fit_are_named_and_the_service_account_stays() -> Non
     assert ("k8s.serviceaccount", "web") in tags
     assert ("group", "admin") not in tags
     assert {key for key, _ in labels} - {key for key, _ in tags} == set(dropped) != set()
-    assert len(",".join(map("=".join, tags))) <= TAGS_MOST
+    assert len(",".join(map("=".join, tags))) <= MAX_TAGS_SIZE
 
 
 def test_a_new_address_is_on_a_neighbours_network_or_on_an_unknown_one() -> None:

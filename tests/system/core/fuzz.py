@@ -22,7 +22,7 @@ from appswitch.header.connection import Sender
 from appswitch.linux import procmem
 from appswitch.linux.seccomp import Call
 from appswitch.model.address import pack
-from appswitch.model.node import Node
+from appswitch.model.node import LocalNode
 from appswitch.table.ends import End
 from appswitch.trap import core_support
 from appswitch.trap.inbound.arrivals import Arrivals
@@ -127,9 +127,9 @@ def play_headers(bench, rng):
         worker.listeners.real_ports.renew_epoch(listener)
         assert not lets_in(listener, header), "of the epoch before, whose counters are forgotten"
 
-    worker.hosts.join(Node(host="here", address="127.0.0.1", bind="127.0.0.1", keys=(rng.randbytes(32),)))
+    worker.hosts.join(LocalNode(host="here", address="127.0.0.1", bind="127.0.0.1", keys=(rng.randbytes(32),)))
     bench.play(steps())
-    worker.hosts.join(Node())
+    worker.hosts.join(LocalNode())
 
 
 def fuzz(seconds, first):

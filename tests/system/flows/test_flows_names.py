@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from appswitch.dns import message as dns
-from appswitch.model.traffic import Load
+from appswitch.model.traffic import TrafficLoad
 from support import modes
 from support.program import wait_until
 from support.released import Versions, use
@@ -77,9 +77,9 @@ def test_a_failed_lookup_is_one_flow_with_a_name_that_the_client_can_reach(switc
 
 
 def test_details_of_a_load_travel_apart_from_what_older_hosts_read():
-    load = Load(refusals=3, reason="no", denied=2, refused_port=80)
-    assert Load.of(load.packed()).with_details(load.details() | {"later": 1}) == load
-    assert Load.of(load.packed()).with_details({}).denied == 0
+    load = TrafficLoad(refusals=3, reason="no", denied=2, refused_port=80)
+    assert TrafficLoad.from_packed(load.packed()).with_details(load.details() | {"later": 1}) == load
+    assert TrafficLoad.from_packed(load.packed()).with_details({}).denied == 0
     with pytest.raises(TypeError):
         load.with_details({"denied": "many"})
 

@@ -12,7 +12,7 @@ from appswitch.header.connection import Sender
 from appswitch.header.keys import KeyRing
 from appswitch.model.address import pack, unpack
 from appswitch.model.identity import Claim
-from appswitch.model.node import Node
+from appswitch.model.node import LocalNode
 from appswitch.model.service import Service
 from appswitch.table.store import Table
 from support.hosts import Host, Hosts
@@ -27,8 +27,8 @@ def name_of(host: Host) -> str:
     return f"host-{host.number}"
 
 
-def node_of(host: Host, /, **changes: Any) -> Node:
-    return dataclasses.replace(Node(name_of(host), host.address, host.address, None, (KEY,)), **changes)
+def node_of(host: Host, /, **changes: Any) -> LocalNode:
+    return dataclasses.replace(LocalNode(name_of(host), host.address, host.address, None, (KEY,)), **changes)
 
 
 def up(host: Host, /, *options: str, senders: int | None = None, **changes: Any) -> None:

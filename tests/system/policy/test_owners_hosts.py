@@ -5,7 +5,7 @@ import signal
 import socket
 from contextlib import closing
 
-from appswitch.model.gateway import NO_WAY_OUT
+from appswitch.model.gateway import NO_EGRESS_GATEWAY
 from appswitch.table import compiled
 from appswitch.table.store import Table
 from support.policies import ALLOWED, SERVE, apply, enforce, outcome, owner
@@ -83,7 +83,7 @@ def test_a_gateway_that_is_not_entitled_stops_serving(hosts, udp_on):
         wait_until(lambda: serves() == (True, None), lambda: str(serves()))
         assert "A gateway loses its claim" in apply(edge, owner("gateway = true", "host = 'other'")).stdout
         wait_until(lambda: serves() == (False, "EACCES"), lambda: str(serves()))
-        assert edge.ask("denials")[-1]["rule"] == NO_WAY_OUT
+        assert edge.ask("denials")[-1]["rule"] == NO_EGRESS_GATEWAY
         with closing(Table(str(edge.run_dir / "table"))) as table:
             enforce(table, owner("gateway = true", "host = 'edge'"))
             wait_until(lambda: serves() == (True, None), lambda: str(serves()))

@@ -17,7 +17,7 @@ from appswitch.linux.timers import Timers
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.model.policy.verdict import Access
-from appswitch.model.service import Place
+from appswitch.model.service import PeerEndpoint
 from appswitch.relay import packets, receiver_queries
 from appswitch.relay.packets import Packet, Reason
 from appswitch.relay.program import Program
@@ -25,14 +25,14 @@ from appswitch.relay.receiver_queries import PATIENCE, TakerQuestions
 from support.manual_clock import ManualClock
 
 SERVER, CLIENT = "10.0.0.2", "10.0.0.1"
-PLACES = {name: Place((f"192.0.2.{number}", 5), name.encode() * 8) for number, name in enumerate("bcd")}
+PLACES = {name: PeerEndpoint((f"192.0.2.{number}", 5), name.encode() * 8) for number, name in enumerate("bcd")}
 
 
 class Cluster:
     """Stands for the socket between hosts, and for the table."""
 
     def __init__(self) -> None:
-        self.place: Place | None = Place(("192.0.2.9", 5), b"a" * 8)
+        self.place: PeerEndpoint | None = PeerEndpoint(("192.0.2.9", 5), b"a" * 8)
         self.sent: list[tuple[bytes, bytes]] = []
         self.hosts = ["", "b", "c", "d", "unknown"]
         self.outcome: list[object] = []
@@ -50,13 +50,13 @@ class Cluster:
         assert vip == pack(SERVER)
         return [SimpleNamespace(host=host) for host in self.hosts * 2]
 
-    def relay(self, host: str) -> Place | None:
+    def relay(self, host: str) -> PeerEndpoint | None:
         return PLACES.get(host)
 
     def add(self, name: str, n: int = 1) -> None:
         self.stats[name] += n
 
-    def found(self, question: Any, host: str, place: Place, instance: int, now: float) -> None:
+    def found(self, question: Any, host: str, place: PeerEndpoint, instance: int, now: float) -> None:
         self.outcome.append((host, place, instance, len(question.packets)))
 
     def nobody(self, question: Any, reason: Reason, now: float) -> None:

@@ -25,7 +25,7 @@ from appswitch.model.address import pack
 from appswitch.model.gateway import Gateway
 from appswitch.model.policy.party import outsider
 from appswitch.model.policy.versions import Version, id_of
-from appswitch.model.service import Place
+from appswitch.model.service import PeerEndpoint
 from appswitch.switch import trust_file
 from appswitch.switch.policy import exchange, signatures
 from appswitch.switch.router.secure import tls
@@ -230,7 +230,7 @@ def test_only_an_admins_policy_counts(hosts, udp_on):
             secret = using.identity(admin).admin.secret
             offer(5, lambda id_, packed: signatures.prove(secret, id_, b"a text with the same short id"))
             offer(10**14, lambda id_, packed: signatures.prove(own, id_, packed))
-            mine = Gateway("h3", False, [], [], {}, Place((two.address, 22), bytes(8)), None)
+            mine = Gateway("h3", False, [], [], {}, PeerEndpoint((two.address, 22), bytes(8)), None)
             refused = two.counters()["rows_refused"]
             gateways.put_gateway(table.records, mine)
             wait_until(lambda: two.counters()["rows_refused"] > refused, lambda: "the gateway to be refused")

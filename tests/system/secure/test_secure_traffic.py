@@ -161,7 +161,7 @@ def test_a_source_address_tells_which_host_is_calling(lab, udp_on):
     assert counted("header_forged") == [3]
 
     def send(sock, life_of, claimed, to=udp.real):
-        life = tunnel.mark(using.identity(life_of).host.address) + bytes(5)
+        life = tunnel.host_bytes(using.identity(life_of).host.address) + bytes(5)
         fields = udp.epoch, life, next(counter), udp.instance, vip, udp.vip, 4000, 80, (), b"?", party(claimed)
         sock.sendto(datagram.encode(datagram.Datagram(datagram.DATA, 0, *fields), ring), to)
 

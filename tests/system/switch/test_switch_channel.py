@@ -8,7 +8,7 @@ import pytest
 
 from appswitch.channel import codec, messages
 from appswitch.model.containers.container import Attachment, Container
-from appswitch.model.exposure import Place
+from appswitch.model.exposure import PublishedSocket
 from appswitch.model.identity import Identity
 
 
@@ -18,7 +18,7 @@ def test_values_and_descriptors_arrive_under_their_names():
         "identity": Identity("web", bytes(range(16)), (("team", "é\udcff"),), 1000),
         "options": {"weight": 2},
         "again": False,
-        "places": [Place("::", 8080, 80)],
+        "places": [PublishedSocket("::", 8080, 80)],
         "container": Container("id", "pod", "", None, ["192.0.2.1"], 7, [Attachment("172.18.0.2", 16, "back")]),
         "acceptors": [],
         "trace": None,

@@ -11,7 +11,7 @@ import pytest
 
 from appswitch.channel import codec
 from appswitch.channel.messages import Keep
-from appswitch.model.exposure import Place
+from appswitch.model.exposure import PublishedSocket
 from appswitch.switch.fd_store import StoredItem, with_prefix
 from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.program_request import check_request
@@ -33,7 +33,7 @@ def entry() -> ProgramEntry:
     found = registry.claim(check_request(message, message["argv"]), uid=1000, pid=7)
     found.attached, found.since, found.worker, found.device = True, 12.5, 3, "tun"
     found.fds = {"ports": [9], "listener": [10], "device": [11], "acceptors": [12, 13], "diags": [14, 15], "dns": []}
-    found.places = [Place("0.0.0.0", 8080, 80)]
+    found.places = [PublishedSocket("0.0.0.0", 8080, 80)]
     return found
 
 

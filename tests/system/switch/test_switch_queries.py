@@ -1,7 +1,7 @@
 """Answers to queries, as far as they are decisions over values."""
 
 from appswitch.model.address import pack
-from appswitch.model.exposure import PATIENCE, Exposure
+from appswitch.model.exposure import LISTEN_WARNING_DELAY, Exposure
 from appswitch.model.identity import Identity
 from appswitch.switch.published_ports import problem
 from appswitch.switch.queries.connections import live_connections
@@ -47,5 +47,5 @@ def test_a_program_has_some_time_until_it_must_listen_where_it_is_published() ->
     entry = ProgramEntry(1, identity, options, ("web",), 1, attached=True, since=1000.0)
     assert "were not available" in (problem(entry, [], 1000.0) or "")
     entry.places = [("0.0.0.0", 8098, 81)]
-    assert problem(entry, [], 1000.0 + PATIENCE - 1) is None
-    assert "port 8098 of the host" in (problem(entry, [], 1000.0 + PATIENCE) or "")
+    assert problem(entry, [], 1000.0 + LISTEN_WARNING_DELAY - 1) is None
+    assert "port 8098 of the host" in (problem(entry, [], 1000.0 + LISTEN_WARNING_DELAY) or "")

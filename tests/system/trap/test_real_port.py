@@ -2,7 +2,7 @@
 
 import socket
 
-from appswitch.model.node import Node
+from appswitch.model.node import LocalNode
 from appswitch.peer import listening
 
 
@@ -17,7 +17,9 @@ def test_another_port_is_chosen_when_another_worker_listens_first(monkeypatch):
                 rival.listen()
 
         monkeypatch.setattr(listening, "bind_in", bind_in)
-        real, _ = listening.listen(Node(host="here", address="127.0.0.1", port_range=(1024, 65535)), socket.AF_INET)
+        real, _ = listening.listen(
+            LocalNode(host="here", address="127.0.0.1", port_range=(1024, 65535)), socket.AF_INET
+        )
         with real:
             assert real.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
             assert real.getsockname() != rival.getsockname()

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from appswitch.model.node import Node
+from appswitch.model.node import LocalNode
 from appswitch.model.service import Service
 from appswitch.table.counters import Counters
 from appswitch.table.store import Table
@@ -43,7 +43,7 @@ def scene(tmp_path, monkeypatch):
         pending=None,
         supervisor=supervisor,
         diag=None,
-        hosts=SimpleNamespace(node=Node()),
+        hosts=SimpleNamespace(node=LocalNode()),
         alone=True,
         per_user=1000,
         on_readable=None,

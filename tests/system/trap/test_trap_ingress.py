@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from appswitch.model.address import pack
-from appswitch.model.exposure import PATIENCE, Exposure
+from appswitch.model.exposure import LISTEN_WARNING_DELAY, Exposure
 from appswitch.model.identity import Identity
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
 
@@ -31,7 +31,7 @@ def test_a_program_that_does_not_serve_what_it_publishes_is_told_of_in_time(capl
     with socket.socket() as port:
         PublishedPorts().publish(worker, program, {exposure.places()[0]: port.detach()})
     [(moment, look)] = timers
-    assert 0 < moment <= PATIENCE
+    assert 0 < moment <= LISTEN_WARNING_DELAY
     with caplog.at_level(logging.WARNING):
         look()
         worker.programs.clear()  # it has ended

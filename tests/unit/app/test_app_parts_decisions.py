@@ -92,5 +92,5 @@ def test_a_policy_that_names_a_part_is_shown_the_right_form():
 
 def test_tables_hide_only_the_tags_of_an_applications_programs():
     tags = ["app.managed=true", "app.part=shop/api", "app.x=1"]
-    assert app_tags.shown_tags({"name": "shop", "part": "api", "tags": tags}) == ["app.x=1"]
-    assert app_tags.shown_tags({"name": "other", "part": None, "tags": tags}) == tags
+    assert app_tags.visible_tags({"name": "shop", "part": "api", "tags": tags}) == ["app.x=1"]
+    assert app_tags.visible_tags({"name": "other", "part": None, "tags": tags}) == tags

@@ -8,7 +8,7 @@ from appswitch.cluster import rows
 from appswitch.cluster.ring import Ring
 from appswitch.model.address import pack
 from appswitch.model.identity import Claim
-from appswitch.model.service import Place
+from appswitch.model.service import PeerEndpoint
 from appswitch.table import codec, poke
 from unit.cluster.mirrors import CLIENT, VIP, hosts, row
 
@@ -109,7 +109,7 @@ def test_the_rows_of_a_host_that_is_gone_go(hosts):
 
 def test_where_a_host_s_relay_is_comes_and_goes_with_it(hosts):
     a, b = hosts
-    place = Place(("10.0.0.1", 5), b"12345678")
+    place = PeerEndpoint(("10.0.0.1", 5), b"12345678")
     a.table.set_relay("", place)
     b.hear(a.mirror.changed([]))
     assert b.table.relay("a") == place
@@ -226,7 +226,7 @@ def test_a_restricted_mirror_exchanges_nothing_that_a_connection_needs(hosts):
     a.mirror.restrict({"policy"})
     for host in hosts:
         host.table.put_service(row())
-        host.table.set_relay("", Place(("10.0.0.1", 9), b"12345678"))
+        host.table.set_relay("", PeerEndpoint(("10.0.0.1", 9), b"12345678"))
         for kind in ("policy", "gateway"):
             host.table.records.put(kind, "", 1)
 

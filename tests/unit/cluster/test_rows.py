@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from appswitch.cluster import rows
-from appswitch.model.identity import TAGS_MOST, Claim
-from appswitch.model.service import Place, Service
+from appswitch.model.identity import MAX_TAGS_SIZE, Claim
+from appswitch.model.service import PeerEndpoint, Service
 
 VIP = st.binary(min_size=16, max_size=16)
 WORD = st.text("abcxyz019-", min_size=1, max_size=10)
@@ -78,14 +78,14 @@ def test_rows_that_would_break_connections_are_refused():
     key = b"s" + bytes(27)
     row = dataclasses.replace(rows.service_of_key("b", key), real=("10.0.0.1", 5), epoch=b"12345678")
     assert rows.service("b", key, rows.service_value(row)).epoch == row.epoch
-    full = (("k", "v" * (TAGS_MOST - 2)),)
+    full = (("k", "v" * (MAX_TAGS_SIZE - 2)),)
     assert rows.service("b", key, rows.service_value(dataclasses.replace(row, tags=full))).tags == full
     for changes in (
         {"epoch": b"1234567"},
         {"epoch": b"123456789"},
-        {"tags": (("k", "v" * (TAGS_MOST + 1)),)},
-        {"tags": (("k", "ä" * (TAGS_MOST // 2 + 1)),)},
-        {"tags": tuple((f"k{number}", "v" * 100) for number in range(TAGS_MOST // 100))},
+        {"tags": (("k", "v" * (MAX_TAGS_SIZE + 1)),)},
+        {"tags": (("k", "ä" * (MAX_TAGS_SIZE // 2 + 1)),)},
+        {"tags": tuple((f"k{number}", "v" * 100) for number in range(MAX_TAGS_SIZE // 100))},
     ):
         with pytest.raises(rows.Malformed):
             rows.service("b", key, rows.service_value(dataclasses.replace(row, **changes)))
@@ -140,7 +140,7 @@ def test_later_versions_may_say_more():
     assert rows.service("b", b"s" + bytes(27), msgpack.packb([*fields, "more"])) == row
     assert rows.programs(rows.info_value(5)) == 5
     assert rows.programs(msgpack.packb({"programs": 5, "more": []})) == 5
-    place = Place(("10.0.0.1", 5), b"12345678")
+    place = PeerEndpoint(("10.0.0.1", 5), b"12345678")
     assert rows.relay(rows.info_value(5, place)) == place
     assert rows.relay(msgpack.packb({"relay": [*place.address, place.life, "more"]})) == place
     for told in (None, [], ["10.0.0.1", 0, place.life], ["here", 5, place.life], ["10.0.0.1", 5, b"short"]):

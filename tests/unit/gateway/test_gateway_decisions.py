@@ -21,7 +21,7 @@ from appswitch.model.address import pack
 from appswitch.model.gateway import Gateway, GatewaySettings
 from appswitch.model.identity import Claim, Refusal
 from appswitch.model.policy.party import Party
-from appswitch.model.publication import ALL, Port, Publication
+from appswitch.model.publication import ALL, GatewayPort, Publication
 from appswitch.model.service import TCP, UDP
 from appswitch.switch.program_request import check_request
 from appswitch.table import gateways
@@ -32,7 +32,7 @@ EDGE = Gateway("edge", True, [(0, "*"), (7, "own-*")])
 
 
 def wish(name, stamp=0, host="a", uid=0, at=ALL, proto=TCP):
-    return Publication(host, 1, name, name.encode().ljust(16), uid, (at,), Port(443, 80, proto, stamp))
+    return Publication(host, 1, name, name.encode().ljust(16), uid, (at,), GatewayPort(443, 80, proto, stamp))
 
 
 @given(st.permutations([wish("late", 3), wish("shop", 2, "z"), wish("shop", 4, "b"), wish("shop", 1, "c", uid=7)]))

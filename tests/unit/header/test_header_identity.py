@@ -15,7 +15,7 @@ from appswitch.header.keys import KeyRing
 from appswitch.header.refused import Malformed, Misdirected, Refused, Replayed, Stale, Truncated, Unauthenticated
 from appswitch.header.window import SIZE, Windows
 from appswitch.model.address import MAPPED, pack
-from appswitch.model.identity import TAGS_MOST, Refusal, check_tags
+from appswitch.model.identity import MAX_TAGS_SIZE, Refusal, check_tags
 from unit.header.identities import CLIENT, row
 
 KEY, OTHER_KEY = b"k" * 32, b"o" * 32
@@ -128,7 +128,7 @@ def test_fields_of_others_are_ignored():
         signed((0xE0, PROOF), (0xE1, b"=1")),
         signed((0xE0, PROOF), (0xE1, b"group=1,")),
         signed((0xE0, PROOF), (0xE1, b"\xff=1")),
-        signed((0xE0, PROOF), (0xE1, b"a=" + b"x" * TAGS_MOST)),
+        signed((0xE0, PROOF), (0xE1, b"a=" + b"x" * MAX_TAGS_SIZE)),
         proxy2.encode(CLIENT, 1, pack("100.64.1.1"), 80, b""),
     ],
 )
@@ -242,4 +242,4 @@ def test_all_tags_that_a_program_may_have_travel():
     with pytest.raises(Refusal, match="1024 bytes"):
         check_tags([*texts, "more=" + "x" * 30])
     with pytest.raises(ValueError, match="more than 1024"):
-        written(tags=(("k", "v" * TAGS_MOST),))
+        written(tags=(("k", "v" * MAX_TAGS_SIZE),))

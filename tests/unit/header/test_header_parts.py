@@ -12,11 +12,11 @@ from appswitch.header.parts import MOST, WAIT, Parts, cut, goes_whole
 from appswitch.header.refused import Malformed
 from appswitch.header.window import Windows
 from appswitch.linux.timers import Timers
-from appswitch.model.identity import TAGS_MOST
+from appswitch.model.identity import MAX_TAGS_SIZE
 from support.manual_clock import ManualClock
 
 RING, LIFE = KeyRing([b"k" * 32]), b"the life"
-LONGEST_TAGS = tuple((letter, letter * (TAGS_MOST // 4 - 3)) for letter in "abcd")
+LONGEST_TAGS = tuple((letter, letter * (MAX_TAGS_SIZE // 4 - 3)) for letter in "abcd")
 
 
 def made(counter: int, payload: bytes, sender: bytes = b"a sender", **changes: object) -> Datagram:

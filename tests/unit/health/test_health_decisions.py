@@ -83,7 +83,11 @@ def test_one_connect_finds_out_whether_a_silent_host_is_back(tmp_path: Path) -> 
 
 
 def test_thresholds() -> None:
-    check, now, seen = health.check_of(ProgramSpec.from_request({"options": {"health": "tcp"}})), health.Health(), ""
+    check, now, seen = (
+        health.check_of(ProgramSpec.from_request({"options": {"health": "tcp"}})),
+        health.HealthState(),
+        "",
+    )
     assert check is not None
     for result in "-+--+---+-++":
         now = now.after(check, passed=result == "+")

@@ -16,7 +16,7 @@ VIP = pack("10.0.0.1")
 
 
 def test_tags_are_measured_in_bytes() -> None:
-    count = identity.TAGS_MOST // 55
+    count = identity.MAX_TAGS_SIZE // 55
     assert identity.check_tags(f"k{number}={'e' * 50}" for number in range(count))
     with pytest.raises(Refusal, match="bytes together"):
         identity.check_tags(f"k{number}={'é' * 50}" for number in range(count))

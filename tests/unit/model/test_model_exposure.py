@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from appswitch.model.address import ANY, ANY4, LOOPBACK4, LOOPBACK6, pack
-from appswitch.model.exposure import Exposure, Place, parse, unanswered
+from appswitch.model.exposure import Exposure, PublishedSocket, parse, unserved_port_warning
 from appswitch.model.identity import Refusal
 from appswitch.model.service import UDP, Service
 
@@ -88,7 +88,7 @@ def test_no_address_means_all_of_both_families() -> None:
     ],
 )
 def test_places_that_cannot_both_be_had(one: str, other: str, clash: bool) -> None:
-    first, second = Place(one, 8080, 80), Place(other, 8080, 81)
+    first, second = PublishedSocket(one, 8080, 80), PublishedSocket(other, 8080, 81)
     assert first.overlaps(second) == second.overlaps(first) == clash
     assert not first.overlaps(second._replace(host_port=8081))
 
@@ -117,16 +117,16 @@ def test_which_listener_a_place_is_for(row: Service, families: str) -> None:
 def test_a_published_port_at_which_nothing_can_answer_is_told_with_what_the_program_does_instead() -> None:
     web = [parse("8098:81")]
     there = "nothing answers at port 8098 of the host, published for its port 81: {}"
-    assert unanswered(web, []) == there.format("it has no listener")
+    assert unserved_port_warning(web, []) == there.format("it has no listener")
     other = [ROW, replace(ROW, port=443), replace(ROW, port=81, proto=UDP)]
-    assert unanswered(web, other) == there.format("it listens on 443, 80")
+    assert unserved_port_warning(web, other) == there.format("it listens on 443, 80")
     loopback = replace(ROW, port=81, bound=LOOPBACK4)
     instead = "it listens at 127.0.0.1:81, which cannot be published there"
-    assert unanswered(web, [*other, loopback]) == there.format(instead)
+    assert unserved_port_warning(web, [*other, loopback]) == there.format(instead)
     # One family is enough, unless the other was asked for.
     served = replace(ROW, port=81)
-    assert unanswered(web, [served]) is None
-    assert unanswered([parse("[::]:8098:81")], [served]) == there.format(
+    assert unserved_port_warning(web, [served]) is None
+    assert unserved_port_warning([parse("[::]:8098:81")], [served]) == there.format(
         "it listens at 0.0.0.0:81, which cannot be published there"
     )
-    assert unanswered([], []) is None
+    assert unserved_port_warning([], []) is None

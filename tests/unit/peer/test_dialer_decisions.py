@@ -9,12 +9,14 @@ import pytest
 
 from appswitch.header import egress
 from appswitch.model.routing.balance import endpoint
-from appswitch.model.service import Place
+from appswitch.model.service import PeerEndpoint
 from appswitch.peer.dialer import CONNECT_TIMEOUT, Dialer, State
 from appswitch.peer.hosts import Hosts
 
 READY, PENDING, INELIGIBLE = 0, None, -1
-ROWS = [replace(egress.row(Place((f"host{n}", 1), b""), bytes(16), 80), instance=n, host=f"h{n}") for n in range(3)]
+ROWS = [
+    replace(egress.row(PeerEndpoint((f"host{n}", 1), b""), bytes(16), 80), instance=n, host=f"h{n}") for n in range(3)
+]
 
 
 class Scripted(Dialer):

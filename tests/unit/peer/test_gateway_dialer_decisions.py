@@ -9,12 +9,14 @@ import pytest
 
 from appswitch.header import egress
 from appswitch.model.routing.balance import endpoint
-from appswitch.model.service import Place
+from appswitch.model.service import PeerEndpoint
 from appswitch.peer.dialer import State
 from appswitch.peer.gateway_dialer import DESTINATION_TIMEOUT, GatewayDialer
 from appswitch.peer.hosts import MAX_LOST_SYNS, Hosts, Peer
 
-ROWS = [replace(egress.row(Place((f"host{n}", 1), b""), bytes(16), 80), instance=n, host=f"g{n}") for n in range(2)]
+ROWS = [
+    replace(egress.row(PeerEndpoint((f"host{n}", 1), b""), bytes(16), 80), instance=n, host=f"g{n}") for n in range(2)
+]
 WORKS, DEAD_UPLINK = (0, 0), (math.inf, 0)
 
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from appswitch.model import states
 from appswitch.model.identity import Claim
-from appswitch.model.service import Place, Service
+from appswitch.model.service import PeerEndpoint, Service
 from appswitch.table import codec, counters, poke
 from appswitch.table.changes import SERVICES as SERVICE_CHANGES
 from appswitch.table.changes import Watcher
@@ -277,7 +277,7 @@ def test_what_is_known_of_the_cluster_goes_with_it(table):
     table.set_members({"b": {"state": "alive"}, "c": {"state": "failed"}})
     table.set_members({"c": None})
     table.set_epoch(7)
-    mine, theirs = Place(("10.0.0.1", 1), bytes(8)), Place(("10.0.0.2", 2), bytes(8))
+    mine, theirs = PeerEndpoint(("10.0.0.1", 1), bytes(8)), PeerEndpoint(("10.0.0.2", 2), bytes(8))
     table.set_relay("", mine)
     table.set_relay("d", theirs)
     assert table.relay("d") == theirs

@@ -18,8 +18,8 @@ from appswitch.control.requests import (
 )
 from appswitch.model import app_tags
 from appswitch.model.address import is_any, is_link_local, is_loopback, pack, unpack
-from appswitch.model.flow import ALLOWED, DENIED, FAILED, LIMIT, LIMIT_MOST, PASSED, REFUSED
-from appswitch.model.identity import behind
+from appswitch.model.flow import ALLOWED, DEFAULT_LIMIT, DENIED, FAILED, MAX_LIMIT, PASSED, REFUSED
+from appswitch.model.identity import vip_behind
 from appswitch.model.policy.document.suggest import FlowEnd, ObservedFlow
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
@@ -38,7 +38,7 @@ def observe(ask: Ask, seconds: float) -> tuple[set[ObservedFlow], list[Party], l
     inventory = ask(ManagePolicy(action="inventory"))
     programs = [Party.from_document(each) for each in (*inventory["programs"], *inventory["numbers"].values())]
     targets = sorted({f"{Party.from_document(party).label}:{port}" for party, port, *_ in inventory["services"]})
-    request = ListFlows(all_hosts=True, seconds=seconds, limit=LIMIT_MOST)
+    request = ListFlows(all_hosts=True, seconds=seconds, limit=MAX_LIMIT)
     rows, gaps = passed_flows(ask, request, sorted({party.label for party in programs}), targets)
     others = ask(request | ListFlows(verdicts=[DENIED, REFUSED, FAILED]))["flows"]
     gaps += late_hosts(uptime, ask(ListMembers()), rows + others, now - seconds, now)
@@ -62,7 +62,7 @@ def passed_flows(
 ) -> tuple[list[Row], list[str]]:
     """An answer has only the newest flows. If it is full, ask for each client and target, so that none hides others."""
     request = request | ListFlows(verdicts=list(PASSED))
-    found, limit = ask(request), request.limit or LIMIT
+    found, limit = ask(request), request.limit or DEFAULT_LIMIT
     rows, gaps = _distinct(found["flows"]), list(found["warnings"])
     if len(found["flows"]) < limit:
         return rows, gaps
@@ -128,7 +128,7 @@ def of_flow(row: Row) -> ObservedFlow | None:
     elif row["service"]:
         server = FlowEnd(row["service"])
     else:
-        server = FlowEnd(unpack(destination), True) if leaves else FlowEnd(unpack(behind(destination)))
+        server = FlowEnd(unpack(destination), True) if leaves else FlowEnd(unpack(vip_behind(destination)))
     client = FlowEnd(row["client"], row["transport"] == "ingress")
     return ObservedFlow(client, server, row["port"], row["protocol"], row["verdict"])
 
@@ -147,11 +147,13 @@ def of_connections(ends: list[Any], programs: list[Party], flows: list[Row]) -> 
     for name, local, peer, is_server, transport in valid:
         others = owners.get((*peer, *local, not is_server), set())
         if is_server:
-            unknown = not (others or behind(peer[0]) in by_address or is_link_local(peer[0]) or is_loopback(peer[0]))
+            unknown = not (
+                others or vip_behind(peer[0]) in by_address or is_link_local(peer[0]) or is_loopback(peer[0])
+            )
             if (transport == "ingress" and not others) or (transport == "remote" and unknown):
                 yield ObservedFlow(FlowEnd(unpack(peer[0]), True), FlowEnd(name), local[1], "tcp", ALLOWED)
             continue
-        holders = by_address.get(behind(peer[0]), set())
+        holders = by_address.get(vip_behind(peer[0]), set())
         if is_loopback(peer[0]):  # every virtual IP has its own loopback
             others = others & by_address.get(addresses.get(name), set()) - {name}
         elif not others and len(holders) == 1:

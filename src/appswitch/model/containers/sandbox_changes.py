@@ -9,7 +9,7 @@ from appswitch.model.containers import engine_tags
 from appswitch.model.containers.container import Attachment, Container
 from appswitch.model.containers.engine_tags import ACCESS, INTERNAL, ISOLATED, LABEL, NETWORK, SERVICE_ACCOUNT
 from appswitch.model.containers.sandbox import PODS, PodFacts, network_tags
-from appswitch.model.identity import TAG_COUNT_MOST, Refusal, Tags, check_tags
+from appswitch.model.identity import MAX_TAG_COUNT, Refusal, Tags, check_tags
 
 
 class Retagged(NamedTuple):
@@ -76,6 +76,6 @@ def without_networks(before: Tags) -> Tags:
 
 def _checked(pairs: Iterable[tuple[str, str]]) -> Tags:
     checked = check_tags(map("=".join, pairs))
-    if len(checked) > TAG_COUNT_MOST:
-        raise Refusal(f"{len(checked)} tags, with those of its engine, are too many: give at most {TAG_COUNT_MOST}")
+    if len(checked) > MAX_TAG_COUNT:
+        raise Refusal(f"{len(checked)} tags, with those of its engine, are too many: give at most {MAX_TAG_COUNT}")
     return checked

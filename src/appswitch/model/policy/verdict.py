@@ -6,10 +6,10 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from appswitch.model.address import is_link_local, is_loopback
-from appswitch.model.app_tags import are_rivals, not_needed
+from appswitch.model.app_tags import from_different_files, strict_denial
 from appswitch.model.capabilities import CURRENT
 from appswitch.model.containers.engine_tags import isolation_reason
-from appswitch.model.identity import Identity, Tags, behind, link_local
+from appswitch.model.identity import Identity, Tags, link_local, vip_behind
 from appswitch.model.policy.groups import GROUP, Verdict, check
 from appswitch.model.policy.owners import NO_OWNERS, Owners
 from appswitch.model.policy.party import Party
@@ -46,9 +46,13 @@ def decide(
     if owners and (denial := owners.refusal(client) or owners.refusal(server)):
         return denial
     outside = client.outside or server.outside
-    if not outside and (reason := not_needed(client.name, client.tags, server.name, server.tags)) is not None:
+    if not outside and (reason := strict_denial(client.name, client.tags, server.name, server.tags)) is not None:
         return Verdict(False, reason)
-    if client.address == server.address and client.host == server.host and are_rivals(client.tags, server.tags):
+    if (
+        client.address == server.address
+        and client.host == server.host
+        and from_different_files(client.tags, server.tags)
+    ):
         # Possible once owners no longer separate them.
         return Verdict(False, "it belongs to another folder's application")
     networks_apply = not (routed or outside or client.address == server.address)
@@ -128,12 +132,12 @@ def remote_client(reported: Party | None, source: bytes, tags: Tags, vip: bytes)
     if reported is not None:
         if source == reported.address or reported.outside or reported.address is None:
             return reported
-        visible = vip if is_loopback(source) else behind(source)
+        visible = vip if is_loopback(source) else vip_behind(source)
         return (
             reported
             if visible == reported.address or source == link_local(reported.address)
             else reported._replace(source=visible)
         )
     # An IPv4 link-local source may stand for any IPv6 virtual IP, so the address is unknown.
-    address = vip if is_loopback(source) else None if is_link_local(source) else behind(source)
+    address = vip if is_loopback(source) else None if is_link_local(source) else vip_behind(source)
     return Party(address=address, tags=tags, groups_only=True)

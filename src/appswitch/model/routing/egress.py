@@ -6,7 +6,7 @@ import ipaddress
 from collections.abc import Callable
 
 from appswitch.model.address import MAPPED, is_any, is_link_local, is_loopback, is_multicast
-from appswitch.model.identity import behind
+from appswitch.model.identity import vip_behind
 
 #: Of programs that have neither a name nor an address (RFC 3927).
 _LINK_LOCAL = "169.254.0.0/16"
@@ -26,7 +26,7 @@ class Virtual:
         self._is_routed = is_routed
 
     def __contains__(self, address: bytes) -> bool:
-        if behind(address) != address or _within(address, self._link_local):
+        if vip_behind(address) != address or _within(address, self._link_local):
             return True
         return _within(address, self._range) and not self._is_routed(address[len(MAPPED) :])
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from appswitch.model.address import OWN_LINK, is_any, is_loopback, is_v4, loopback_like, show
 from appswitch.model.flow import refusal_reason
-from appswitch.model.identity import Identity, behind, link_local
+from appswitch.model.identity import Identity, link_local, vip_behind
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance
@@ -23,7 +23,7 @@ def where(client: Identity, destination: bytes) -> tuple[bytes, bytes]:
         return client.vip, loopback_like(destination)
     if is_loopback(destination) or (destination == OWN_LINK and is_v4(client.vip)):
         return client.vip, destination
-    return behind(destination), destination
+    return vip_behind(destination), destination
 
 
 def resolve(
@@ -73,10 +73,10 @@ def arrives(
     address that its engine has given the row's container.
     """
     if party is not None and party.outside:
-        its = behind(destination) == row.vip or destination == link_local(row.vip)
+        its = vip_behind(destination) == row.vip or destination == link_local(row.vip)
         return its and port == row.port and not row.own_only
     loopback = is_loopback(destination)
-    if port != row.port or not row.takes(destination) or not (loopback or engine or behind(destination) == row.vip):
+    if port != row.port or not row.takes(destination) or not (loopback or engine or vip_behind(destination) == row.vip):
         return False
-    own = is_loopback(client) if loopback else behind(client) == row.vip
+    own = is_loopback(client) if loopback else vip_behind(client) == row.vip
     return own or not (row.own_only or loopback)

@@ -11,7 +11,7 @@ from appswitch.model.containers import sandbox
 from appswitch.model.containers.container import Container
 from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.flow import NO_OWNER
-from appswitch.model.gateway import ALL_DRAINED, NO_WAY_OUT
+from appswitch.model.gateway import ALL_DRAINED, NO_EGRESS_GATEWAY
 from appswitch.model.identity import Identity
 from appswitch.model.policy.party import outsider
 from appswitch.model.policy.verdict import Access
@@ -22,7 +22,7 @@ from appswitch.model.routing.resolve import resolve
 from appswitch.model.service import UDP, Service
 
 EGRESS_DENIED = Deny("this program was started with --egress deny", OUTSIDE, outside=True)
-NO_GATEWAY = Deny(NO_WAY_OUT, OUTSIDE, outside=True)
+NO_GATEWAY = Deny(NO_EGRESS_GATEWAY, OUTSIDE, outside=True)
 _NO_OWNER = Refuse(NO_OWNER, errno.EHOSTUNREACH)
 
 

@@ -29,7 +29,7 @@ from appswitch.control.requests import (
 )
 from appswitch.model import app_tags
 from appswitch.model.event import KINDS
-from appswitch.model.flow import LIMIT, LIMIT_MOST, VERDICTS, matches
+from appswitch.model.flow import DEFAULT_LIMIT, MAX_LIMIT, VERDICTS, matches
 from appswitch.switch.api import documents, streams
 from appswitch.switch.api.web import Refused
 from appswitch.text.number import whole
@@ -120,18 +120,18 @@ def _recorded(
         _SECONDS,
         Parameter(
             "limit",
-            f"The maximum number, newest kept. A list has {LIMIT} by default, or the most with seconds.",
+            f"The maximum number, newest kept. A list has {DEFAULT_LIMIT} by default, or the most with seconds.",
             int,
-            LIMIT_MOST,
+            MAX_LIMIT,
         ),
         replace(_ALL_HOSTS, meaning=f"Ask all hosts of the cluster; {str(all_hosts).lower()} by default."),
     )
 
     def question(arguments: Arguments, limit: int) -> HistoryQuery:
-        return kind(all_hosts=all_hosts, limit=LIMIT_MOST if "seconds" in arguments else limit) | kind(**arguments)
+        return kind(all_hosts=all_hosts, limit=MAX_LIMIT if "seconds" in arguments else limit) | kind(**arguments)
 
     def listing(ask: Ask, arguments: Arguments) -> Any:
-        return ask(question(arguments, LIMIT))[name]
+        return ask(question(arguments, DEFAULT_LIMIT))[name]
 
     def follow(ask: Ask, arguments: Arguments) -> Any:
         return streams.follow(ask, question(arguments, 0))

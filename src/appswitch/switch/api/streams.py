@@ -8,7 +8,7 @@ from typing import Any
 
 from appswitch.control import wire
 from appswitch.control.requests import HistoryQuery
-from appswitch.model.flow import LIMIT_MOST
+from appswitch.model.flow import MAX_LIMIT
 
 #: Seconds between two questions.
 _EVERY = 0.25
@@ -26,6 +26,6 @@ def follow(ask: Callable[[HistoryQuery], Any], question: HistoryQuery) -> Iterat
             told = found["warnings"]
             yield [*({"warning": sentence} for sentence in gaps), *found[operation]]
             time.sleep(_EVERY)
-            found = ask(question | HistoryQuery(seconds=None, limit=LIMIT_MOST, cursor=found["cursor"]))
+            found = ask(question | HistoryQuery(seconds=None, limit=MAX_LIMIT, cursor=found["cursor"]))
 
     return batches(ask(question))  # asked now, so that a refusal gets its status

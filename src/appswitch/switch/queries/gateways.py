@@ -62,7 +62,7 @@ class GatewayListing:
 
     def _row_for_gateway(self, gateway: Gateway, requested: Publication, service: Service) -> Row:
         """Return the row for one publication on one gateway."""
-        problem = publication.obstacle(requested, gateway, self._port_holders[gateway.host])
+        problem = publication.refusal_reason(requested, gateway, self._port_holders[gateway.host])
         problem = problem or gateway.problems.get(requested.port.name)
         opened = list(filter(requested.port.opens_at, gateway.addresses))
         if not problem and gateway.addresses and not opened:

@@ -20,7 +20,7 @@ from appswitch.control.validation import schema_of
 from appswitch.linux import clock
 from appswitch.model.app_tags import aliases
 from appswitch.model.event import KINDS, Event
-from appswitch.model.flow import ALLOWED, LIMIT, LIMIT_MOST, VERDICTS, Flow, matches
+from appswitch.model.flow import ALLOWED, DEFAULT_LIMIT, MAX_LIMIT, VERDICTS, Flow, matches
 from appswitch.model.service import PROTOCOLS
 from appswitch.switch.queries.fan_out import gather
 from appswitch.switch.queries.view import Row, View, iso
@@ -168,4 +168,4 @@ def _decode_cursor(text: str | None) -> dict[str, dict[str, int]]:
 
 
 def _limit(query: HistoryQuery) -> int:
-    return LIMIT if query.limit is None else min(query.limit, LIMIT_MOST)
+    return DEFAULT_LIMIT if query.limit is None else min(query.limit, MAX_LIMIT)

@@ -10,7 +10,7 @@ from typing import Any
 from appswitch.kernel import sockets as kernel_sockets
 from appswitch.linux import sock_diag, socket_owners
 from appswitch.model.address import unpack
-from appswitch.model.exposure import Place
+from appswitch.model.exposure import PublishedSocket
 from appswitch.model.opening import Url
 from appswitch.model.service import PROTOCOLS, UDP, Service
 from appswitch.switch import published_ports
@@ -52,7 +52,7 @@ def at_port(view: View, services: list[Service], port: int) -> list[dict[str, An
 
 def select(
     services: list[Service], entries: list[ProgramEntry], port: int
-) -> list[tuple[Service, ProgramEntry, list[Place | Url]]]:
+) -> list[tuple[Service, ProgramEntry, list[PublishedSocket | Url]]]:
     """Return the services that match `port`, each with its program and the endpoints where it is published."""
     programs = {entry.number: entry for entry in entries}
     matching = []

@@ -74,7 +74,7 @@ def _contested_names(view: View, table: Table) -> list[str]:
     """`run` refuses the second. But one that had lost its name to an owner gets it back when the policy changes."""
     files: defaultdict[str, set[str]] = defaultdict(set)
     for entry in view.entries:
-        if (app_files := app_tags.files(entry.identity.tags)) and not owners.refusal(table, entry):
+        if (app_files := app_tags.file_digests(entry.identity.tags)) and not owners.refusal(table, entry):
             files[entry.identity.name_or_address] |= app_files
     return [name for name, paths in files.items() if len(paths) > 1]
 

@@ -16,7 +16,7 @@ from appswitch.control.requests import ResolveTarget
 from appswitch.linux.signals import dispositions
 from appswitch.model.address import pack, show, unpack
 from appswitch.model.flow import ALL_DRAINING, NO_LISTENER, NO_OWNER
-from appswitch.model.identity import Identity, Refusal, behind, check_name, check_tags, link_local
+from appswitch.model.identity import Identity, Refusal, check_name, check_tags, link_local, vip_behind
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance, cluster_ip
 from appswitch.model.routing.decision import ByEngine, ByGateway, Decision, Deny, Reach, Refuse
@@ -59,7 +59,7 @@ def resolution(view: View, table: Table, live: list[Service], request: ResolveTa
         raise SwitchError(f"no service has the address {unpack(vip)}: add a port to see where a connection would go")
     cookies = {row.cookie for row in live}
     return {
-        "name": name or ", ".join(table.names_of(behind(vip)) or ()) or None,
+        "name": name or ", ".join(table.names_of(vip_behind(vip)) or ()) or None,
         "vip": unpack(vip),
         "client": {
             "program": entry.number if entry is not None else None,

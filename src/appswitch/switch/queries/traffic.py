@@ -18,7 +18,7 @@ from appswitch.model import app_tags
 from appswitch.model.address import pack, unpack
 from appswitch.model.flow import DENIED, PASSED, Flow
 from appswitch.model.routing.resolve import where
-from appswitch.model.traffic import Load
+from appswitch.model.traffic import TrafficLoad
 from appswitch.switch.queries.connections import connections
 from appswitch.switch.queries.fan_out import gather
 from appswitch.switch.queries.peer_parts import with_peer_parts
@@ -31,14 +31,14 @@ _DEFAULT_WINDOW_SECONDS = 10
 _GROUP_KEYS = {"links": ("client", "client_host", "service"), "services": ("name", "host")}
 #: The bounds of the histogram's buckets, as powers of two in microseconds: 16 µs, 64 µs, … 4 s.
 _BUCKET_EXPONENTS = range(4, 23, 2)
-_Sums = dict[str, defaultdict[tuple[str | None, ...], Load]]
+_Sums = dict[str, defaultdict[tuple[str | None, ...], TrafficLoad]]
 
 
 def traffic(view: View, table: Table, request: GetTraffic) -> Row:
     """Return the load of each link and service, summed over the queried hosts."""
     if request.part:
         return _local_result(view, table, request)
-    sums: _Sums = {group: defaultdict(Load) for group in _GROUP_KEYS}
+    sums: _Sums = {group: defaultdict(TrafficLoad) for group in _GROUP_KEYS}
 
     def add_result(_: str, result: Any) -> None:
         for group, keys in _GROUP_KEYS.items():
@@ -46,7 +46,7 @@ def traffic(view: View, table: Table, request: GetTraffic) -> Row:
             for (names, packed), detail in zip(result[group], details, strict=True):
                 if len(names) != len(keys) or not all(isinstance(name, str | None) for name in names):
                     raise TypeError(group)
-                sums[group][tuple(names)].add(Load.of(packed).with_details(detail))
+                sums[group][tuple(names)].add(TrafficLoad.from_packed(packed).with_details(detail))
 
     document: Row = {
         "warnings": gather(view, table, lambda _: request, lambda _: _local_result(view, table, request), add_result)
@@ -55,7 +55,7 @@ def traffic(view: View, table: Table, request: GetTraffic) -> Row:
     for instance in table.all_services():
         states[instance.label or unpack(instance.vip), instance.host or view.host][instance.state] += 1
     for service in states:
-        sums["services"].setdefault(service, Load())
+        sums["services"].setdefault(service, TrafficLoad())
     for group, keys in _GROUP_KEYS.items():
         loads = sums[group]
         document[group] = [dict(zip(keys, key, strict=True)) | loads[key].document() for key in sorted(loads, key=str)]
@@ -68,7 +68,7 @@ def traffic(view: View, table: Table, request: GetTraffic) -> Row:
 def _local_result(view: View, table: Table, request: GetTraffic) -> Row:
     """Return this host's sums of recent flows and open connections, packed for sending to another host."""
     seconds = request.seconds or _DEFAULT_WINDOW_SECONDS
-    sums: _Sums = {group: defaultdict(Load) for group in _GROUP_KEYS}
+    sums: _Sums = {group: defaultdict(TrafficLoad) for group in _GROUP_KEYS}
     now, looked_up = clock.now(), dns_names.read(view.run_dir.table)
     for reading in flows.read(view.run_dir.table, {}):
         for flow, load in loads(reading, now, seconds):
@@ -91,7 +91,7 @@ def _local_result(view: View, table: Table, request: GetTraffic) -> Row:
             sums["services"][label, view.host].open += 1
         else:
             service = end["peer_part"] or service_at(end["program"], end["peer"])
-            sums["links"][label, view.host, service].add(Load(open=1, dns_name=looked_up.get((label, service))))
+            sums["links"][label, view.host, service].add(TrafficLoad(open=1, dns_name=looked_up.get((label, service))))
     result: Row = {
         group: [(key, load.packed()) for key, load in group_loads.items()] for group, group_loads in sums.items()
     }
@@ -100,7 +100,7 @@ def _local_result(view: View, table: Table, request: GetTraffic) -> Row:
     }
 
 
-def loads(reading: Reading, now: int, seconds: float) -> Iterator[tuple[Flow, Load]]:
+def loads(reading: Reading, now: int, seconds: float) -> Iterator[tuple[Flow, TrafficLoad]]:
     """Yield the load of each distinct flow in the last `seconds`.
 
     If the ring buffer covers less time than that, the rates are computed over the time that it covers.
@@ -116,9 +116,9 @@ def loads(reading: Reading, now: int, seconds: float) -> Iterator[tuple[Flow, Lo
     for key, values in reversed(times.items()):  # the most recent flow comes last
         flow, count = Flow(*reading.descriptions[key]), len(values)
         if flow.verdict in PASSED:
-            yield flow, Load(count, count / seconds, setups=Counter(filter(None, values)))
+            yield flow, TrafficLoad(count, count / seconds, setups=Counter(filter(None, values)))
         else:
-            load = Load(refusals=count, refusals_per_s=count / seconds, reason=flow.rule)
+            load = TrafficLoad(refusals=count, refusals_per_s=count / seconds, reason=flow.rule)
             load.denied, load.unresolved = count * (flow.verdict == DENIED), count * flow.is_lookup
             load.refused_port = flow.port or None
             yield flow, load

@@ -57,7 +57,7 @@ class Members:
         if secure := self._trust.enforced:
             return secure.outside([member.name for member in members])
         if self._trust.member:  # during a conversion, some gossip in the tunnel already
-            members = [member for member in members if not tunnel.has(member.address)]
+            members = [member for member in members if not tunnel.is_tunnel_address(member.address)]
         return [(member.address, member.port) for member in members]
 
     def write(self, foreign: Iterable[Member]) -> None:

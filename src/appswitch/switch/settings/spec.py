@@ -9,7 +9,7 @@ from typing import Any, Generic, Self, TypeVar, overload
 
 from appswitch.cluster import serf as serf_cluster
 from appswitch.control.errors import SwitchError
-from appswitch.model.gateway import CONNECTIONS
+from appswitch.model.gateway import DEFAULT_MAX_CONNECTIONS
 from appswitch.model.identity import Refusal
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.switch.registry import PER_USER
@@ -180,7 +180,7 @@ class SwitchSpec(Spec):
         "--gateway-connections N",
         "the gateway's connection limit in each direction",
         parsers.number(1, 1_000_000),
-        CONNECTIONS,
+        DEFAULT_MAX_CONNECTIONS,
     )
     balancers = ListSetting(
         "--proxy-protocol CIDR",

@@ -23,7 +23,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GetToken, JoinCluster, LeaveCluster, ManageKeys, ManageTrust
 from appswitch.linux.timers import Timer
 from appswitch.model import draining, states
-from appswitch.model.node import Node
+from appswitch.model.node import LocalNode
 from appswitch.switch import address_range, membership, trust_file
 from appswitch.switch.membership import Membership
 from appswitch.switch.settings.spec import ClusterSpec
@@ -55,7 +55,7 @@ class Cluster:
         #: How many words about this host each worker, and the relay, has not answered yet.
         self._unanswered: Counter[Child] = Counter()
         self.membership: Membership | None = None
-        self._node = Node()
+        self._node = LocalNode()
         self._must_join = False
         #: The pending join succeeds even if no member answers; it fails if it cannot be saved.
         self._rejoining = self._must_save = False
@@ -88,7 +88,7 @@ class Cluster:
         """Become a member: start the router. `must_join`: a seed must take us, or with `rejoining` none refuse us."""
         if settings.drained:
             with closing(Table(self._run_dir.table)) as table:
-                table.marks.put([states.HOST], states.DRAIN, draining.Request(draining.DRAIN).mark(0))
+                table.marks.put([states.HOST], states.DRAIN, draining.DrainRequest(draining.DRAIN).mark(0))
                 drained_hosts.announce(table)
         settings = self._with_host_state(settings)
         self._file.load()
@@ -105,7 +105,7 @@ class Cluster:
         item = self._keeper.kept.get("cluster")
         if item is not None:
             self.membership = self._with_host_state(Membership.of(item.document["membership"]))
-            self._node = Node.of(item.document["node"])
+            self._node = LocalNode.from_document(item.document["node"])
             with suppress(OSError), closing(Table(self._run_dir.table)) as table:
                 drained_hosts.announce(table)  # an earlier version may have drained this host
             self._join_seeds = list(self.membership.seeds)
@@ -322,7 +322,7 @@ class Cluster:
         assert self.membership is not None
         settings = self.membership
         header_keys = tuple(keys.derive(secret, keys.HEADER) for secret in settings.ring.secrets)
-        node = Node(settings.name, address, bind, settings.port_range, header_keys)
+        node = LocalNode(settings.name, address, bind, settings.port_range, header_keys)
         if node != self._node:
             self._node = node
             if not self.pending:
@@ -339,7 +339,7 @@ class Cluster:
             self._children.tell(child, 0, messages.SetNode(self._node))
 
     @property
-    def node(self) -> Node:
+    def node(self) -> LocalNode:
         return self._node
 
     def greet_worker(self, child: Child) -> None:
@@ -419,7 +419,7 @@ class Cluster:
             table.forget_cluster()
         finally:
             table.close()
-        self._node = Node()
+        self._node = LocalNode()
         self._tell_workers()
         try:
             trust_file.remove(self._file.path)

@@ -16,7 +16,7 @@ from appswitch.control.requests import Drain
 from appswitch.control.validation import malformed
 from appswitch.linux import namespace, program_cgroup
 from appswitch.model import draining, states
-from appswitch.model.draining import Request
+from appswitch.model.draining import DrainRequest
 from appswitch.model.identity import Refusal
 from appswitch.switch import short_names
 from appswitch.switch.processes import Exit
@@ -48,8 +48,8 @@ class Draining:
         With `list_skipped` it also has a row {"skipped": why} for each one that belongs to another user.
         """
         context = self._context
-        request = Request(drain.action, drain.name, drain.programs, drain.pid, drain.seconds, drain.grace)
-        if request.of_host and request.action not in (draining.DRAIN, draining.UNDRAIN):
+        request = DrainRequest(drain.action, drain.name, drain.programs, drain.pid, drain.seconds, drain.grace)
+        if request.is_for_host and request.action not in (draining.DRAIN, draining.UNDRAIN):
             raise malformed(f"`{request.action}` needs a program")
         try:
             if request.name:
@@ -60,12 +60,12 @@ class Draining:
                 if request.action != draining.SHOW:
                     _mark(table, request, entries)
                     self._remember(request.action, [entry.number for entry in entries])
-                result = [_row(table, None)] if request.of_host else [_row(table, entry) for entry in entries]
+                result = [_row(table, None)] if request.is_for_host else [_row(table, entry) for entry in entries]
         except Refusal as refusal:
             raise SwitchError(str(refusal)) from None
         except OSError as error:
             raise SwitchError(f"the switch cannot record it ({error}): free space in {context.run_dir}") from None
-        if request.of_host:
+        if request.is_for_host:
             self._save_host()
         if any(row["waiting"] and row["program"] not in self._attended for row in result):
             self.attend()
@@ -80,15 +80,15 @@ class Draining:
         elif action == draining.UNDRAIN:
             self.stopped = [number for number in self.stopped if number not in numbers]
 
-    def _chosen(self, request: Request, uid: int | None) -> tuple[list[ProgramEntry], list[str]]:
+    def _chosen(self, request: DrainRequest, uid: int | None) -> tuple[list[ProgramEntry], list[str]]:
         registry = self._context.registry
         meant = {
             entry.number: entry.identity
             for entry in registry.attached()
-            if not request.of_host and request.means(entry.number, entry.identity) and _has(entry, request.pid)
+            if not request.is_for_host and request.selects(entry.number, entry.identity) and _has(entry, request.pid)
         }
         own = draining.permitted(request, meant, uid)
-        skipped = [draining.not_permitted(request, meant[number]) for number in sorted(meant.keys() - own)]
+        skipped = [draining.not_permitted_message(request, meant[number]) for number in sorted(meant.keys() - own)]
         return [registry.entries[number] for number in own], skipped
 
     def attend(self) -> None:
@@ -120,19 +120,19 @@ def _has(entry: ProgramEntry, pid: int | None) -> bool:
         return False
 
 
-def _mark(table: Table, request: Request, entries: list[ProgramEntry]) -> None:
+def _mark(table: Table, request: DrainRequest, entries: list[ProgramEntry]) -> None:
     if request.action == draining.DRAIN:  # it must not call a stop off
         entries = [entry for entry in entries if states.DRAIN not in table.marks.of(entry.number)]
-    numbers = [states.HOST] if request.of_host else [entry.number for entry in entries]
+    numbers = [states.HOST] if request.is_for_host else [entry.number for entry in entries]
     if numbers:
         table.marks.put(numbers, states.DRAIN, request.mark(time.monotonic()))
         drained_hosts.announce(table)
-        log.info("%s: %s", request.action, "this host" if request.of_host else f"programs {numbers}")
+        log.info("%s: %s", request.action, "this host" if request.is_for_host else f"programs {numbers}")
 
 
 def _row(table: Table, entry: ProgramEntry | None) -> wire.Message:
     """None: the host."""
-    mark = states.gravest(table.marks.of(states.HOST), table.marks.of(entry.number) if entry else {}, 0)
+    mark = states.most_severe(table.marks.of(states.HOST), table.marks.of(entry.number) if entry else {}, 0)
     return {
         "program": entry and entry.number,
         "name": entry and entry.identity.name_or_address,

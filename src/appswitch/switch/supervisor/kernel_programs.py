@@ -17,7 +17,7 @@ from appswitch.kernel import hooks
 from appswitch.linux import program_cgroup
 from appswitch.linux.view import view
 from appswitch.model.identity import Refusal
-from appswitch.model.node import Node
+from appswitch.model.node import LocalNode
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import Context
 from appswitch.table import compiled
@@ -92,7 +92,7 @@ class KernelPrograms:
         elif not self._compiler.alive:
             self._children.start(self._compiler)
 
-    def greet(self, node: Node) -> None:
+    def greet(self, node: LocalNode) -> None:
         self._children.tell(self._compiler, 0, messages.StartCompiler(self._hooks(), node))
         for number in self._waiting:
             self._children.tell(self._compiler, 0, messages.Compile(number))

@@ -90,7 +90,11 @@ class WorkerPool:
     def _candidates(self, new: ProgramEntry, entries: Iterable[ProgramEntry]) -> dict[int, Candidate]:
         if len(self._loads) == 1:
             return {0: Candidate()}
-        now, listening, called = time.time(), self._listening(), _names_called(new) | placement.words_of(new.argv)
+        now, listening, called = (
+            time.time(),
+            self._listening(),
+            _names_called(new) | placement.mentioned_names(new.argv),
+        )
         residents: dict[int, list[Resident]] = {index: [] for index in range(len(self._loads))}
         for entry in entries:
             if entry.worker in residents:

@@ -6,7 +6,7 @@ import logging
 import os
 import time
 
-from appswitch.model.health import COMMAND, Check, Health
+from appswitch.model.health import COMMAND, Check, HealthState
 from appswitch.model.states import CHECK, DRAIN, STARTING, STOPPING, UNHEALTHY, UP, Mark
 from appswitch.trap.health.probes import CommandProbe, ConnectionProbe
 from appswitch.trap.program import TrappedProgram
@@ -29,7 +29,7 @@ class HealthChecks:
             else ConnectionProbe(worker, program, check, self._on_result)
         )
         self._marked = worker.table.marks.of(program.number).get(CHECK)
-        self._health = Health(self._marked.state if self._marked else STARTING)
+        self._health = HealthState(self._marked.state if self._marked else STARTING)
         self._delay, self._started_at, self._awaiting_result = _FIRST_DELAY, time.monotonic(), False
         self._timer = worker.events.call_at(self._started_at + self._delay, self._start_check)
         self._mark(self._marked or Mark(STARTING))

@@ -9,10 +9,10 @@ import logging
 import time
 
 from appswitch.linux import sock_diag
-from appswitch.model.accept_queue import REASONS, SAMPLE_EVERY, AcceptQueue
+from appswitch.model.accept_queue import REASONS, SAMPLE_INTERVAL, AcceptQueue
 from appswitch.model.address import unpack
 from appswitch.model.service import TCP, Service
-from appswitch.model.states import STALLED, UP, Mark, queue_of
+from appswitch.model.states import STALLED, UP, Mark, queue_cause
 from appswitch.table import changes
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
@@ -40,7 +40,7 @@ class QueueSampler:
         table = self._worker.table
         if marks := table.marks.of(program.number):
             for row in table.services(program.number, TCP):
-                if (mark := marks.get(queue_of(row.instance))) is not None:
+                if (mark := marks.get(queue_cause(row.instance))) is not None:
                     self._tracked[row.cookie] = row, AcceptQueue(mark.state, int(mark.state == STALLED))
 
     def _on_sweep(self) -> None:
@@ -87,12 +87,12 @@ class QueueSampler:
                 self._tracked[cookie] = row, queue
         if writes_left < 0 or not all(queue.settled for _, queue in self._tracked.values()):
             self._sampling = True
-            self._worker.events.call_at(now + SAMPLE_EVERY, self._sample)
+            self._worker.events.call_at(now + SAMPLE_INTERVAL, self._sample)
 
     def _mark(self, row: Service, state: str) -> bool:
         mark = None if state == UP else Mark(state, REASONS[state])
         try:
-            self._worker.table.marks.put([row.program], queue_of(row.instance), mark)
+            self._worker.table.marks.put([row.program], queue_cause(row.instance), mark)
         except OSError as error:
             self._worker.table_failed(error)
             return False

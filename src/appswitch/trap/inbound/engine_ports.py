@@ -11,7 +11,7 @@ from contextlib import suppress
 from appswitch.linux import sock_diag
 from appswitch.model.address import LOOPBACK4, OWN_LINK, is_any, is_loopback, is_v4, pack, unpack
 from appswitch.model.containers.container import Container
-from appswitch.model.exposure import ANY4, ANY6, Place, seen_as
+from appswitch.model.exposure import ANY4, ANY6, PublishedSocket, server_address
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.policy.rules import DENY
 from appswitch.model.service import Service
@@ -21,7 +21,7 @@ from appswitch.trap.worker import Worker
 _LOOPBACK = {ANY4: "127.0.0.1", ANY6: "::1"}
 
 
-def places(container: Container, row: Service) -> list[Place]:
+def places(container: Container, row: Service) -> list[PublishedSocket]:
     """Return the addresses to bind in the engine's namespace for a listener.
 
     Loopback there is included, because `kubectl port-forward` and containers under runc use it. A pod's port is bound
@@ -38,7 +38,7 @@ def places(container: Container, row: Service) -> list[Place]:
         addresses = [ANY4, ANY6] if row.dual and is_any(row.bound) else [ANY4 if is_v4(row.bound) else ANY6]
         if not is_open:
             addresses = [_LOOPBACK[address] for address in addresses if is_any(row.bound)]
-    return [Place(address, row.port, row.port) for address in addresses]
+    return [PublishedSocket(address, row.port, row.port) for address in addresses]
 
 
 def admit(
@@ -87,4 +87,4 @@ def local_address(container: Container, row: Service, sock: _socket.socket, clie
     if (container.engine_first and row.bound != row.vip) or is_loopback(client):
         with suppress(OSError, ValueError):
             return pack(sock.getsockname()[0])
-    return seen_as(row, client)
+    return server_address(row, client)

@@ -182,7 +182,7 @@ class OpenedArrivals:
         """Like `deliver`, but try the other listeners if the most specific ones turn out to be closed."""
 
         def note_for(row: Service) -> Note:
-            peer, own = opening.seen_by(row, client.address)
+            peer, own = opening.visible_addresses(row, client.address)
             return Note(INGRESS, peer, client.port, own, row.port)
 
         balancer = self._worker.balancer

@@ -9,14 +9,14 @@ import os
 from dataclasses import dataclass
 
 from appswitch.linux.acceptor import Acceptor
-from appswitch.model.exposure import Place
+from appswitch.model.exposure import PublishedSocket
 from appswitch.trap.inbound.opened_arrivals import OpenedArrivals
 from appswitch.trap.worker import Worker
 
 
 @dataclass(slots=True)
 class _Port:
-    endpoint: Place
+    endpoint: PublishedSocket
     acceptor: Acceptor
     programs: set[int]
 
@@ -26,10 +26,10 @@ class OpenedPorts:
 
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
-        self._ports: dict[Place, _Port] = {}
+        self._ports: dict[PublishedSocket, _Port] = {}
         self.arrivals = OpenedArrivals(worker)
 
-    def add(self, number: int, endpoint: Place, fd: int) -> None:
+    def add(self, number: int, endpoint: PublishedSocket, fd: int) -> None:
         """Take ownership of `fd`. It replaces an earlier socket, which the supervisor may have shut down and
         rebound.
         """

@@ -24,7 +24,7 @@ from appswitch.linux.sockopt import SO_ACCEPTCONN
 from appswitch.linux.view import View, release, view
 from appswitch.model.address import pack
 from appswitch.model.containers.container import Container
-from appswitch.model.exposure import PATIENCE, Place, seen_as, unanswered
+from appswitch.model.exposure import LISTEN_WARNING_DELAY, PublishedSocket, server_address, unserved_port_warning
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import OPEN
 from appswitch.peer.handoff import Note
@@ -65,7 +65,7 @@ class PublishedPort:
     )
     acceptor: Acceptor
 
-    def __init__(self, endpoint: Place, vip: bytes, fd: int, engine_program: int = 0) -> None:
+    def __init__(self, endpoint: PublishedSocket, vip: bytes, fd: int, engine_program: int = 0) -> None:
         self.endpoint, self.vip, self.engine_program = endpoint, vip, engine_program
         self.sock: View = view(fd)
         self.programs: set[int] = set()
@@ -83,9 +83,9 @@ class PublishedPorts:
     """The published ports of one worker's programs."""
 
     def __init__(self) -> None:
-        self._ports: dict[tuple[bytes, Place, int], PublishedPort] = {}
+        self._ports: dict[tuple[bytes, PublishedSocket, int], PublishedPort] = {}
 
-    def publish(self, worker: Worker, program: TrappedProgram, ports: dict[Place, int]) -> None:
+    def publish(self, worker: Worker, program: TrappedProgram, ports: dict[PublishedSocket, int]) -> None:
         """Take ownership of a program's bound ports. Its listeners may already exist."""
         for endpoint, fd in ports.items():
             key = program.identity.vip, endpoint, 0
@@ -101,7 +101,7 @@ class PublishedPorts:
             for row in worker.table.services(program.number, TCP):
                 self.changed(worker, row)
         if ports:
-            worker.events.call_later(PATIENCE, lambda: _warn_if_unserved(worker, program))
+            worker.events.call_later(LISTEN_WARNING_DELAY, lambda: _warn_if_unserved(worker, program))
 
     def forget(self, worker: Worker, program: TrappedProgram) -> None:
         """Release the ports of a program that has exited. Its rows are already gone."""
@@ -239,7 +239,9 @@ class PublishedPorts:
 
         def note_for(row: Service) -> Note:
             own = (
-                seen_as(row, client) if container is None else engine_ports.local_address(container, row, sock, client)
+                server_address(row, client)
+                if container is None
+                else engine_ports.local_address(container, row, sock, client)
             )
             return Note(INGRESS, client, port, own, row.port)
 
@@ -273,7 +275,7 @@ class PublishedPorts:
 def _warn_if_unserved(worker: Worker, program: TrappedProgram) -> None:
     """Log a warning if a published port still has no listener, which is usually a mistake."""
     if worker.programs.get(program.number) is program:
-        problem = unanswered(program.options.expose, worker.table.services(program.number))
+        problem = unserved_port_warning(program.options.expose, worker.table.services(program.number))
         if problem is not None:
             log.warning("%s (program %d): %s", program.identity.label, program.number, problem)
 

@@ -11,7 +11,7 @@ from appswitch.linux import procmem, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.view import release, view
 from appswitch.model.address import show
-from appswitch.model.identity import behind
+from appswitch.model.identity import vip_behind
 from appswitch.model.routing.decision import Deny, Reach, Refuse
 from appswitch.model.routing.route import EGRESS_DENIED
 from appswitch.table.ends import KINDS, REMOTE, End
@@ -220,7 +220,7 @@ class TracingGenerator:
         return 0
 
     def _name(self, address: bytes) -> str | None:
-        names = self._worker.table.names_of(behind(address))
+        names = self._worker.table.names_of(vip_behind(address))
         return names[0] if names else None
 
     def _label(self, address: bytes, port: int) -> str:

@@ -12,7 +12,7 @@ import sys
 from appswitch.channel import messages
 from appswitch.cli.main import main
 from appswitch.header import window
-from appswitch.model.node import Node
+from appswitch.model.node import LocalNode
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.supervisor import Supervisor
 
@@ -24,7 +24,7 @@ _start, _open = Child.start, Supervisor.open
 def start(self, *arguments):
     _start(self, *arguments)
     if self.role.startswith("worker"):
-        self.tell(0, messages.SetNode(Node.of(node)))
+        self.tell(0, messages.SetNode(LocalNode.from_document(node)))
 
 
 def open_with_socket(self):
@@ -36,7 +36,7 @@ def open_with_socket(self):
         global node
         node = json.loads(sock.recv(65536))
         for worker in self._roles.workers:
-            worker.tell(0, messages.SetNode(Node.of(node)))
+            worker.tell(0, messages.SetNode(LocalNode.from_document(node)))
 
     self._context.loop.watch(sock.fileno(), select.EPOLLIN, tell)
 

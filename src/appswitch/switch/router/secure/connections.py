@@ -34,7 +34,9 @@ def reset_removed(run_dir: RunDir, members: Container[str], removed: Collection[
     tunnel, to which connections from before a conversion lead.
     """
     peers = _peers()
-    left = {inode for inode, peer in peers.items() if tunnel.has(peer.address) and peer.address not in members}
+    left = {
+        inode for inode, peer in peers.items() if tunnel.is_tunnel_address(peer.address) and peer.address not in members
+    }
     if outside := {inode: peer for inode, peer in peers.items() if peer.address in removed}:
         left |= _clear(run_dir, outside)
     for pid in procfs.processes() if left else ():
@@ -104,4 +106,4 @@ def _clear(run_dir: RunDir, peers: dict[int, _Peer]) -> set[int]:
         by_gateway = end.kind == INGRESS and (unpack(end.peer[0]), end.peer[1]) != (peer.address, peer.port)
         return end.kind == REMOTE or by_gateway
 
-    return {inode for inode, peer in peers.items() if not tunnel.has(peer.address) and is_within(peer)}
+    return {inode for inode, peer in peers.items() if not tunnel.is_tunnel_address(peer.address) and is_within(peer)}

@@ -306,6 +306,10 @@ class SecureMember:
         return {
             "down": [host.name for host, is_up in zip(peers, works, strict=True) if not is_up],
             "clear": sorted(
-                {name for name, address in reals if name in self.ledger.members and not tunnel.has(address)}
+                {
+                    name
+                    for name, address in reals
+                    if name in self.ledger.members and not tunnel.is_tunnel_address(address)
+                }
             ),
         }
