@@ -39,8 +39,8 @@ from appswitch.model.address import pack
 from appswitch.model.policy.document import reader, review
 from appswitch.model.service import Service
 from appswitch.relay import packets
-from appswitch.relay.conntrack import Change
-from appswitch.relay.readdress import complaint, readdressed
+from appswitch.relay.conntrack import Rewrite
+from appswitch.relay.readdress import parse_icmp_error, rewrite
 
 from . import secure
 
@@ -375,11 +375,11 @@ def relay_packet(data: bytes) -> None:
     size = len(packet.source)
     packets.refusal(packet)
     packets.key(packet)
-    packets.fragment(packet)
+    packets.fragment_key(packet)
     for reason in packets.Reason:
         packets.unreachable(packet, reason)
-    complaint(packet)
-    changed = readdressed(packet, Change(bytes(size), 1, b"\1" * size, 2))
+    parse_icmp_error(packet)
+    changed = rewrite(packet, Rewrite(bytes(size), 1, b"\1" * size, 2))
     assert len(changed) == len(packet.raw)
     assert packets.parse(changed) is not None
 

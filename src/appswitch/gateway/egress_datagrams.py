@@ -19,7 +19,7 @@ from appswitch.header.datagram import ANSWER, DENIED, NOBODY, Datagram
 from appswitch.model.address import unpack
 from appswitch.model.gateway import RESOLVER
 from appswitch.model.service import UDP
-from appswitch.relay.host_socket import OtherHost, PeerRelays
+from appswitch.relay.peer_relays import PeerRelays, RemotePeer
 
 #: Seconds after which an idle conversation ends (RFC 4787, 4.3), and the limit on conversations: each uses a port.
 IDLE_TIMEOUT, MAX_CONVERSATIONS = 300.0, 16_384
@@ -34,7 +34,7 @@ class _Conversation:
 
     key: _Key
     sock: socket.socket
-    reply_path: OtherHost
+    reply_path: RemotePeer
     last_used: float = 0.0
 
 
@@ -53,7 +53,7 @@ class EgressDatagrams:
     def on_datagram(self, datagram: Datagram, address: tuple[str, int]) -> None:
         """Forward a datagram from the relay at `address`. The first one of a conversation is checked against policy."""
         endpoints = datagram.destination, datagram.port, datagram.source, datagram.source_port
-        key, reply_path = (datagram.sender, *endpoints), OtherHost(address, datagram.sender, ANSWER, 0, *endpoints, ())
+        key, reply_path = (datagram.sender, *endpoints), RemotePeer(address, datagram.sender, ANSWER, 0, *endpoints, ())
         if datagram.destination == RESOLVER:
             self._resolve(datagram, reply_path)
             return
@@ -71,7 +71,7 @@ class EgressDatagrams:
             except OSError as error:
                 self._on_error(conversation, error)
 
-    def _start_conversation(self, key: _Key, reply_path: OtherHost, uid: int | None) -> _Conversation | None:
+    def _start_conversation(self, key: _Key, reply_path: RemotePeer, uid: int | None) -> _Conversation | None:
         """Open a conversation's socket, evicting the least recently used one at the limit. Return None on failure."""
         if len(self._conversations) >= min(MAX_CONVERSATIONS, self._context.egress.limits.connections):
             self._close(next(iter(self._conversations)))
@@ -124,7 +124,7 @@ class EgressDatagrams:
                 return
             self._close(conversation.key)
 
-    def _resolve(self, datagram: Datagram, reply_path: OtherHost) -> None:
+    def _resolve(self, datagram: Datagram, reply_path: RemotePeer) -> None:
         """Forward a well-formed DNS query to the upstream resolvers, and send the answer back."""
         try:
             message.parse_query(datagram.payload)

@@ -31,7 +31,7 @@ from appswitch.model.address import pack
 from appswitch.model.gateway import Gateway
 from appswitch.model.publication import Publication
 from appswitch.peer.tcp import reset
-from appswitch.relay.host_socket import PeerRelays
+from appswitch.relay.peer_relays import PeerRelays
 from appswitch.table import changes, gateways
 from appswitch.table.gateway_gauges import Gauges
 from appswitch.table.policy import CUT
@@ -49,7 +49,7 @@ class GatewayProcess:
         self._control, self._context, self._loop = control, context, context.loop
         self._stored = StoredSockets(control)
         self._relays = PeerRelays(self._loop, context.table, context.counters, self._on_datagram)
-        self._relays.renewed = self._reconcile
+        self._relays.on_new_epoch = self._reconcile
         self._egress_policy = EgressPolicy(context, virtual_range)
         self._ingress, self._datagrams_in = Ingress(context), IngressDatagrams(context, self._relays)
         self._egress = Egress(context, self._stored, self._egress_policy, self._reconcile)
@@ -162,7 +162,7 @@ class GatewayProcess:
                 (pack(address), port.outer, port.proto) for port in opened for address in offer.addresses
             }
             self._egress.reconcile()
-            offer = offer._replace(connections=self._egress.endpoint, datagrams=self._relays.place)
+            offer = offer._replace(connections=self._egress.endpoint, datagrams=self._relays.endpoint)
         self._stored.close_inherited()
         gateways.put_gateway(records, offer._replace(problems=dict(list(problems.items())[:_MAX_REPORTED_PROBLEMS])))
         if not problems:

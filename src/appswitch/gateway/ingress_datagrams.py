@@ -30,7 +30,7 @@ from appswitch.model.routing.egress import is_local
 from appswitch.model.service import Service
 from appswitch.model.states import OPEN
 from appswitch.relay.conntrack import free_port
-from appswitch.relay.host_socket import OtherHost, PeerRelays
+from appswitch.relay.peer_relays import PeerRelays, RemotePeer
 from appswitch.relay.pins import Pins, digest
 from appswitch.table.codec import host_id
 
@@ -65,7 +65,7 @@ class _Conversation:
     first_payload: bytes | None
     pin: bytes
     visible_port: int
-    hop: OtherHost | None = None
+    hop: RemotePeer | None = None
 
 
 class IngressDatagrams:
@@ -113,7 +113,7 @@ class IngressDatagrams:
             instances,
             [row, *(other for other in others if other and other.state in OPEN)],
         )
-        if (row.real, row.epoch) != (conversation.hop.address, conversation.hop.life):
+        if (row.real, row.epoch) != (conversation.hop.address, conversation.hop.epoch):
             self._route(conversation)
         return True
 
@@ -176,7 +176,7 @@ class IngressDatagrams:
 
         visible_port = conversation.visible_port = free_port(conversation.visible_port, is_taken, self._random)
         if not is_taken(visible_port):
-            conversation.hop = OtherHost(
+            conversation.hop = RemotePeer(
                 row.real, row.epoch, DATA, row.instance, client, visible_port, server, row.port, row.tags
             )
             conversation.hop.party = (
@@ -227,6 +227,6 @@ def _instance_id(row: Service) -> bytes:
     return host_id(row.host) + row.instance.to_bytes(8)
 
 
-def _reply_key(hop: OtherHost) -> _ReplyKey:
+def _reply_key(hop: RemotePeer) -> _ReplyKey:
     """Return the key under which replies from this hop are looked up."""
-    return hop.life, hop.destination, hop.port, hop.source, hop.source_port
+    return hop.epoch, hop.destination, hop.port, hop.source, hop.source_port

@@ -1,6 +1,7 @@
-"""The relay: the other end of the programs' network devices. It carries UDP, answers DNS and refuses the rest.
+"""The relay: the process at the other end of every program's network device. It forwards UDP and answers DNS.
 
-`relay` reads the devices. `datagrams` decides once for each conversation where it goes: `local`,
-`remote_conversations` (another host), `egress_conversations` (outside). `offload/` has the kernel carry on what was
-decided. One thread, which must never wait.
+`relay.py` reads the devices. `datagrams.py` routes each conversation (one pair of addresses and ports) once, and
+`conntrack.py` remembers the route. It leads to a program on this host (`local.py`), to another host's relay
+(`remote_conversations.py`), or outside (`egress_conversations.py`). Later datagrams take `fast_path.py`, or stay in the
+kernel (`offload/`). `dns_queries.py` handles DNS. Everything runs in one thread, which must never block.
 """

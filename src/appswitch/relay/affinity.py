@@ -1,68 +1,73 @@
-"""Which instance each conversation has, remembered across restarts of the relay on either host."""
+"""Remembers which instance serves each UDP conversation, so that it survives a restart of either host's relay.
+
+Each such record is a "pin", which `pins.py` stores in a file.
+"""
 
 from __future__ import annotations
 
 from appswitch.model.service import Service, program_of
-from appswitch.relay.conntrack import ALL, Flow, Key
+from appswitch.relay.conntrack import MAX_FLOWS, Key, UdpFlow
 from appswitch.relay.pins import Pins, digest
-from appswitch.relay.program import Program
+from appswitch.relay.program import RelayProgram
 from appswitch.table.codec import OWN, host_id
 
 _CLIENT, _SERVER = b"c", b"s"
 
 
-class Instance:
-    """A program on some host, as a pin names it."""
+class PinnedInstance:
+    """The program that a pin names: a host and a program id."""
 
     def __init__(self, value: bytes) -> None:
         self._host, self.program = value[:8], int.from_bytes(value[8:16])
         self.is_local = self._host == OWN
 
     def owns(self, row: Service) -> bool:
+        """Return whether the service row belongs to this program."""
         return program_of(row.instance) == self.program and host_id(row.host) == self._host
 
 
 class Affinity:
-    """A pin lasts as long as its flow, unless it is released first."""
+    """The relay's pins. A pin lasts as long as its flow, unless it is released first."""
 
     def __init__(self, run_dir: str) -> None:
-        self._pins = Pins(f"{run_dir}/state/relay-pins", ALL)
+        self._pins = Pins(f"{run_dir}/state/relay-pins", MAX_FLOWS)
         self.close = self._pins.close
 
-    def pin(self, flow: Flow, client: Program, key: Key, host: str, instance: int) -> None:
-        if self.answered_before(client, key):
-            return  # it is the server, and spoke first after a restart
-        flow.pin = _name(_CLIENT, client, key)
+    def pin(self, flow: UdpFlow, client: RelayProgram, key: Key, host: str, instance: int) -> None:
+        """Pin the client's datagrams with this key to an instance on `host`."""
+        if self.replied_before(client, key):
+            return  # this program is really the server, and sent first after a restart
+        flow.pin = _pin_key(_CLIENT, client, key)
         self._pins.hold(flow.pin, host_id(host) + program_of(instance).to_bytes(8))
 
-    def pinned(self, client: Program, key: Key) -> Instance | None:
-        """The instance that was chosen for these datagrams; None if the program is not their conversation's client."""
-        value = self._pins.get(_name(_CLIENT, client, key))
-        return None if value is None else Instance(value)
+    def pinned(self, client: RelayProgram, key: Key) -> PinnedInstance | None:
+        """Return the instance chosen for this key, or None if the program is not the conversation's client."""
+        value = self._pins.get(_pin_key(_CLIENT, client, key))
+        return None if value is None else PinnedInstance(value)
 
-    def awaits(self, client: Program, key: Key, server: Program) -> bool:
-        """Whether these datagrams are pinned to this program of this host."""
-        found = self.pinned(client, key)
-        return found is not None and found.is_local and found.program == server.id
+    def is_pinned_to(self, client: RelayProgram, key: Key, server: RelayProgram) -> bool:
+        """Return whether the client's datagrams with this key are pinned to `server`, a program on this host."""
+        instance = self.pinned(client, key)
+        return instance is not None and instance.is_local and instance.program == server.id
 
-    def pin_answers(self, flow: Flow, server: Program, key: Key) -> None:
-        """Remember that datagrams with this key answer a client on another host."""
-        flow.pin = _name(_SERVER, server, key)
+    def pin_replies(self, flow: UdpFlow, server: RelayProgram, key: Key) -> None:
+        """Record that the server's datagrams with this key are replies to a client on another host."""
+        flow.pin = _pin_key(_SERVER, server, key)
         self._pins.hold(flow.pin)
 
-    def answered_before(self, server: Program, key: Key) -> bool:
-        """Whether they did under an earlier relay, and that client has not been heard since."""
-        return self._pins.is_idle(_name(_SERVER, server, key))
+    def replied_before(self, server: RelayProgram, key: Key) -> bool:
+        """Return whether this key carried replies under an earlier relay, and the client has sent nothing since."""
+        return self._pins.is_idle(_pin_key(_SERVER, server, key))
 
-    def release(self, flow: Flow) -> None:
-        """Let the pin outlast the flow, which is about to be dropped."""
+    def release(self, flow: UdpFlow) -> None:
+        """Keep the flow's pin after the flow is dropped, so that the conversation can resume."""
         self._pins.release(flow.pin)
         flow.pin = b""
 
-    def forget(self, flow: Flow) -> None:
+    def forget(self, flow: UdpFlow) -> None:
         self._pins.remove(flow.pin)
         flow.pin = b""
 
 
-def _name(role: bytes, program: Program, key: Key) -> bytes:
+def _pin_key(role: bytes, program: RelayProgram, key: Key) -> bytes:
     return digest(role + program.id.to_bytes(8) + key)

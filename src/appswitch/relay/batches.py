@@ -1,4 +1,4 @@
-"""Several datagrams in one packet, and checksums that are not filled in (linux.vnet): made, and done without. Pure."""
+"""Splits and builds UDP batches: packets that hold several datagrams (segmentation offload, see linux.vnet). Pure."""
 
 from __future__ import annotations
 
@@ -11,45 +11,48 @@ from appswitch.relay.packets import Packet
 _V6_HEADER, _UDP_HEADER = 40, 8
 
 
-def finished(packet: bytes, left: Unfinished) -> Iterator[bytes]:
-    """The packets that come of one where nothing is left to be done."""
-    found = packets.parse(packet, left)
-    if found is None or not left.start:
+def segment(packet: bytes, offload: Unfinished) -> Iterator[bytes]:
+    """Yield ordinary packets for a device without offloads: split a batch, and fill in deferred checksums."""
+    parsed = packets.parse(packet, offload)
+    if parsed is None or not offload.start:
         yield packet
         return
-    for payload in found.payloads:
-        yield _with(found, payload)
+    for payload in parsed.payloads:
+        yield _with_payload(parsed, payload)
 
 
-def _with(packet: Packet, payload: bytes) -> bytes:
-    """A packet with the headers of this one, one datagram, and its checksum if it needs one."""
+def _with_payload(packet: Packet, payload: bytes) -> bytes:
+    """Return a packet with the headers of `packet` and the single datagram `payload`."""
     length = _UDP_HEADER + len(payload)
-    datagram = packet.raw[packet.at : packet.at + 4] + length.to_bytes(2, "big") + b"\0\0" + payload
-    if len(packet.source) == 16:  # IPv4 does not insist on one (RFC 768), and nothing damages it from here on
-        check = packets.udp_sum(packet.source, packet.destination, datagram)
-        datagram = datagram[:6] + check.to_bytes(2, "big") + payload
-    return resized(packet.raw[: packet.at], length) + datagram
+    datagram = packet.raw[packet.l4_offset : packet.l4_offset + 4] + length.to_bytes(2, "big") + b"\0\0" + payload
+    # The checksum is optional in IPv4 (RFC 768), and nothing can corrupt the packet from here on.
+    if len(packet.source) == 16:
+        checksum = packets.udp_sum(packet.source, packet.destination, datagram)
+        datagram = datagram[:6] + checksum.to_bytes(2, "big") + payload
+    return with_length(packet.raw[: packet.l4_offset], length) + datagram
 
 
-def resized(header: bytes, length: int) -> bytes:
-    """The IP header of a packet with so many bytes after it."""
+def with_length(header: bytes, length: int) -> bytes:
+    """Return the IP header, updated for a payload of `length` bytes."""
     if header[0] >> 4 == 6:
         return header[:4] + (len(header) - _V6_HEADER + length).to_bytes(2, "big") + header[6:]
     header = header[:2] + (len(header) + length).to_bytes(2, "big") + header[4:10] + b"\0\0" + header[12:]
     return header[:10] + packets.internet_sum(header).to_bytes(2, "big") + header[12:]
 
 
-def joined(frames: Sequence[bytes], before: int, at: int) -> list[bytes]:
-    """One packet with the payloads of these: its headers, then one payload after the other.
+def coalesce(frames: Sequence[bytes], ip_offset: int, udp_offset: int) -> list[bytes]:
+    """Coalesce frames into one batch. Return its IP and UDP headers, followed by each payload.
 
-    They are whole ones of one conversation, of one length, and none has its checksum yet. The IP header begins at
-    `before`, the UDP header at `at`.
+    The frames must be unfragmented, of one conversation and of equal length, and have deferred checksums.
     """
-    first, start = frames[0], at + _UDP_HEADER
-    old = len(first) - at
-    new = _UDP_HEADER + (old - _UDP_HEADER) * len(frames)
-    # What stands for the checksum is the sum of the addresses, the protocol and the length.
-    total = int.from_bytes(first[at + 6 : start], "big") + new - old
-    check = (total & 0xFFFF) + (total >> 16)
-    datagram = first[at : at + 4] + new.to_bytes(2, "big") + check.to_bytes(2, "big")
-    return [resized(first[before:at], new) + datagram, *[frame[start:] for frame in frames]]
+    first, payload_offset = frames[0], udp_offset + _UDP_HEADER
+    old_length = len(first) - udp_offset
+    new_length = _UDP_HEADER + (old_length - _UDP_HEADER) * len(frames)
+    # A deferred checksum holds the sum of the pseudo-header, which includes the length.
+    total = int.from_bytes(first[udp_offset + 6 : payload_offset], "big") + new_length - old_length
+    checksum = (total & 0xFFFF) + (total >> 16)
+    datagram = first[udp_offset : udp_offset + 4] + new_length.to_bytes(2, "big") + checksum.to_bytes(2, "big")
+    return [
+        with_length(first[ip_offset:udp_offset], new_length) + datagram,
+        *[frame[payload_offset:] for frame in frames],
+    ]

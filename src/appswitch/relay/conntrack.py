@@ -1,9 +1,8 @@
-"""Which way the datagrams of a conversation go, and back: pure, the clock is handed in.
+"""The connection tracking table: remembers where the datagrams of each UDP conversation go, in both directions. Pure.
 
-UDP knows no connections, but one instance must serve a whole conversation, and its answers must find back (RFC 4787
-and RFC 7857 are about the same table in a translator). Silence ends none, for a server may have something to say after
-hours: conversations are bounded by number. When there are too many, those go first whose sockets have been closed, and
-then the longest silent ones.
+One instance must serve a whole conversation, and its replies must find their way back, as in a NAT (RFC 4787, RFC
+7857). There is no idle timeout, because a server may send something after hours. Instead the number of conversations is
+limited. At the limit, those whose sockets are closed are evicted first, then the least recently used.
 """
 
 from __future__ import annotations
@@ -15,19 +14,19 @@ from math import inf
 from random import Random
 from typing import Any, NamedTuple
 
-#: Conversations that one side may have begun at a time, and all together: each takes 0.9 to 1.4 KB.
-MOST, ALL = 1024, 131072
+#: The limits on conversations that one owner has started, and on all of them. Each takes 0.9 to 1.4 KB.
+MAX_FLOWS_PER_OWNER, MAX_FLOWS = 1024, 131072
 
-_PORTS = 32768, 60999  # ip_local_port_range
-_TRIES = 64
+_EPHEMERAL_PORTS = 32768, 60999  # ip_local_port_range
+_MAX_PORT_ATTEMPTS = 64
 
 Owner = Hashable
 Key = bytes
-"""Source, destination, source's port, destination's port: as a program sends them (see `packets.key`)."""
+"""A datagram's source and destination addresses and ports, as in its headers (see `packets.key`)."""
 
 
-class Change(NamedTuple):
-    """The (packed) addresses and ports that a datagram goes on with, where they are not those that it came with."""
+class Rewrite(NamedTuple):
+    """The packed addresses and ports to which a datagram is rewritten."""
 
     source: bytes
     source_port: int
@@ -35,119 +34,136 @@ class Change(NamedTuple):
     port: int
 
 
-class Flow:
-    """A conversation. `seen`: when something was said last; `ends`: when it is forgotten whatever is said.
+class UdpFlow:
+    """One conversation.
 
-    `owner`: who began it; `keys`: under which it is found, by whose datagrams these are, the first one's first. `peer`:
-    whatever the caller wants to know of its other end. `due`: datagrams until `offload` is told of it, 0 for never.
-    `allowed`: the client, server and port that policy was asked about (`cut`). `pin`: see `affinity`. `checked`: the
-    table's version as of which its failing instance had no healthy replacement. `routed`: to an engine's address.
+    `owner` started it, `last_seen` is the time of its last datagram, and at `expires_at` it ends even if it is active.
+    `keys` lists the (owner, key) of each of its hops, the first datagram's first. `peer` is the caller's data about the
+    other side. `offload_countdown` counts the datagrams until it is reported to `offload`; 0 means never. `allowed` is
+    the (client, server, port) that policy allowed (`cut.py`), and `pin` its key in `affinity.py`. `checked_version` is
+    the table version at which its route was last confirmed. `routed` means that it goes to an address that a container
+    engine assigned.
     """
 
-    __slots__ = ("allowed", "checked", "due", "ends", "keys", "owner", "peer", "pin", "routed", "seen")
+    __slots__ = (
+        "allowed",
+        "checked_version",
+        "expires_at",
+        "keys",
+        "last_seen",
+        "offload_countdown",
+        "owner",
+        "peer",
+        "pin",
+        "routed",
+    )
 
-    def __init__(self, owner: Owner, seen: float, ends: float) -> None:
-        self.owner, self.seen, self.ends = owner, seen, ends
+    def __init__(self, owner: Owner, last_seen: float, expires_at: float) -> None:
+        self.owner, self.last_seen, self.expires_at = owner, last_seen, expires_at
         self.keys: list[tuple[Owner, Key]] = []
         self.peer: Any = None
-        self.due = self.checked = 0
+        self.offload_countdown = self.checked_version = 0
         self.pin, self.routed = b"", False
         self.allowed: tuple[Any, Any, int] | None = None
 
 
 class Hop:
-    """Where datagrams with one key of one program's go: `to` means something to the caller alone."""
+    """One direction of a flow: where one owner's datagrams with one key go. Only the caller interprets `to`."""
 
     __slots__ = ("change", "flow", "to")
 
-    def __init__(self, flow: Flow, to: Any, change: Change | None) -> None:
+    def __init__(self, flow: UdpFlow, to: Any, change: Rewrite | None) -> None:
         self.flow, self.to, self.change = flow, to, change
 
 
-class Flows:
-    """All conversations. `ended` is given the `to` of each hop that is forgotten.
+class FlowTable:
+    """The table of all conversations. An owner is a program's id, or a label for other senders.
 
-    `last_seen` tells when datagrams that do not come here went by last, `forgotten` is given each conversation.
-    `is_open` tells whether the socket is still there that sent something with this key.
+    `on_hop_removed` receives the `to` of each removed hop, and `on_drop` each dropped flow. `last_seen` returns when
+    the kernel last forwarded a datagram of an offloaded flow. `is_open` returns whether the socket that sent datagrams
+    with a key still exists.
     """
 
     def __init__(
         self,
-        ended: Callable[[Any], None],
+        on_hop_removed: Callable[[Any], None],
         *,
-        most: int = MOST,
-        most_of_all: int = ALL,
-        last_seen: Callable[[Flow], float] = lambda _: 0.0,
-        forgotten: Callable[[Flow], None] = lambda _: None,
+        max_per_owner: int = MAX_FLOWS_PER_OWNER,
+        max_total: int = MAX_FLOWS,
+        last_seen: Callable[[UdpFlow], float] = lambda _: 0.0,
+        on_drop: Callable[[UdpFlow], None] = lambda _: None,
         is_open: Callable[[Owner, Key], bool] = lambda owner, key: True,
     ) -> None:
-        self._ended, self._most, self._most_of_all = ended, most, most_of_all
-        self._last_seen, self._forgotten, self._is_open = last_seen, forgotten, is_open
+        self._on_hop_removed, self._max_per_owner, self._max_total = on_hop_removed, max_per_owner, max_total
+        self._last_seen, self._on_drop, self._is_open = last_seen, on_drop, is_open
         self._hops: defaultdict[Owner, dict[Key, Hop]] = defaultdict(dict)
-        #: Those by which answers go, under their keys without the port that they come from.
-        self._answers: defaultdict[Owner, dict[Key, list[Hop]]] = defaultdict(dict)
-        self._begun: defaultdict[Owner, dict[Flow, None]] = defaultdict(dict)
+        #: The hops that carry replies, by their key without its source port.
+        self._reply_hops: defaultdict[Owner, dict[Key, list[Hop]]] = defaultdict(dict)
+        self._started_by: defaultdict[Owner, dict[UdpFlow, None]] = defaultdict(dict)
         self._count = 0
 
     def __len__(self) -> int:
         return self._count
 
-    def all(self) -> list[Flow]:
-        return [flow for begun in self._begun.values() for flow in begun]
+    def all(self) -> list[UdpFlow]:
+        return [flow for flows in self._started_by.values() for flow in flows]
 
     def hops(self, owner: Owner) -> dict[Key, Hop]:
-        """The hops of one program's datagrams: to be looked at only, and not to be kept after `leave`."""
+        """Return the live table of one owner's hops. Do not modify it, or keep it after `remove_owner`."""
         return self._hops[owner]
 
     def find(self, owner: Owner, key: Key, now: float) -> Hop | None:
-        """Where this datagram goes."""
+        """Return the hop for a datagram and mark its flow as used. Return None if there is none, or it has expired."""
         hop = self._hops[owner].get(key)
         if hop is None:
             return None
-        if hop.flow.ends <= now:
+        if hop.flow.expires_at <= now:
             self.drop(hop.flow)
             return None
-        hop.flow.seen = now
+        hop.flow.last_seen = now
         return hop
 
-    def beside(self, owner: Owner, key: Key) -> Hop | None:
-        """Where an answer with this key would go if it came from another port: from that which was asked, say."""
-        found = self._answers[owner].get(_any_port(key)) if owner in self._answers else None
-        return found[-1] if found else None
+    def find_any_port(self, owner: Owner, key: Key) -> Hop | None:
+        """Return the newest reply hop that matches the key except for its source port.
 
-    def begin(self, owner: Owner, now: float, lasting: float = inf, most: int | None = None) -> Flow:
-        """A new conversation of this owner's, for `lasting` seconds.
-
-        Others go if there are too many: more than `most` of the owner's, if that is given, or too many in all.
+        This lets a server reply from a port other than the one that the client sent to, as TFTP does.
         """
-        if len(self._begun[owner]) >= (most or self._most):
-            self._make_room(owner, now)
-        elif self._count >= self._most_of_all:
-            self._make_room(max(self._begun, key=lambda each: len(self._begun[each])), now)
-        flow = Flow(owner, now, now + lasting)
-        self._begun[owner][flow] = None
+        hops = self._reply_hops[owner].get(_without_source_port(key)) if owner in self._reply_hops else None
+        return hops[-1] if hops else None
+
+    def create(self, owner: Owner, now: float, lifetime: float = inf, limit: int | None = None) -> UdpFlow:
+        """Create a flow that expires after `lifetime` seconds.
+
+        Others are evicted if the table is full, or if the owner is at its limit, which `limit` overrides.
+        """
+        if len(self._started_by[owner]) >= (limit or self._max_per_owner):
+            self._evict(owner, now)
+        elif self._count >= self._max_total:
+            self._evict(max(self._started_by, key=lambda each: len(self._started_by[each])), now)
+        flow = UdpFlow(owner, now, now + lifetime)
+        self._started_by[owner][flow] = None
         self._count += 1
         return flow
 
-    def _make_room(self, owner: Owner, now: float) -> None:
-        """Forget an eighth of what it has begun."""
-        begun = self._begun[owner]
-        for flow in begun:
-            if flow.due:
-                flow.seen = max(flow.seen, self._last_seen(flow))
-        silent = sorted(begun, key=lambda flow: flow.seen)
-        closed = (flow for flow in silent if flow.ends <= now or not self._is_open(*flow.keys[0]))
-        # To ask for a socket takes some 10 µs: no more are looked at than needed.
-        first = list(islice(closed, len(silent) // 8 + 1))
-        for flow in list(dict.fromkeys([*first, *silent]))[: len(silent) // 8 + 1]:
+    def _evict(self, owner: Owner, now: float) -> None:
+        """Evict an eighth of the owner's flows: expired and closed ones first, then the least recently used."""
+        flows = self._started_by[owner]
+        for flow in flows:
+            if flow.offload_countdown:
+                flow.last_seen = max(flow.last_seen, self._last_seen(flow))
+        oldest_first = sorted(flows, key=lambda flow: flow.last_seen)
+        closed = (flow for flow in oldest_first if flow.expires_at <= now or not self._is_open(*flow.keys[0]))
+        # Checking a socket takes about 10 µs, so no more are checked than necessary.
+        first = list(islice(closed, len(oldest_first) // 8 + 1))
+        for flow in list(dict.fromkeys([*first, *oldest_first]))[: len(oldest_first) // 8 + 1]:
             self.drop(flow)
 
-    def lead(
-        self, flow: Flow, owner: Owner, key: Key, to: Any, change: Change | None = None, *, answers: bool = False
+    def add_hop(
+        self, flow: UdpFlow, owner: Owner, key: Key, to: Any, change: Rewrite | None = None, *, is_reply: bool = False
     ) -> Hop:
-        """Have the datagrams of `owner` with this key go there as part of the conversation.
+        """Route the owner's datagrams with this key to `to`, as part of `flow`. Any flow that has the key is dropped.
 
-        `answers`: they are such, and may come from other ports, too (`beside`).
+        If `is_reply` is true, the datagrams may also come from other source ports (see `find_any_port`).
         """
         hops = self._hops[owner]
         old = hops.get(key)
@@ -155,58 +171,58 @@ class Flows:
             self.drop(old.flow)
         hop = hops[key] = Hop(flow, to, change)
         flow.keys.append((owner, key))
-        if answers:
-            self._answers[owner].setdefault(_any_port(key), []).append(hop)
+        if is_reply:
+            self._reply_hops[owner].setdefault(_without_source_port(key), []).append(hop)
         return hop
 
-    def drop(self, flow: Flow) -> None:
-        """Forget a conversation; the next datagram of it begins another."""
-        begun = self._begun[flow.owner]
-        if flow in begun:
-            del begun[flow]
+    def drop(self, flow: UdpFlow) -> None:
+        """Remove a flow and its hops. The conversation's next datagram starts a new flow."""
+        flows = self._started_by[flow.owner]
+        if flow in flows:
+            del flows[flow]
             self._count -= 1
-        if not begun:
-            del self._begun[flow.owner]
-        self._forgotten(flow)
+        if not flows:
+            del self._started_by[flow.owner]
+        self._on_drop(flow)
         for owner, key in flow.keys:
             hop = self._hops[owner].pop(key, None)
             if hop is not None:
-                self._unlist(owner, _any_port(key), hop)
-                self._ended(hop.to)
+                self._remove_reply_hop(owner, _without_source_port(key), hop)
+                self._on_hop_removed(hop.to)
         flow.keys = []
 
-    def _unlist(self, owner: Owner, key: Key, hop: Hop) -> None:
-        answers = self._answers.get(owner, {})
-        listed = answers.get(key, [])
+    def _remove_reply_hop(self, owner: Owner, key: Key, hop: Hop) -> None:
+        reply_hops = self._reply_hops.get(owner, {})
+        listed = reply_hops.get(key, [])
         if hop in listed:
             listed.remove(hop)
             if not listed:
-                del answers[key]
+                del reply_hops[key]
 
-    def leave(self, owner: Owner) -> None:
-        """Whose datagrams these are has gone, and every conversation with it."""
-        for flow in {hop.flow for hop in self._hops[owner].values()} | set(self._begun[owner]):
+    def remove_owner(self, owner: Owner) -> None:
+        """Drop every flow in which this owner takes part."""
+        for flow in {hop.flow for hop in self._hops[owner].values()} | set(self._started_by[owner]):
             self.drop(flow)
-        for table in (self._hops, self._answers, self._begun):
+        for table in (self._hops, self._reply_hops, self._started_by):
             table.pop(owner, None)
 
     def port_closed(self, owner: Owner, port: int) -> None:
-        """Nobody answers from this port of theirs any more: whoever they talked with is free to go elsewhere."""
-        ending = port.to_bytes(2, "big")
-        for flow in {hop.flow for key, hop in self._hops[owner].items() if key[-4:-2] == ending}:
+        """Drop the flows that use a port that the owner has closed, so that their peers can be routed elsewhere."""
+        packed_port = port.to_bytes(2, "big")
+        for flow in {hop.flow for key, hop in self._hops[owner].items() if key[-4:-2] == packed_port}:
             self.drop(flow)
 
 
-def _any_port(key: Key) -> Key:
-    """The key without the sender's port."""
+def _without_source_port(key: Key) -> Key:
+    """Return the key without its source port."""
     return key[:-4] + key[-2:]
 
 
-def free_port(wanted: int, taken: Callable[[int], bool], random: Random) -> int:
-    """The port under which a client is shown: its own, or another if a twin of it is shown with that already."""
-    port = wanted
-    for _ in range(_TRIES):
-        if not taken(port):
+def free_port(preferred: int, is_taken: Callable[[int], bool], random: Random) -> int:
+    """Return the source port that a server sees: the client's own, or a random one if that is taken."""
+    port = preferred
+    for _ in range(_MAX_PORT_ATTEMPTS):
+        if not is_taken(port):
             break
-        port = random.randint(*_PORTS)
+        port = random.randint(*_EPHEMERAL_PORTS)
     return port

@@ -1,4 +1,4 @@
-"""`policy apply --cut` for UDP: conversations that the policy forbids are forgotten, by the kernel's offload too."""
+"""Implements `policy apply --cut` for UDP: drops the conversations that policy now forbids, even offloaded ones."""
 
 from __future__ import annotations
 
@@ -11,15 +11,17 @@ from appswitch.model.identity import Tags
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
 from appswitch.model.service import UDP
-from appswitch.relay.conntrack import Flow, Flows
-from appswitch.relay.host_socket import OtherHost
-from appswitch.relay.program import Program
+from appswitch.relay.conntrack import FlowTable, UdpFlow
+from appswitch.relay.peer_relays import RemotePeer
+from appswitch.relay.program import RelayProgram
 from appswitch.table.policy import CUT
 from appswitch.table.store import Table
 
 
 class Cuts:
-    def __init__(self, loop: EventLoop, table: Table, flows: Flows) -> None:
+    """Checks all conversations against policy whenever a cut is requested."""
+
+    def __init__(self, loop: EventLoop, table: Table, flows: FlowTable) -> None:
         self._loop, self._table, self._flows = loop, table, flows
         self._watcher = table.records.watch(CUT)
         loop.watch(self._watcher.fd, select.EPOLLIN, self._cut)
@@ -35,48 +37,50 @@ class Cuts:
             if not self._may_stay(access, flow):
                 self._flows.drop(flow)
 
-    def _may_stay(self, access: Access, flow: Flow) -> bool:
-        away = flow.peer if isinstance(flow.peer, OtherHost) else None
-        # Without a row, only the server's host knows the server's tags. If it has outdated ones of the client, neither
-        # host can judge: the conversation is dropped, and its next datagram asks the policy again.
-        judged_elsewhere = away is None or not away.retagged
+    def _may_stay(self, access: Access, flow: UdpFlow) -> bool:
+        """Return whether the current policy lets the conversation continue."""
+        remote = flow.peer if isinstance(flow.peer, RemotePeer) else None
+        # Without a row, only the server's host knows the server's tags. If its copy of the client's tags is outdated,
+        # neither host can decide. The conversation is then dropped, and its next datagram is checked again.
+        judged_elsewhere = remote is None or not remote.retagged
         if flow.allowed is None:
             return judged_elsewhere
         client, server, port = flow.allowed
-        if away is not None and isinstance(server, Party) and not (server.outside or server.groups_only):
-            if not away.row or (row := self._table.service(away.row)) is None:
+        if remote is not None and isinstance(server, Party) and not (server.outside or server.groups_only):
+            if not remote.row or (row := self._table.service(remote.row)) is None:
                 return judged_elsewhere
             server = access.party(row)
-        ends = self._party(access, client), self._party(access, server)
-        return access.verdict(*ends, port, UDP, routed=flow.routed).allowed
+        parties = self._party(access, client), self._party(access, server)
+        return access.verdict(*parties, port, UDP, routed=flow.routed).allowed
 
-    def _party(self, access: Access, side: Program | Sandbox | Party) -> Party:
+    def _party(self, access: Access, side: RelayProgram | Sandbox | Party) -> Party:
+        """Return one side of a conversation as policy sees it, using a sandbox's current record."""
         if isinstance(side, Sandbox):
             side = self._table.sandboxes.get(side.id, side.host) or side
         return _party(access, side)
 
-    def separate(self, program: Program) -> None:
-        """Its engine's networks have changed: forget the conversations at virtual IPs that they no longer allow."""
+    def on_networks_change(self, program: RelayProgram) -> None:
+        """Drop the conversations to virtual IPs that a container may no longer have, after its networks changed."""
         access = self._table.policy.access()
         for flow in {hop.flow for hop in self._flows.hops(program.id).values() if not hop.flow.routed}:
-            if flow.allowed is None:  # only the server's host knows both sides; the next datagram asks it again
-                apart = isinstance(flow.peer, OtherHost) and bool(flow.peer.host)
+            if flow.allowed is None:  # only the server's host knows both sides; the next datagram is checked there
+                is_separated = isinstance(flow.peer, RemotePeer) and bool(flow.peer.host)
             else:
                 client, server = (_party(access, side) for side in flow.allowed[:2])
                 applies = not (client.outside or server.outside or client.address == server.address)
-                apart = applies and isolation_reason(client.tags, server.tags) is not None
-            if apart:
+                is_separated = applies and isolation_reason(client.tags, server.tags) is not None
+            if is_separated:
                 self._flows.drop(flow)
 
 
-def retag(flows: Flows, program: Program, tags: Tags) -> None:
-    """Have the program's conversations tell other hosts its new tags, by which those hosts will judge them."""
+def retag(flows: FlowTable, program: RelayProgram, tags: Tags) -> None:
+    """Make the program's conversations send its new tags to other hosts, which apply policy by them."""
     for hop in flows.hops(program.id).values():
-        if isinstance(away := hop.to, OtherHost) and away.party is not None:
-            away.tags, away.party, away.retagged = tags, away.party._replace(tags=tags), True
+        if isinstance(remote := hop.to, RemotePeer) and remote.party is not None:
+            remote.tags, remote.party, remote.retagged = tags, remote.party._replace(tags=tags), True
 
 
-def _party(access: Access, side: Program | Sandbox | Party) -> Party:
+def _party(access: Access, side: RelayProgram | Sandbox | Party) -> Party:
     if isinstance(side, Sandbox):
         return side.party(access)
     if isinstance(side, Party):

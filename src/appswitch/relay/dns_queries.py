@@ -1,4 +1,4 @@
-"""A program's DNS query: answered from the service table as that program sees it, or passed on to a resolver."""
+"""Resolves a program's DNS query: from the service table as that program sees it, or by asking an upstream resolver."""
 
 from __future__ import annotations
 
@@ -15,39 +15,42 @@ from appswitch.dns.forward import Answer, Stats
 from appswitch.linux.timers import Timers
 from appswitch.model.address import unpack
 from appswitch.relay.dns_recording import DnsRecording
-from appswitch.relay.program import Program
-from appswitch.relay.refusals import Refusals
+from appswitch.relay.log_limiter import LogLimiter
+from appswitch.relay.program import RelayProgram
 from appswitch.relay.resolvers import Resolvers
 from appswitch.table import names
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.relay")
 
-#: Takes the answer; None if there will be none.
+#: A callback that receives the answer, or None if the query is dropped.
 Deliver = Callable[[bytes | None], None]
 
 
 @dataclass(frozen=True, slots=True)
 class _View:
-    """A directory in which `find` says what a name means."""
+    """One program's view of the DNS directory: `find` resolves a name in that program's scope."""
 
-    known: Directory
+    directory: Directory
     find: Callable[[str], names.Match | None]
 
     def addresses(self, name: str) -> list[str] | None:
-        found = self.find(name)
-        return None if found is None else [unpack(found.vip)]
+        match = self.find(name)
+        return None if match is None else [unpack(match.vip)]
 
     def names(self, address: str) -> list[str]:
-        return self.known.names(address)
+        return self.directory.names(address)
 
     def serves(self, name: str, protocol: int, port: int) -> bool:
-        found = self.find(name)
-        return found is not None and self.known.serves(found.name, protocol, port)
+        match = self.find(name)
+        return match is not None and self.directory.serves(match.name, protocol, port)
 
 
 class DnsQueries:
-    """`decide` is `dns.answers.decide` with the switch's settings. Without a `table`, names have no scopes."""
+    """Handles the DNS queries of all programs.
+
+    `decide` is `dns.answers.decide`, bound to the switch's settings. Without a `table`, names have no scopes.
+    """
 
     def __init__(
         self,
@@ -60,37 +63,46 @@ class DnsQueries:
     ) -> None:
         self._timers, self._directory, self._table = timers, directory, table
         self._resolvers, self._stats, self._decide = resolvers, stats, decide
-        self._logged = Refusals()
+        self._log_limiter = LogLimiter()
         self._recording = None if table is None else DnsRecording(timers, table)
 
     def resolve(
-        self, query: bytes, number: int, asker: Program | None, server: bytes | None, over_tcp: bool, deliver: Deliver
+        self,
+        query: bytes,
+        program_id: int,
+        asker: RelayProgram | None,
+        server: bytes | None,
+        over_tcp: bool,
+        deliver: Deliver,
     ) -> bytes | None:
-        """`number`: the asker's, even if it is not attached. `server`: the address that it asked, if that is known.
+        """Resolve a query and pass the answer to `deliver`, now or later.
 
-        Returns the reply that it has delivered, if that depends only on the asker and the table.
+        `program_id` identifies the asker even if it is not attached. `server` is the address that it queried, if known.
+        Return the reply if it was delivered and can be cached, because it depends only on the asker and the table.
         """
-        submit = partial(self._resolvers.submit, number=number, program=asker, over_tcp=over_tcp, server=server)
+        submit = partial(self._resolvers.submit, program_id=program_id, program=asker, over_tcp=over_tcp, server=server)
         try:
             decision = self._decide(query, self._view(asker, self._find), over_tcp=over_tcp)
             is_fallback = (
                 isinstance(decision, Reply)
                 and asker is not None
                 and asker.engine_first
-                and not isinstance(self._decide(query, self._view(asker, self._override), over_tcp=over_tcp), Reply)
+                and not isinstance(
+                    self._decide(query, self._view(asker, self._find_override), over_tcp=over_tcp), Reply
+                )
             )
-        except Exception as problem:  # whatever is wrong with the table, the others' DNS goes on
+        except Exception as error:  # a fault in the table must not stop DNS for other programs
             self._stats.add("faults")
-            if self._logged.worth_a_line(None, repr(problem), time.monotonic()):
-                log.error("a DNS query could not be answered from the table: %r", problem)
+            if self._log_limiter.should_log(None, repr(error), time.monotonic()):
+                log.error("a DNS query could not be answered from the table: %r", error)
             deliver(dns.error(query, dns.SERVFAIL))
             return None
         if isinstance(decision, Drop):
             deliver(None)
         elif not isinstance(decision, Reply):
-            submit(query, deliver=self._watched(asker, query, deliver))
+            submit(query, deliver=self._with_recording(asker, query, deliver))
         elif is_fallback:
-            self._ask_engine_first(query, decision.message, submit, self._watched(asker, query, deliver))
+            self._ask_engine_first(query, decision.message, submit, self._with_recording(asker, query, deliver))
         else:
             self._stats.add("dns_answered")
             deliver(decision.message)
@@ -98,15 +110,17 @@ class DnsQueries:
             return decision.message
         return None
 
-    def record(self, asker: Program | None, query: bytes, reply: bytes) -> None:
-        """A reply from the table was delivered."""
+    def record(self, asker: RelayProgram | None, query: bytes, reply: bytes) -> None:
+        """Record a reply that was delivered from the table."""
         if self._recording is not None and asker is not None:
-            self._recording.answered(asker, query, reply)
+            self._recording.record_table_answer(asker, query, reply)
 
-    def _watched(self, asker: Program | None, query: bytes, deliver: Answer) -> Answer:
+    def _with_recording(self, asker: RelayProgram | None, query: bytes, deliver: Answer) -> Answer:
+        """Wrap `deliver` so that the answer is also recorded."""
         return deliver if self._recording is None or asker is None else self._recording.watch(asker, query, deliver)
 
-    def _view(self, asker: Program | None, find: Callable[[Program, str], names.Match | None]) -> Directory:
+    def _view(self, asker: RelayProgram | None, find: Callable[[RelayProgram, str], names.Match | None]) -> Directory:
+        """Return the directory as the asker sees it, with its scope, its `--wait-for` names and its links."""
         if asker is None:
             return self._directory
         view = self._directory
@@ -116,16 +130,18 @@ class DnsQueries:
             view = Expecting(view, asker.expected)
         return Linked(view, asker.links) if asker.links else view
 
-    def _find(self, asker: Program, name: str) -> names.Match | None:
+    def _find(self, asker: RelayProgram, name: str) -> names.Match | None:
+        """Return what the name means to the asker, or None if it is unknown or ambiguous."""
         assert self._table is not None
         assert asker.identity is not None
-        found = names.matches(self._table, name, asker.identity, asker.container)
-        if len(found) > 1 and self._logged.worth_a_line(0, name, time.monotonic()):
-            choices = ", ".join(each.name for each in found)
+        matches = names.matches(self._table, name, asker.identity, asker.container)
+        if len(matches) > 1 and self._log_limiter.should_log(0, name, time.monotonic()):
+            choices = ", ".join(each.name for each in matches)
             log.warning("%s asked for the name %r, which is ambiguous: use one of %s", asker.name, name, choices)
-        return found[0] if len(found) == 1 else None
+        return matches[0] if len(matches) == 1 else None
 
-    def _override(self, asker: Program, name: str) -> names.Match | None:
+    def _find_override(self, asker: RelayProgram, name: str) -> names.Match | None:
+        """Like `_find`, but only for names that take precedence over the DNS of the asker's container engine."""
         assert self._table is not None
         assert asker.identity is not None
         assert asker.container is not None
@@ -133,11 +149,12 @@ class DnsQueries:
         return self._find(asker, name) if overrides else None
 
     def _ask_engine_first(self, query: bytes, from_table: bytes, submit: Callable[..., None], deliver: Answer) -> None:
+        """Ask the container engine's resolver, with `from_table` as the fallback answer (see `dns.engine_first`)."""
         sibling = engine_first.sibling(query)
         answers = engine_first.Answers(from_table, sibling is not None)
         done = False
 
-        def note(field: str, value: bytes | bool) -> None:
+        def on_result(field: str, value: bytes | bool) -> None:
             nonlocal done
             setattr(answers, field, value)
             if not done and (answer := answers.choose()) is not None:
@@ -147,7 +164,7 @@ class DnsQueries:
                     self._stats.add("dns_answered")
                 deliver(answer)
 
-        timer = self._timers.call_later(engine_first.TIMEOUT, partial(note, "timed_out", True))
-        submit(query, deliver=partial(note, "engine"))
+        timer = self._timers.call_later(engine_first.TIMEOUT, partial(on_result, "timed_out", True))
+        submit(query, deliver=partial(on_result, "engine"))
         if sibling is not None:
-            submit(sibling, deliver=partial(note, "sibling"))
+            submit(sibling, deliver=partial(on_result, "sibling"))

@@ -1,4 +1,4 @@
-"""Records what DNS answers reveal: names that did not resolve, as flows, and the names of outside addresses."""
+"""Records what DNS answers reveal: failed lookups, which appear as flows, and the names of outside addresses."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from appswitch.dns.lookups import Lookups
 from appswitch.linux.timers import Timer, Timers
 from appswitch.model.flow import unresolved
 from appswitch.model.identity import DOMAIN
-from appswitch.relay.program import Program
-from appswitch.relay.refusals import Refusals
+from appswitch.relay.log_limiter import LogLimiter
+from appswitch.relay.program import RelayProgram
 from appswitch.table import dns_names, flows, names
 from appswitch.table.store import Table
 from appswitch.text.similar import similar_names
 
-#: In INTERVAL seconds a program gets one flow for a name, and MAX_FLOWS in all.
+#: In INTERVAL seconds, a program gets at most one flow per name and MAX_FLOWS in total.
 INTERVAL, MAX_FLOWS = 2.0, 10
-#: Names that are compared with all known names in INTERVAL seconds. Further flows get no suggestion.
+#: How many names are compared with all known names per INTERVAL. Further flows get no "did you mean".
 MAX_SEARCHES = 10
 _SUFFIX = f".{DOMAIN}"
 _ERRORS = {dns.NXDOMAIN: "name not found", dns.REFUSED: "name not resolved: the DNS query was refused"}
@@ -30,14 +30,14 @@ _ADDRESS_SIZES = {dns.A: 4, dns.AAAA: 16}
 
 
 class DnsRecording:
-    """Its flows have a file of their own, so they never displace denials."""
+    """Observes DNS answers. Its flow records have their own file, so they never displace denials."""
 
     def __init__(self, timers: Timers, table: Table) -> None:
         self._table = table
-        self._lookups: Lookups[Program] = Lookups()
+        self._lookups: Lookups[RelayProgram] = Lookups()
         self._timer, self._due = Timer(timers, self._report), math.inf
-        self._limits_since = -math.inf
-        self._limits = Refusals(INTERVAL, MAX_FLOWS)
+        self._limiter_created_at = -math.inf
+        self._limiter = LogLimiter(INTERVAL, MAX_FLOWS)
         self._similar: dict[str, list[str]] = {}
         self._similar_until = -math.inf
 
@@ -49,55 +49,57 @@ class DnsRecording:
     def _addresses(self) -> dns_names.Writer:
         return dns_names.Writer(self._table.directory)
 
-    def answered(self, asker: Program, query: bytes, answer: bytes) -> None:
-        """The switch has answered from its table."""
+    def record_table_answer(self, asker: RelayProgram, query: bytes, answer: bytes) -> None:
+        """Record an answer from the service table, if it is an error or may resolve a pending lookup."""
         if answer[3] & 15 or self._lookups.groups:
             self.watch(asker, query, lambda _: None, outside=False)(answer)
 
     def watch(
-        self, asker: Program, query: bytes, deliver: Callable[[bytes], None], *, outside: bool = True
+        self, asker: RelayProgram, query: bytes, deliver: Callable[[bytes], None], *, outside: bool = True
     ) -> Callable[[bytes], None]:
-        """Wrap `deliver`, so that the answer is recorded after the program has got it."""
+        """Wrap `deliver`, so that the answer is recorded after the program has received it."""
         question = _question(bytes(query[dns.HEADER.size :])) if len(query) <= dns.CLASSIC else None
         if question is None or asker.identity is None:
             return deliver
-        (name, kind), client = question, asker.identity.label
+        (name, query_type), client = question, asker.identity.label
         group = self._lookups.asked(asker, name, None if asker.container else _SUFFIX, time.monotonic())
 
         def record(answer: bytes) -> None:
             deliver(answer)
             code = answer[3] & 15
-            # Some servers fail all AAAA queries, also for names that they know.
-            counts = kind == dns.A or code in (dns.NOERROR, dns.NXDOMAIN)
-            self._wake_at(self._lookups.answered(asker, name, group, code if counts else None, time.monotonic()))
+            # Some servers fail all AAAA queries, even for names that they know.
+            is_conclusive = query_type == dns.A or code in (dns.NOERROR, dns.NXDOMAIN)
+            self._wake_at(self._lookups.answered(asker, name, group, code if is_conclusive else None, time.monotonic()))
             if outside and code == dns.NOERROR:
                 with suppress(dns.Malformed):
-                    for each in dns.records(answer, dns.question_end(answer), dns.HEADER.unpack_from(answer)[3]):
-                        if _ADDRESS_SIZES.get(each.rtype) == each.end - each.data:
-                            self._addresses.add(client, bytes(answer[each.data : each.end]), name)
+                    for resource in dns.records(answer, dns.question_end(answer), dns.HEADER.unpack_from(answer)[3]):
+                        if _ADDRESS_SIZES.get(resource.rtype) == resource.end - resource.data:
+                            self._addresses.add(client, bytes(answer[resource.data : resource.end]), name)
 
         return record
 
     def _wake_at(self, due: float | None) -> None:
+        """Bring the report timer forward to `due`, if that is earlier."""
         if due is not None and due < self._due:
             self._due = due
             self._timer.start(max(0.0, due - time.monotonic()))
 
     def _report(self) -> None:
+        """Record a flow for each lookup that has finally failed."""
         now, self._due = time.monotonic(), math.inf
         failures = self._lookups.take_failures(now)
         self._wake_at(self._lookups.next_due())
-        if now - self._limits_since > 30 * INTERVAL:  # forget the programs that have ended
-            self._limits, self._limits_since = Refusals(INTERVAL, MAX_FLOWS), now
+        if now - self._limiter_created_at > 30 * INTERVAL:  # forget the programs that have ended
+            self._limiter, self._limiter_created_at = LogLimiter(INTERVAL, MAX_FLOWS), now
         for asker, name, code in failures:
             assert asker.identity is not None
-            if self._limits.worth_a_line(asker.id, name, now):
+            if self._limiter.should_log(asker.id, name, now):
                 nearest = self._nearest(asker, name.removesuffix(_SUFFIX), now)
                 reason = _ERRORS.get(code, _OTHER_ERROR) + (f"; did you mean {nearest!r}?" if nearest else "")
                 self._flows.add(unresolved(asker.identity.label, asker.id, name, reason))
 
-    def _nearest(self, asker: Program, name: str, now: float) -> str | None:
-        """The most similar name of a service that the asker may connect to."""
+    def _nearest(self, asker: RelayProgram, name: str, now: float) -> str | None:
+        """Return the most similar name of a service that the asker may connect to, or None."""
         assert asker.identity is not None
         if now >= self._similar_until:
             self._similar, self._similar_until = {}, now + INTERVAL
@@ -119,22 +121,22 @@ class DnsRecording:
 
 @lru_cache(maxsize=1)
 def _known_names(table: Table, version: int) -> list[str]:
-    """The names of services, and their first labels, by which scoped containers are known in their project."""
+    """Return the services' names, and their first labels, which scoped containers use within their project."""
     full = {row.name for row in table.all_services() if row.name}
     return sorted(full | {name.partition(".")[0] for name in full})
 
 
 @lru_cache(maxsize=1024)
 def _question(body: bytes) -> tuple[str, int] | None:
-    """The name and type that a query without its header asks for; None unless it asks for an address."""
+    """Return the name and type of a query, given without its header. Return None unless it asks for an address."""
     try:
-        labels, kind = dns.question(bytes(dns.HEADER.size) + body)
+        labels, query_type = dns.question(bytes(dns.HEADER.size) + body)
     except dns.Malformed:
         return None
-    if kind not in _ADDRESS_SIZES or not labels:
+    if query_type not in _ADDRESS_SIZES or not labels:
         return None
-    # Other bytes are written as in a zone file (RFC 1035, 5.1).
+    # Unprintable bytes are escaped as in a zone file (RFC 1035, 5.1).
     texts = (
-        "".join(chr(c) if 32 < c < 127 and c not in b".\\" else f"\\{c:03}" for c in one.lower()) for one in labels
+        "".join(chr(c) if 32 < c < 127 and c not in b".\\" else f"\\{c:03}" for c in label.lower()) for label in labels
     )
-    return ".".join(texts), kind
+    return ".".join(texts), query_type

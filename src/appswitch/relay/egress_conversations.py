@@ -1,6 +1,7 @@
-"""Conversations with addresses outside the table, by sockets of the host's.
+"""Forwards UDP conversations with outside addresses through sockets of the host, like a NAT.
 
-Whom a program has sent something from one of its sockets may answer there, from whatever port; nobody else.
+Filtering is address-dependent: an address to which a program's socket has sent may reply from any port, and datagrams
+from all other addresses are dropped.
 """
 
 from __future__ import annotations
@@ -15,128 +16,131 @@ from typing import NamedTuple
 from appswitch.dns.forward import Stats
 from appswitch.linux.event_loop import EventLoop
 from appswitch.relay import packets
-from appswitch.relay.conntrack import Change, Flow, Flows, Hop, Key, Owner
+from appswitch.relay.conntrack import FlowTable, Hop, Key, Owner, Rewrite, UdpFlow
 from appswitch.relay.egress_sockets import Address, EgressSocket, EgressSockets
 from appswitch.relay.packets import Packet, Reason
-from appswitch.relay.program import Program, Write
+from appswitch.relay.program import PacketWriter, RelayProgram
 
 log = logging.getLogger("appswitch.relay")
 
 
-class Peer(NamedTuple):
-    """Somebody outside, and by which socket he is talked with."""
+class OutsidePeer(NamedTuple):
+    """An outside address, and the host's socket through which the program talks to it."""
 
-    outlet: EgressSocket
+    egress_socket: EgressSocket
     address: Address
 
 
 class EgressConversations:
-    """Shares the `flows` with Datagrams: `to` of its hops is a Peer, `change` what comes back gets.
+    """The outside conversations of all programs.
 
-    `deliver` writes a packet to a program, `refuse` an ICMP error about one of its packets. `is_open`: see Flows.
+    They are in the shared table `flows`. A hop's `to` is an `OutsidePeer`, and its `change` is the rewrite for replies.
+    `deliver` writes a packet to a program, and `refuse` an ICMP error about one. For `is_open`, see `FlowTable`.
     """
 
     def __init__(
         self,
         loop: EventLoop,
-        flows: Flows,
+        flows: FlowTable,
         stats: Stats,
-        deliver: Write,
-        refuse: Callable[[Program, Packet, Reason], None],
+        deliver: PacketWriter,
+        refuse: Callable[[RelayProgram, Packet, Reason], None],
         is_open: Callable[[Owner, Key], bool],
     ) -> None:
         self._flows, self._stats, self._deliver, self._refuse = flows, stats, deliver, refuse
         self._is_open = is_open
-        self._egress_sockets = EgressSockets(loop, self._heard, self._has_socket, self._silent)
+        self._egress_sockets = EgressSockets(loop, self._on_receive, self._has_socket, self._drop_flows)
 
-    def begin(self, program: Program, packet: Packet, key: bytes, now: float) -> Hop | None:
-        """A conversation begins; None when it cannot, which the program has been told."""
-        source_port, port = struct.unpack_from("!HH", packet.raw, packet.at)
-        flow = self._flows.begin(program.id, now)  # which may close a socket
+    def begin(self, program: RelayProgram, packet: Packet, key: bytes, now: float) -> Hop | None:
+        """Start a conversation. On failure, send the program an ICMP error and return None."""
+        source_port, port = struct.unpack_from("!HH", packet.raw, packet.l4_offset)
+        flow = self._flows.create(program.id, now)  # first, because an eviction may close a socket
         try:
-            outlet = self._egress_sockets.get(program, packet.source, source_port)
+            egress_socket = self._egress_sockets.get(program, packet.source, source_port)
         except OSError as error:
             self._flows.drop(flow)
             self._stats.add("refused")
-            self._refuse(program, packet, Reason.NOBODY)
+            self._refuse(program, packet, Reason.HOST)
             if error.errno in (errno.EMFILE, errno.ENFILE):
                 log.error("out of file descriptors (%s): datagrams do not leave until some are closed", error.strerror)
             return None
         host = packets.text(packet.destination)
-        back = Change(packet.destination, port, packet.source, source_port)
-        hop = self._flows.lead(flow, program.id, key, Peer(outlet, (host, port)), back)
-        outlet.peers[host][port] = hop
+        reverse = Rewrite(packet.destination, port, packet.source, source_port)
+        hop = self._flows.add_hop(flow, program.id, key, OutsidePeer(egress_socket, (host, port)), reverse)
+        egress_socket.peers[host][port] = hop
         self._stats.add("egress")
         return hop
 
-    def send(self, program: Program, packet: Packet, hop: Hop, now: float) -> None:
-        """A program's datagram goes out."""
-        outlet, address = hop.to
+    def send(self, program: RelayProgram, packet: Packet, hop: Hop, now: float) -> None:
+        """Send a program's datagram or batch to the outside."""
+        egress_socket, address = hop.to
         for payload in packet.payloads:
             self._stats.add("datagrams")
-            code = self._egress_sockets.send(outlet, address, payload, packets.traffic_class(packet), now)
+            code = self._egress_sockets.send(egress_socket, address, payload, packets.traffic_class(packet), now)
             if code:
-                self._complain(program, hop, code)
+                self._report_error(program, hop, code)
                 return
 
-    def _heard(self, outlet: EgressSocket, address: Address, payload: bytes | None, code: int) -> None:
-        """The host's network has answered, or a stranger has sent something."""
+    def _on_receive(self, egress_socket: EgressSocket, address: Address, payload: bytes | None, code: int) -> None:
+        """Deliver a datagram from outside to the program, or the errno `code` if `payload` is None."""
         host, port = address
-        ports = outlet.peers.get(host)
+        ports = egress_socket.peers.get(host)
         if not ports:
             return
         hop: Hop | None = ports.get(port)
         if payload is None:
             if hop is not None:
-                self._complain(outlet.program, hop, code)
+                self._report_error(egress_socket.program, hop, code)
             return
-        if hop is None:  # what is said to this port in turn begins a conversation
+        if hop is None:  # a known host, but a new port; the program's reply will start a new conversation
             hop = next(iter(ports.values()))
-        back = hop.change
-        assert back is not None
-        hop.flow.seen = outlet.used = time.monotonic()
-        answer = packets.udp(back.source, port, back.destination, back.port, payload, summed=False)
-        if answer is not None:
+        reverse = hop.change
+        assert reverse is not None
+        hop.flow.last_seen = egress_socket.last_used = time.monotonic()
+        reply = packets.udp(reverse.source, port, reverse.destination, reverse.port, payload, with_checksum=False)
+        if reply is not None:
             self._stats.add("datagrams")
-            self._deliver(outlet.program, answer, packets.unsummed(answer))
+            self._deliver(egress_socket.program, reply, packets.deferred_checksum(reply))
 
-    def _complain(self, program: Program, hop: Hop, code: int) -> None:
-        """Tell the program what the host's network said of its datagram, or a former one."""
-        back = hop.change
-        assert back is not None
-        sent = packets.udp(back.destination, back.port, back.source, back.source_port, b"")
+    def _report_error(self, program: RelayProgram, hop: Hop, code: int) -> None:
+        """Send the program an ICMP error for the errno that the host's network reported."""
+        reverse = hop.change
+        assert reverse is not None
+        sent = packets.udp(reverse.destination, reverse.port, reverse.source, reverse.source_port, b"")
         packet = packets.parse(sent) if sent is not None else None
         if packet is not None and code != errno.EMSGSIZE:
-            self._refuse(program, packet, Reason.PORT if code == errno.ECONNREFUSED else Reason.NOBODY)
+            self._refuse(program, packet, Reason.PORT if code == errno.ECONNREFUSED else Reason.HOST)
 
-    def ended(self, to: object) -> None:
-        """A hop was forgotten."""
-        if isinstance(to, Peer):
-            (host, port), peers = to.address, to.outlet.peers
+    def on_hop_removed(self, to: object) -> None:
+        """Forget a removed hop's peer, and close its socket if that was the last peer."""
+        if isinstance(to, OutsidePeer):
+            (host, port), peers = to.address, to.egress_socket.peers
             peers[host].pop(port, None)
             if not peers[host]:
                 del peers[host]
             if not peers:
-                self._egress_sockets.close(to.outlet)
+                self._egress_sockets.close(to.egress_socket)
 
-    def _has_socket(self, outlet: EgressSocket) -> bool:
-        return any(self._is_open(*key) for flow in _flows(outlet) for key in flow.keys)
+    def _has_socket(self, egress_socket: EgressSocket) -> bool:
+        """Return whether the program still has the socket that this one stands for."""
+        return any(self._is_open(*key) for flow in _flows(egress_socket) for key in flow.keys)
 
-    def _silent(self, outlet: EgressSocket) -> None:
-        for flow in _flows(outlet):
+    def _drop_flows(self, egress_socket: EgressSocket) -> None:
+        """Drop all of the socket's conversations, which closes it."""
+        for flow in _flows(egress_socket):
             self._flows.drop(flow)
 
     def release(self, sandbox: int, port: int) -> None:
-        """Close the sockets that have this port in a sandbox's namespace."""
-        for outlet in self._egress_sockets.all():
-            if sandbox and outlet.program.sandbox == sandbox and outlet.sock.getsockname()[1] == port:
-                self._silent(outlet)
+        """Close the sockets that use this port in a container's engine namespace (its sandbox)."""
+        for egress_socket in self._egress_sockets.all():
+            if sandbox and egress_socket.program.sandbox == sandbox and egress_socket.sock.getsockname()[1] == port:
+                self._drop_flows(egress_socket)
 
     def close(self) -> None:
         """Close all of the host's sockets."""
-        for outlet in self._egress_sockets.all():
-            self._silent(outlet)
+        for egress_socket in self._egress_sockets.all():
+            self._drop_flows(egress_socket)
 
 
-def _flows(outlet: EgressSocket) -> list[Flow]:
-    return [hop.flow for ports in outlet.peers.values() for hop in ports.values()]
+def _flows(egress_socket: EgressSocket) -> list[UdpFlow]:
+    return [hop.flow for ports in egress_socket.peers.values() for hop in ports.values()]

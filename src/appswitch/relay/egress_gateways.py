@@ -1,4 +1,4 @@
-"""Datagrams and DNS questions of programs that go out by egress gateways."""
+"""Chooses egress gateways for programs' datagrams, and sends their DNS queries through those gateways."""
 
 from __future__ import annotations
 
@@ -19,30 +19,35 @@ from appswitch.model.routing import balance
 from appswitch.model.service import UDP, PeerEndpoint, Service
 from appswitch.model.states import OPEN
 from appswitch.peer.egress_gateways import EgressGateways
-from appswitch.relay.host_socket import OtherHost, PeerRelays
+from appswitch.relay.peer_relays import PeerRelays, RemotePeer
 from appswitch.table import drained_hosts, gateways
 from appswitch.table.store import Table
 
 
-class _Question(NamedTuple):
+class _PendingQuery(NamedTuple):
+    """A DNS query in flight through a gateway. `close` cancels it."""
+
     close: Callable[[], None]
 
 
 class DatagramGateways:
-    """`changed` is called when conversations may have lost their gateway; see `is_stale`."""
+    """The cluster's egress gateways, for UDP.
 
-    def __init__(self, loop: EventLoop, table: Table, hosts: PeerRelays, changed: Callable[[], None]) -> None:
-        self._hosts, self._changed, self._gateways = hosts, changed, EgressGateways(table, UDP)
+    `on_change` is called when conversations may have lost their gateway; see `is_stale`.
+    """
+
+    def __init__(self, loop: EventLoop, table: Table, relays: PeerRelays, on_change: Callable[[], None]) -> None:
+        self._relays, self._notify_change, self._gateways = relays, on_change, EgressGateways(table, UDP)
         self.all = self._gateways.all
-        #: The gateways as DNS servers.
+        #: The gateways, presented as a list of DNS servers.
         self.resolvers = resolv_conf.parse("")
-        self._questions: dict[int, Heard] = {}
+        self._queries: dict[int, Heard] = {}
         self._watchers = [
             table.records.watch(kind) for kind in (gateways.GATEWAY, gateways.FAILOVER, drained_hosts.KIND)
         ]
         for watcher in self._watchers:
             loop.watch(watcher.fd, select.EPOLLIN, self._on_change)
-        self._read()
+        self._reload()
 
     def close(self) -> None:
         for watcher in self._watchers:
@@ -51,38 +56,40 @@ class DatagramGateways:
     def _on_change(self, _events: int) -> None:
         for watcher in self._watchers:
             watcher.clear()
-        self._read()
-        self._changed()
+        self._reload()
+        self._notify_change()
 
-    def _read(self) -> None:
+    def _reload(self) -> None:
+        """Rebuild `resolvers` and `available` from the current gateways."""
         rows = self._gateways.all()
-        self.any = bool(rows)
+        self.available = bool(rows)
         servers = tuple((socket.AF_UNSPEC, PeerEndpoint(row.real, row.epoch)) for row in balance.usable(rows) or rows)
         self.resolvers = dataclasses.replace(self.resolvers, servers=servers, rotate=True)
 
     def pick(self, rows: Sequence[Service], program: int, vip: bytes, destination: bytes) -> Service:
-        """Choose one of these gateways for a new conversation, and make it the program's."""
+        """Choose one of these gateways for a new conversation, and remember the choice for the program."""
         gateway = self._gateways.order(rows, program, vip, destination)[0]
         self._gateways.choose(program, destination, gateway)
         return gateway
 
-    def is_stale(self, program: int, destination: bytes, life: bytes) -> bool:
-        """Whether a conversation's gateway is gone, or has failed the program. Draining moves none."""
-        row = next((row for row in self._gateways.all() if row.epoch == life), None)
+    def is_stale(self, program: int, destination: bytes, epoch: bytes) -> bool:
+        """Return whether a conversation's gateway is gone, or the program has failed over. Draining moves none."""
+        row = next((row for row in self._gateways.all() if row.epoch == epoch), None)
         return row is None or (
             row.state in OPEN and self._gateways.chosen(program, destination) not in (None, row.host)
         )
 
-    def ask(self, send: Send, heard: Heard) -> Attempt:
-        """For a `Forwarder` of `resolvers`. The answer is whole, as over TCP."""
+    def ask(self, send: Send, on_answer: Heard) -> Attempt:
+        """Send a DNS query to a gateway, for a `Forwarder` of `resolvers`. The answer is never truncated."""
         number = send.attempt & 0xFFFF
-        if number in self._questions:
+        if number in self._queries:
             raise OSError(errno.EBUSY, "too many questions")
-        self._questions[number] = heard
-        address, life = send.server[1]
-        self._hosts.send(OtherHost(address, life, DATA, 0, RESOLVER, number, RESOLVER, 0, ()), send.wire)
-        return _Question(lambda: self._questions.__delitem__(number))
+        self._queries[number] = on_answer
+        address, epoch = send.server[1]
+        self._relays.send(RemotePeer(address, epoch, DATA, 0, RESOLVER, number, RESOLVER, 0, ()), send.wire)
+        return _PendingQuery(lambda: self._queries.__delitem__(number))
 
-    def answered(self, found: Datagram) -> None:
-        if (heard := self._questions.get(found.port)) is not None:
-            heard(found.payload)
+    def on_dns_answer(self, datagram: Datagram) -> None:
+        """Pass a gateway's DNS answer to its query. The port field holds the query's number."""
+        if (on_answer := self._queries.get(datagram.port)) is not None:
+            on_answer(datagram.payload)

@@ -1,7 +1,7 @@
-"""The host's own UDP sockets for what programs send to addresses outside the table: one for each socket of theirs.
+"""The host's UDP sockets for what programs send to outside addresses: one for each of a program's sockets.
 
-Whoever a program talks with from one socket sees one address and port, as without AppSwitch and behind the better
-translators (RFC 4787, 4.1): a TFTP server that answers from another port is answered from the one that it knows.
+All peers of one socket see the same address and port, as they would without AppSwitch (endpoint-independent mapping,
+RFC 4787, 4.1). A TFTP server that replies from another port is therefore answered from the port that it knows.
 """
 
 from __future__ import annotations
@@ -22,172 +22,176 @@ from typing import Any
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.sockopt import IP_RECVERR, IPV6_RECVERR
 from appswitch.linux.timers import Timer
-from appswitch.relay.program import Program
+from appswitch.relay.program import RelayProgram
 
-#: Seconds of silence after which it is asked whether the program's socket is still there; sockets of one program.
-SILENCE, SHARE = 180.0, 256
-_AT_ONCE = 64
-_LARGEST = 65535
-#: Errors that say that nobody is there, or that the network does not lead there.
-_NOBODY = (errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES, errno.EPERM)
-#: What IP_RECVERR and IPV6_RECVERR give: errno, where it is from, type, code (struct sock_extended_err).
-_ERROR = struct.Struct("=IBBB")
-#: ICMP's and ICMPv6's "unreachable", and codes that are not final: a connected socket is not told of these, either.
-_UNREACHABLE = {2: (3, (0, 1, 4, 5, 11, 12)), 3: (1, (0, 2, 3))}
+#: Idle seconds after which the relay checks that the program's socket still exists, and the limit per program.
+IDLE_TIMEOUT, MAX_PER_PROGRAM = 180.0, 256
+_READS_PER_EVENT = 64
+_MAX_DATAGRAM = 65535
+#: Errors that mean that the destination refused the datagram or is unreachable.
+_UNREACHABLE_ERRNOS = (errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES, errno.EPERM)
+#: The start of struct sock_extended_err, from IP_RECVERR and IPV6_RECVERR: errno, origin, ICMP type and code.
+_EXTENDED_ERROR = struct.Struct("=IBBB")
+#: By origin (ICMP, ICMPv6): the "unreachable" type, and its soft codes, which a connected socket ignores too.
+_ICMP_UNREACHABLE = {2: (3, (0, 1, 4, 5, 11, 12)), 3: (1, (0, 2, 3))}
 
-#: Where a datagram goes or comes from, as sendto() takes it.
+#: A host and port, as sendto() takes them.
 Address = tuple[str, int]
 
 
 class EgressSocket:
-    """What one socket of a program's, at this (packed) address and port, is for the host's network.
+    """The host's socket that stands for a program's socket, which is at the packed address `source` and `port`.
 
-    `peers`: whom it talks with, by host and port, and what the caller wants to know of that; `used`: when last.
+    `peers` holds the caller's data about each peer, by host and then by port.
     """
 
-    __slots__ = ("peers", "port", "program", "sock", "source", "tos", "used")
+    __slots__ = ("last_used", "peers", "port", "program", "sock", "source", "tos")
 
-    def __init__(self, sock: socket.socket, program: Program, source: bytes, port: int) -> None:
+    def __init__(self, sock: socket.socket, program: RelayProgram, source: bytes, port: int) -> None:
         self.sock, self.program, self.source, self.port = sock, program, source, port
         self.peers: defaultdict[str, dict[int, Any]] = defaultdict(dict)
-        self.used = time.monotonic()
+        self.last_used = time.monotonic()
         self.tos = 0
 
 
 class EgressSockets:
-    """All of them."""
+    """Opens, reads and expires the egress sockets of all programs."""
 
     def __init__(
         self,
         loop: EventLoop,
-        heard: Callable[[EgressSocket, Address, bytes | None, int], None],
+        on_receive: Callable[[EgressSocket, Address, bytes | None, int], None],
         is_open: Callable[[EgressSocket], bool],
-        silent: Callable[[EgressSocket], None],
+        on_expire: Callable[[EgressSocket], None],
     ) -> None:
-        """`heard` is given what comes in, from anybody; None: that address cannot be reached, and why by the errno.
+        """`on_receive` gets each datagram from any sender, or None and an errno if an address is unreachable.
 
-        `is_open`: whether the program still has the socket. `silent` is to close one: it has not, or it has too many.
+        `is_open` returns whether the program still has its socket. `on_expire` must close an egress socket; it is
+        called if the program has closed its own, or has too many.
         """
-        self._loop, self._heard, self._is_open, self._silent = loop, heard, is_open, silent
-        #: Each with its idle timer. Packets only update `used`, which the timer reads when it fires.
+        self._loop, self._on_receive, self._is_open, self._on_expire = loop, on_receive, is_open, on_expire
+        #: Each socket with its idle timer. Packets only update `last_used`, which the timer reads when it fires.
         self._open: dict[EgressSocket, Timer] = {}
-        self._of: defaultdict[int, dict[tuple[bytes, int], EgressSocket]] = defaultdict(dict)
+        self._by_program: defaultdict[int, dict[tuple[bytes, int], EgressSocket]] = defaultdict(dict)
 
     def __len__(self) -> int:
         return len(self._open)
 
-    def get(self, program: Program, source: bytes, port: int) -> EgressSocket:
-        """The program's socket at this address and port; made as its user's for the host's rules. OSError."""
-        own = self._of[program.id]
-        if (source, port) in own:
-            return own[source, port]
-        if len(own) >= SHARE:
-            self._make_room(program.id)
+    def get(self, program: RelayProgram, source: bytes, port: int) -> EgressSocket:
+        """Return the egress socket for the program's address and port, creating it if needed. Raises OSError.
+
+        The socket is owned by the program's user, so that the host's firewall rules for that user apply.
+        """
+        sockets = self._by_program[program.id]
+        if (source, port) in sockets:
+            return sockets[source, port]
+        if len(sockets) >= MAX_PER_PROGRAM:
+            self._evict(program.id)
         assert program.identity is not None
         with program.outer_network():
-            sock = _socket(len(source) == 4, program.identity.uid)
+            sock = _new_socket(len(source) == 4, program.identity.uid)
         if program.sandbox:
             with suppress(OSError):  # peers see the container's own port, unless the engine's namespace uses it
                 sock.bind(("", port))
-        outlet = self._of[program.id][source, port] = EgressSocket(sock, program, source, port)
-        self._open[outlet] = Timer(self._loop, partial(self._check_idle, outlet))
-        self._open[outlet].start(SILENCE)
-        self._loop.watch(sock.fileno(), select.EPOLLIN, lambda events: self._ready(outlet, events))
-        return outlet
+        egress = self._by_program[program.id][source, port] = EgressSocket(sock, program, source, port)
+        self._open[egress] = Timer(self._loop, partial(self._check_idle, egress))
+        self._open[egress].start(IDLE_TIMEOUT)
+        self._loop.watch(sock.fileno(), select.EPOLLIN, lambda events: self._on_events(egress, events))
+        return egress
 
-    def _make_room(self, owner: int) -> None:
-        """Close an eighth: those whose sockets the program has closed, and then the longest silent ones."""
-        silent = sorted(self._of[owner].values(), key=lambda outlet: outlet.used)
-        closed = islice((outlet for outlet in silent if not self._is_open(outlet)), SHARE // 8)
-        for outlet in list(dict.fromkeys([*closed, *silent]))[: SHARE // 8]:
-            self._silent(outlet)
+    def _evict(self, owner: int) -> None:
+        """Close an eighth of a program's sockets: first those that it has closed, then the least recently used."""
+        oldest_first = sorted(self._by_program[owner].values(), key=lambda egress: egress.last_used)
+        closed = islice((egress for egress in oldest_first if not self._is_open(egress)), MAX_PER_PROGRAM // 8)
+        for egress in list(dict.fromkeys([*closed, *oldest_first]))[: MAX_PER_PROGRAM // 8]:
+            self._on_expire(egress)
 
-    def send(self, outlet: EgressSocket, to: Address, payload: bytes, tos: int, now: float) -> int:
-        """Send; an errno when the address cannot be reached, or the datagram is too long, else 0."""
-        outlet.used = now
+    def send(self, egress: EgressSocket, to: Address, payload: bytes, tos: int, now: float) -> int:
+        """Send a datagram. Return an errno if the address is unreachable or the datagram is too long, otherwise 0."""
+        egress.last_used = now
         try:
-            if tos != outlet.tos:
-                outlet.tos = tos
-                if outlet.sock.family == socket.AF_INET:
-                    outlet.sock.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, tos)
+            if tos != egress.tos:
+                egress.tos = tos
+                if egress.sock.family == socket.AF_INET:
+                    egress.sock.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, tos)
                 else:
-                    outlet.sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, tos)
+                    egress.sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, tos)
             try:
-                outlet.sock.sendto(payload, to)
+                egress.sock.sendto(payload, to)
             except BlockingIOError:
                 return 0
-            except OSError:  # it may be about another address, to which something was sent before
-                self._errors(outlet)
-                outlet.sock.sendto(payload, to)
+            except OSError:  # the error may concern an earlier datagram to another address
+                self._read_errors(egress)
+                egress.sock.sendto(payload, to)
         except OSError as error:
-            # What a full queue loses is lost without a word, as anywhere.
-            return error.errno if error.errno in (*_NOBODY, errno.EMSGSIZE) else 0
+            # Other errors, such as a full queue, drop the datagram silently, as on any network.
+            return error.errno if error.errno in (*_UNREACHABLE_ERRNOS, errno.EMSGSIZE) else 0
         return 0
 
-    def _ready(self, outlet: EgressSocket, events: int) -> None:
+    def _on_events(self, egress: EgressSocket, events: int) -> None:
         if events & select.EPOLLERR:
-            self._errors(outlet)
-        for _ in range(_AT_ONCE):
-            if outlet.sock.fileno() < 0:
+            self._read_errors(egress)
+        for _ in range(_READS_PER_EVENT):
+            if egress.sock.fileno() < 0:
                 return
             try:
-                data, address = outlet.sock.recvfrom(_LARGEST)
+                data, address = egress.sock.recvfrom(_MAX_DATAGRAM)
             except BlockingIOError:
                 return
             except OSError:
-                self._errors(outlet)
+                self._read_errors(egress)
                 continue
-            self._heard(outlet, address[:2], data, 0)
+            self._on_receive(egress, address[:2], data, 0)
 
-    def _errors(self, outlet: EgressSocket) -> None:
-        """Take what the host's network has said of datagrams that were sent."""
-        for _ in range(_AT_ONCE):
+    def _read_errors(self, egress: EgressSocket) -> None:
+        """Read the socket's error queue, and report the hard "unreachable" errors."""
+        for _ in range(_READS_PER_EVENT):
             try:
-                _, ancillary, _, address = outlet.sock.recvmsg(0, 512, socket.MSG_ERRQUEUE)
-            except (OSError, ValueError):  # nothing more, or closed meanwhile
+                _, ancillary, _, address = egress.sock.recvmsg(0, 512, socket.MSG_ERRQUEUE)
+            except (OSError, ValueError):  # the queue is empty, or the socket was closed meanwhile
                 return
             for _, _, data in ancillary:
-                code, origin, kind, detail = _ERROR.unpack_from(data)
-                unreachable, passing = _UNREACHABLE.get(origin, (-1, ()))
-                if kind == unreachable and detail not in passing:
-                    self._heard(outlet, address[:2], None, code)
+                code, origin, icmp_type, icmp_code = _EXTENDED_ERROR.unpack_from(data)
+                unreachable, soft_codes = _ICMP_UNREACHABLE.get(origin, (-1, ()))
+                if icmp_type == unreachable and icmp_code not in soft_codes:
+                    self._on_receive(egress, address[:2], None, code)
 
-    def close(self, outlet: EgressSocket) -> None:
-        """It is over; may be called again."""
-        if (timer := self._open.pop(outlet, None)) is not None:
+    def close(self, egress: EgressSocket) -> None:
+        """Close an egress socket. Closing it again does nothing."""
+        if (timer := self._open.pop(egress, None)) is not None:
             timer.cancel()
-            own = self._of[outlet.program.id]
-            del own[outlet.source, outlet.port]
-            if not own:
-                del self._of[outlet.program.id]
+            sockets = self._by_program[egress.program.id]
+            del sockets[egress.source, egress.port]
+            if not sockets:
+                del self._by_program[egress.program.id]
             with suppress(OSError, ValueError):
-                self._loop.forget(outlet.sock.fileno())
-            outlet.sock.close()
+                self._loop.forget(egress.sock.fileno())
+            egress.sock.close()
 
     def all(self) -> list[EgressSocket]:
-        """Those that are open."""
+        """Return all open egress sockets."""
         return list(self._open)
 
-    def _check_idle(self, outlet: EgressSocket) -> None:
-        """Close the socket if it has been idle for `SILENCE` and the program has closed its own."""
-        remaining = outlet.used + SILENCE - self._loop.now()
-        self._open[outlet].start(remaining if remaining > 0 else SILENCE)
-        if remaining <= 0 and not self._is_open(outlet):
-            self._silent(outlet)
+    def _check_idle(self, egress: EgressSocket) -> None:
+        """Close the socket if it has been idle for `IDLE_TIMEOUT` and the program has closed its own."""
+        remaining = egress.last_used + IDLE_TIMEOUT - self._loop.now()
+        self._open[egress].start(remaining if remaining > 0 else IDLE_TIMEOUT)
+        if remaining <= 0 and not self._is_open(egress):
+            self._on_expire(egress)
 
 
-def _socket(v4: bool, uid: int) -> socket.socket:
+def _new_socket(v4: bool, uid: int) -> socket.socket:
     family = socket.AF_INET if v4 else socket.AF_INET6
-    made = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
+    sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
     try:
         if uid != os.geteuid():
-            os.fchown(made.fileno(), uid, -1)
+            os.fchown(sock.fileno(), uid, -1)
         if v4:
-            made.setsockopt(socket.IPPROTO_IP, IP_RECVERR, 1)
+            sock.setsockopt(socket.IPPROTO_IP, IP_RECVERR, 1)
         else:
-            made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-            made.setsockopt(socket.IPPROTO_IPV6, IPV6_RECVERR, 1)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            sock.setsockopt(socket.IPPROTO_IPV6, IPV6_RECVERR, 1)
     except BaseException:
-        made.close()
+        sock.close()
         raise
-    return made
+    return sock

@@ -1,4 +1,8 @@
-"""UDP from outside to a container: the relay binds its ports in the engine's namespace, too. IPv4 only."""
+"""Receives UDP that arrives for a container over its engine's network (Docker's bridge, for example). IPv4 only.
+
+The program runs in a namespace of its own, so the relay binds the same ports in the engine's namespace (the sandbox),
+and forwards datagrams between the two.
+"""
 
 from __future__ import annotations
 
@@ -19,61 +23,65 @@ from appswitch.model.policy.party import outsider
 from appswitch.model.routing.egress import Virtual
 from appswitch.model.service import UDP
 from appswitch.relay import packets
-from appswitch.relay.conntrack import Flow, Flows, Hop
+from appswitch.relay.conntrack import FlowTable, Hop, UdpFlow
 from appswitch.relay.packets import Packet
-from appswitch.relay.program import Program, Write
+from appswitch.relay.program import PacketWriter, RelayProgram
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.relay")
 
-#: Ports of one program; datagrams of one port before others have their turn.
-_MOST, _AT_ONCE = 256, 64
+#: The limit on one program's ports, and how many datagrams of one port are read before others are served.
+_MAX_PORTS, _READS_PER_EVENT = 256, 64
 _DNS_PORT = 53
 _IP_PKTINFO = 8
-#: struct in_pktinfo: the device, the local address, the header's destination.
+#: struct in_pktinfo: the interface index, the local address, and the header's destination address.
 _PKTINFO = struct.Struct("=I4s4s")
 _UNSPECIFIED = bytes(4)
 
 
-class Outsider(NamedTuple):
-    """A peer on the engine's network. `asked`: the address that it sends to, if known. `here`: where that arrives."""
+class EnginePeer(NamedTuple):
+    """A peer on the engine's network.
+
+    `engine_address` is the address that it sends to, if known. `local_address` is where the program receives that.
+    """
 
     sock: socket.socket
     address: tuple[str, int]
-    asked: bytes
-    here: bytes
+    engine_address: bytes
+    local_address: bytes
 
     def send(self, payloads: Iterable[bytes]) -> None:
-        source = [(socket.IPPROTO_IP, _IP_PKTINFO, _PKTINFO.pack(0, self.asked, _UNSPECIFIED))]
-        with suppress(OSError):  # no room, or the port is closed: lost
+        """Send the program's datagrams to the peer, from the address that the peer used."""
+        source = [(socket.IPPROTO_IP, _IP_PKTINFO, _PKTINFO.pack(0, self.engine_address, _UNSPECIFIED))]
+        with suppress(OSError):  # the buffer is full or the port is closed: drop the datagrams
             for payload in payloads:
                 self.sock.sendmsg([payload], source, 0, self.address)
 
 
 class EnginePorts:
-    """`release` has the relay's other sockets give up a port of a sandbox's namespace."""
+    """The relay's sockets in the sandboxes. `release` makes its egress sockets give up a port of a sandbox."""
 
     def __init__(
         self,
         loop: EventLoop,
         table: Table,
         outcomes: Outcomes,
-        flows: Flows,
-        write: Write,
+        flows: FlowTable,
+        write: PacketWriter,
         virtual: Virtual,
         release: Callable[[int, int], None],
     ) -> None:
         self._loop, self._table, self._flows, self._write = loop, table, flows, write
         self._outcomes, self._virtual, self._release = outcomes, virtual, release
-        self._sockets: dict[Program, dict[int, socket.socket]] = {}
+        self._sockets: dict[RelayProgram, dict[int, socket.socket]] = {}
 
-    def follow(self, program: Program, bound: Iterable[int]) -> None:
-        """These ports are bound by the program now."""
+    def reconcile(self, program: RelayProgram, bound: Iterable[int]) -> None:
+        """Open and close sockets to match the ports that the program has bound now."""
         if program.container is None or program.engine is None or program.identity is None:
             return
         tags = program.identity.tags
-        wanted = sorted({port for port in bound if program.container.is_port_open(port, "udp", tags)})[:_MOST]
+        wanted = sorted({port for port in bound if program.container.is_port_open(port, "udp", tags)})[:_MAX_PORTS]
         sockets = self._sockets.pop(program, {})
         for port in sockets.keys() - wanted:
             self._loop.forget(sockets[port].fileno())
@@ -82,78 +90,95 @@ class EnginePorts:
         for port in wanted - sockets.keys():
             self._release(program.sandbox, port)
             try:
-                sock = sockets[port] = _bound(program.engine, port)
+                sock = sockets[port] = _bind(program.engine, port)
             except OSError as error:
                 log.error("UDP port %d of %s is not open at its engine's address: %s", port, program.name, error)
             else:
-                self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._arrived, program, sock, port))
+                self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_readable, program, sock, port))
         if sockets:
             self._sockets[program] = sockets
 
-    def begin(self, program: Program, packet: Packet, key: bytes, now: float) -> Hop | None:
-        """A conversation that the program begins from one of these ports; None if it sends from another."""
-        source_port, port = struct.unpack_from("!HH", packet.raw, packet.at)
+    def begin(self, program: RelayProgram, packet: Packet, key: bytes, now: float) -> Hop | None:
+        """Start a conversation that the program sends from one of these ports. Return None for any other port."""
+        source_port, port = struct.unpack_from("!HH", packet.raw, packet.l4_offset)
         sock = self._sockets.get(program, {}).get(source_port)
         if sock is None or len(packet.source) != 4:
             return None
-        flow = self._flows.begin(program.id, now)
-        peer = Outsider(sock, (packets.text(packet.destination), port), _UNSPECIFIED, packet.source)
-        # The peer's answer may arrive at any address of the sandbox.
-        self._lead(flow, program, peer, key[4:], {own for own in program.engine_addresses if own != packet.source})
-        return self._flows.lead(flow, program.id, key, peer)
+        flow = self._flows.create(program.id, now)
+        peer = EnginePeer(sock, (packets.text(packet.destination), port), _UNSPECIFIED, packet.source)
+        # The peer's reply may arrive at any address of the sandbox.
+        self._add_hops(flow, program, peer, key[4:], {own for own in program.engine_addresses if own != packet.source})
+        return self._flows.add_hop(flow, program.id, key, peer)
 
-    def _lead(self, flow: Flow, program: Program, peer: Outsider, rest: bytes, sources: set[bytes]) -> None:
+    def _add_hops(
+        self, flow: UdpFlow, program: RelayProgram, peer: EnginePeer, key_tail: bytes, sources: set[bytes]
+    ) -> None:
+        """Add a hop to the peer for each IPv4 source address. `key_tail` is the key without that address."""
         for source in sources:
             if len(source) == 4:
-                self._flows.lead(flow, program.id, source + rest, peer)
+                self._flows.add_hop(flow, program.id, source + key_tail, peer)
 
-    def _arrived(self, program: Program, sock: socket.socket, port: int, _events: int) -> None:
-        for _ in range(_AT_ONCE):
+    def _on_readable(self, program: RelayProgram, sock: socket.socket, port: int, _events: int) -> None:
+        """Deliver the datagrams that have arrived at one port to the program."""
+        for _ in range(_READS_PER_EVENT):
             try:
-                payload, notes, _, address = sock.recvmsg(1 << 16, socket.CMSG_SPACE(_PKTINFO.size))
+                payload, ancillary, _, address = sock.recvmsg(1 << 16, socket.CMSG_SPACE(_PKTINFO.size))
             except OSError:
                 return
-            client, asked = socket.inet_aton(address[0]), _PKTINFO.unpack(notes[0][2])[1]
-            # An answer to port 53 would be taken for a DNS question.
+            client, engine_address = socket.inet_aton(address[0]), _PKTINFO.unpack(ancillary[0][2])[1]
+            # The program's reply to port 53 would be treated as a DNS query.
             if self._is_forged(program, MAPPED + client) or address[1] == _DNS_PORT:
                 continue
-            rest, now = client + struct.pack("!HH", port, address[1]), time.monotonic()
-            hop = self._flows.find(program.id, asked + rest, now)
-            if hop is not None and isinstance(hop.to, Outsider) and hop.to.asked in (asked, _UNSPECIFIED):
-                here = hop.to.here
+            key_tail, now = client + struct.pack("!HH", port, address[1]), time.monotonic()
+            hop = self._flows.find(program.id, engine_address + key_tail, now)
+            if (
+                hop is not None
+                and isinstance(hop.to, EnginePeer)
+                and hop.to.engine_address in (engine_address, _UNSPECIFIED)
+            ):
+                local_address = hop.to.local_address
             else:
-                here = program.receives_at(client, address[1], asked, port)
-                # The program may already talk with this client directly; it answers that way then.
-                is_new = hop is None or isinstance(hop.to, Outsider)
-                if not here or (is_new and not self._admit(program, Outsider(sock, address, asked, here), rest, now)):
+                local_address = program.receives_at(client, address[1], engine_address, port)
+                # If the program already has a direct conversation with this client, its replies use that one.
+                is_new = hop is None or isinstance(hop.to, EnginePeer)
+                if not local_address or (
+                    is_new
+                    and not self._admit(
+                        program, EnginePeer(sock, address, engine_address, local_address), key_tail, now
+                    )
+                ):
                     continue
-            packet = packets.udp(client, address[1], here, port, payload, summed=False)
+            packet = packets.udp(client, address[1], local_address, port, payload, with_checksum=False)
             if packet is not None:
-                self._write(program, packet, packets.unsummed(packet))
+                self._write(program, packet, packets.deferred_checksum(packet))
 
-    def _is_forged(self, program: Program, client: bytes) -> bool:
-        """Nobody outside may pass for a program. An engine's network may overlap the virtual range, though."""
+    def _is_forged(self, program: RelayProgram, client: bytes) -> bool:
+        """Return whether an outside sender uses a program's address, or a loopback one.
+
+        An engine's network may overlap the virtual range, so its own addresses are accepted.
+        """
         if is_loopback(client) or self._table.lookup(client, 0, UDP)[1]:
             return True
         return client in self._virtual and not (
             any(each.is_on_link(client) for each in program.attachments) or self._table.sandboxes.at(client, None)
         )
 
-    def _admit(self, program: Program, peer: Outsider, rest: bytes, now: float) -> bool:
-        """Begin the conversation if policy allows it. Another container is judged by its identity."""
-        client, port = MAPPED + rest[:4], int.from_bytes(rest[4:6])
-        known = self._table.sandboxes.at(client, self._table.sandboxes.of(program.container))
-        party = outsider(client) if known is None else known.party(self._table.policy.access())
-        if not self._outcomes.admit(party, [program.row(port, MAPPED + peer.here)], per_datagram=True):
+    def _admit(self, program: RelayProgram, peer: EnginePeer, key_tail: bytes, now: float) -> bool:
+        """Start the conversation if policy allows it. Another container is checked by its identity."""
+        client, port = MAPPED + key_tail[:4], int.from_bytes(key_tail[4:6])
+        sandbox = self._table.sandboxes.at(client, self._table.sandboxes.of(program.container))
+        party = outsider(client) if sandbox is None else sandbox.party(self._table.policy.access())
+        if not self._outcomes.admit(party, [program.row(port, MAPPED + peer.local_address)], per_datagram=True):
             return False
-        # Under an owner of their own: a flood of them must not push the program's own conversations out.
-        flow = self._flows.begin(("outside", program.id), now)
-        flow.allowed, flow.routed = (known or party, program, port), True
-        self._lead(flow, program, peer, rest, {peer.asked, *program.answers_from(peer.here)})
+        # A separate owner, so that a flood from outside cannot evict the program's own conversations.
+        flow = self._flows.create(("outside", program.id), now)
+        flow.allowed, flow.routed = (sandbox or party, program, port), True
+        self._add_hops(flow, program, peer, key_tail, {peer.engine_address, *program.reply_sources(peer.local_address)})
         return True
 
 
-def _bound(engine: socket.socket, port: int) -> socket.socket:
+def _bind(engine: socket.socket, port: int) -> socket.socket:
+    """Return a UDP socket bound to `port` in the network namespace of the socket `engine`."""
     with other_namespace.of_socket(engine.fileno()):
         sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     try:

@@ -16,9 +16,9 @@ from appswitch.linux import device, vnet
 from appswitch.linux.vnet import Unfinished
 from appswitch.model.service import UDP
 from appswitch.relay import batches, packets
-from appswitch.relay.conntrack import Flow, Hop
-from appswitch.relay.host_socket import OtherHost
-from appswitch.relay.program import Program
+from appswitch.relay.conntrack import Hop, UdpFlow
+from appswitch.relay.peer_relays import RemotePeer
+from appswitch.relay.program import RelayProgram
 from appswitch.relay.remote_conversations import RemoteConversations
 
 #: The first byte of an IPv4 header without options, and the sizes of the IPv4 and IPv6 headers.
@@ -34,16 +34,16 @@ _DATAGRAMS_PER_PACKET = 8
 class FastPath:
     """Forwards the packets of one program.
 
-    `hops` is that program's part of the connection tracking table. `record` is called when `Flow.due` reaches zero.
+    `hops` is that program's part of the connection tracking table. `record` is called when a flow is due for offload.
     """
 
     def __init__(
         self,
-        program: Program,
+        program: RelayProgram,
         hops: dict[bytes, Hop],
         remote: RemoteConversations,
         stats: Stats,
-        record: Callable[[Flow, int], None],
+        record: Callable[[UdpFlow, int], None],
     ) -> None:
         self._hops, self._remote, self._stats, self._record = hops, remote, stats, record
         self._kind = kind = program.kind
@@ -97,12 +97,12 @@ class FastPath:
         if hop is None or hop.change is not None:
             return 0
         to, flow = hop.to, hop.flow
-        if type(to) is Program:
+        if type(to) is RelayProgram:
             if to.kind != self._kind or to.failing:
                 return 0
-            if flow.due:  # record it before delivery, because the receiver may reply immediately
-                flow.due -= 1
-                if not flow.due:
+            if flow.offload_countdown:  # record it before delivery, because the receiver may reply immediately
+                flow.offload_countdown -= 1
+                if not flow.offload_countdown:
                     self._record(flow, 0 if can_coalesce is None else len(frame) - ip_offset)
             if self._buffered and hop is self._hop and self._fits_batch(frame):
                 self._buffered.append(frame)
@@ -111,7 +111,7 @@ class FastPath:
                 return 1
             if can_coalesce is None:
                 return self._forward_batch(frame, to, hop, now)
-            flow.seen = now
+            flow.last_seen = now
             if self._buffered:
                 self.flush()
             if more and can_coalesce and self._start_batch(frame, hop):
@@ -122,16 +122,16 @@ class FastPath:
             except OSError:
                 pass  # the device's queue is full, so the datagram is dropped
             return 1
-        if can_coalesce is None or type(to) is not OtherHost:
+        if can_coalesce is None or type(to) is not RemotePeer:
             return 0
         offset = ip_offset + (_V4 if first == _PLAIN_V4 else _V6)
         if (
             frame[offset + 4 : offset + 6] != (len(frame) - offset).to_bytes(2, "big")
-            or not self._remote.is_there(to)
+            or not self._remote.is_current(to)
             or to.failing
         ):
             return 0
-        flow.seen = now
+        flow.last_seen = now
         traffic_class = frame[ip_offset + 1] if first == _PLAIN_V4 else (first & 15) << 4 | frame[ip_offset + 1] >> 4
         self._remote.send(to, frame[offset + _UDP_HEADER :], traffic_class)
         return 1
@@ -172,11 +172,11 @@ class FastPath:
             start = _V4 if buffered[0][self._ip_offset] == _PLAIN_V4 else _V6
             offset = self._ip_offset + start
             offload = Unfinished(start, len(buffered[0]) - offset - _UDP_HEADER)
-            parts = batches.joined(buffered, self._ip_offset, offset)
+            parts = batches.coalesce(buffered, self._ip_offset, offset)
             parts[0] = vnet.pack(offload, self._link) + buffered[0][vnet.SIZE : self._ip_offset] + parts[0]
             os.writev(hop.to.fd, parts)
 
-    def _forward_batch(self, frame: bytes, to: Program, hop: Hop, now: float) -> int:
+    def _forward_batch(self, frame: bytes, to: RelayProgram, hop: Hop, now: float) -> int:
         """Forward a program's own batch to a receiver that accepts batches. Return the cost as `forward` does."""
         ip_offset, link = self._ip_offset, self._link
         ethernet = device.V4_HEADER if frame[ip_offset] == _PLAIN_V4 else device.V6_HEADER
@@ -185,14 +185,14 @@ class FastPath:
         offload = vnet.unpack(frame[: vnet.SIZE], link)
         start = _V4 if frame[ip_offset] == _PLAIN_V4 else _V6
         length = len(frame) - ip_offset - start
-        if not offload.segment or not packets.fits(offload, start, length):
+        if not offload.segment or not packets.is_valid_offload(offload, start, length):
             return 0
         offset = ip_offset + start
         if frame[offset + 4 : offset + 6] != length.to_bytes(2, "big"):
             return 0
         self.flush()
         count = -(-(length - _UDP_HEADER) // offload.segment) or 1
-        hop.flow.seen = now
+        hop.flow.last_seen = now
         self._stats.add("datagrams", count)
         with suppress(OSError):
             os.write(to.fd, frame)

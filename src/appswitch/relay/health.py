@@ -1,4 +1,7 @@
-"""Keeps `Program.failing` up to date. Datagrams for such a program take the slow path, where they can fail over."""
+"""Keeps `Program.failing` in step with health checks.
+
+Datagrams for a failing program must take the relay's slow path, where they can fail over to another instance.
+"""
 
 from __future__ import annotations
 
@@ -8,15 +11,17 @@ from collections.abc import Mapping
 from appswitch.linux.event_loop import EventLoop
 from appswitch.model.routing.affinity import FAILING
 from appswitch.model.states import CHECK
-from appswitch.relay.conntrack import Flows, Owner
+from appswitch.relay.conntrack import FlowTable, Owner
 from appswitch.relay.offload.offload import Offload
-from appswitch.relay.program import Program
+from appswitch.relay.program import RelayProgram
 from appswitch.table.store import Table
 
 
 class HealthWatch:
+    """Watches the results of health checks in the service table."""
+
     def __init__(
-        self, loop: EventLoop, table: Table, flows: Flows, offload: Offload, programs: Mapping[Owner, Program]
+        self, loop: EventLoop, table: Table, flows: FlowTable, offload: Offload, programs: Mapping[Owner, RelayProgram]
     ) -> None:
         self._loop, self._table, self._flows, self._offload, self._programs = loop, table, flows, offload, programs
         self._watcher = table.records.watch(CHECK)
@@ -26,7 +31,8 @@ class HealthWatch:
         self._loop.forget(self._watcher.fd)
         self._watcher.close()
 
-    def update(self, program: Program) -> None:
+    def update(self, program: RelayProgram) -> None:
+        """Refresh the program's flag. Stop offloading its conversations while it fails, and resume afterwards."""
         mark = self._table.marks.of(program.id).get(CHECK)
         failing = mark is not None and mark.state in FAILING
         if failing == program.failing:
@@ -35,7 +41,11 @@ class HealthWatch:
         for hop in self._flows.hops(program.id).values():
             if failing:
                 self._offload.forget(hop.flow)
-            elif isinstance(hop.to, Program) and hop.change is None and hop.to.addresses.isdisjoint(program.addresses):
+            elif (
+                isinstance(hop.to, RelayProgram)
+                and hop.change is None
+                and hop.to.addresses.isdisjoint(program.addresses)
+            ):
                 self._offload.consider(hop.flow, program, hop.to)
 
     def _on_change(self, _events: int) -> None:

@@ -1,7 +1,7 @@
-"""Whether any host has a TCP listener of which this host has not been told yet: asked for connect()s that wait.
+"""Asks other hosts whether they have a TCP listener that gossip has not reported yet, for a waiting connect().
 
-A client may be told of a port by its server (FTP's PORT …) before its host hears of it. The relay of the server's host
-looks into its own table, which has every listener of that host's before listen() returns.
+A client can learn of a port from its server (as in FTP's PORT command) before its own host does. The relay on the
+server's host answers from its own table, which has each of that host's listeners before listen() returns.
 """
 
 from __future__ import annotations
@@ -17,66 +17,68 @@ from appswitch.model.identity import vip_behind
 from appswitch.model.relay_messages import RelayAnswer, WhoListens
 from appswitch.model.service import TCP
 from appswitch.model.states import OPEN
-from appswitch.relay.host_socket import OtherHost, PeerRelays
-from appswitch.relay.receiver_queries import PATIENCE, QUESTION, places
+from appswitch.relay.peer_relays import PeerRelays, RemotePeer
+from appswitch.relay.receiver_queries import QUERY_NUMBER, QUERY_TIMEOUT, relays_for
 
 if TYPE_CHECKING:
     from appswitch.dns.forward import Stats
     from appswitch.table.store import Table
 
-#: What distinguishes such a question between hosts from one about a datagram: the protocol after its number.
-ABOUT_TCP = QUESTION.size + 1
-_OPEN = 1024
+#: The size of such a query. It differs from a query about UDP by a protocol byte after the query's number.
+TCP_QUERY_SIZE = QUERY_NUMBER.size + 1
+_MAX_PENDING = 1024
 
 
 @dataclass(slots=True)
-class _Question:
+class _ListenerQuery:
+    """A worker's query in flight. `pending` holds the epochs of the relays that have not answered yet."""
+
     answer: Callable[[RelayAnswer], None]
     number: bytes
-    until: float
-    asked: set[bytes]
+    deadline: float
+    pending: set[bytes]
     all_asked: bool
 
 
-class ListenerQuestions:
-    """Questions of this host's workers."""
+class ListenerQueries:
+    """Forwards the queries of this host's workers to other relays, and collects the answers."""
 
-    def __init__(self, hosts: PeerRelays, table: Table, stats: Stats) -> None:
-        self._hosts, self._table, self._stats = hosts, table, stats
-        self._numbers = 0
-        self._questions: dict[int, _Question] = {}
+    def __init__(self, relays: PeerRelays, table: Table, stats: Stats) -> None:
+        self._relays, self._table, self._stats = relays, table, stats
+        self._last_number = 0
+        self._queries: dict[int, _ListenerQuery] = {}
 
-    def ask(self, question: WhoListens, answer: Callable[[RelayAnswer], None]) -> None:
-        """Pass a worker's question on; `answer` takes what goes back to it, which may be nothing."""
-        destination, port, number = question
+    def ask(self, query: WhoListens, answer: Callable[[RelayAnswer], None]) -> None:
+        """Forward a worker's query. `answer` sends the result to the worker; it is not called if that stays unknown."""
+        destination, port, number = query
         now = time.monotonic()
-        for old in [key for key, each in self._questions.items() if each.until <= now]:
-            del self._questions[old]
-        asked, complete = places(self._table, vip_behind(destination))
-        if self._hosts.place is None or not asked or len(self._questions) >= _OPEN:
+        for expired in [key for key, each in self._queries.items() if each.deadline <= now]:
+            del self._queries[expired]
+        relays, complete = relays_for(self._table, vip_behind(destination))
+        if self._relays.endpoint is None or not relays or len(self._queries) >= _MAX_PENDING:
             return
-        self._numbers += 1
-        self._questions[self._numbers] = _Question(answer, number, now + PATIENCE, set(asked), complete)
-        for _, place in asked.values():
-            away = OtherHost(*place, datagram.ASK, 0, bytes(16), 0, destination, port, ())
-            self._hosts.send(away, QUESTION.pack(self._numbers) + bytes([TCP]))
+        self._last_number += 1
+        self._queries[self._last_number] = _ListenerQuery(answer, number, now + QUERY_TIMEOUT, set(relays), complete)
+        for _, endpoint in relays.values():
+            peer = RemotePeer(*endpoint, datagram.ASK, 0, bytes(16), 0, destination, port, ())
+            self._relays.send(peer, QUERY_NUMBER.pack(self._last_number) + bytes([TCP]))
             self._stats.add("udp_asked")
 
-    def told(self, said: Datagram) -> None:
-        """A host has answered: the first that has one is enough, and all must have none."""
-        key = QUESTION.unpack_from(said.payload)[0]
-        question = self._questions.get(key)
-        if question is None or said.sender not in question.asked:
+    def on_answer(self, reply: Datagram) -> None:
+        """Handle a host's answer. The result is yes if any host has a listener, and no if all hosts have none."""
+        key = QUERY_NUMBER.unpack_from(reply.payload)[0]
+        query = self._queries.get(key)
+        if query is None or reply.sender not in query.pending:
             return
-        question.asked.discard(said.sender)
-        there = said.payload[-1] == datagram.DATA
-        if there or not question.asked:
-            del self._questions[key]
-            if there or question.all_asked:
-                question.answer(RelayAnswer(question.number, there))
+        query.pending.discard(reply.sender)
+        has_listener = reply.payload[-1] == datagram.DATA
+        if has_listener or not query.pending:
+            del self._queries[key]
+            if has_listener or query.all_asked:
+                query.answer(RelayAnswer(query.number, has_listener))
 
 
 def listens(table: Table, destination: bytes, port: int) -> bool:
-    """Has this host a listener that others may connect to?"""
+    """Return whether this host has a listener at this address and port that other programs may connect to."""
     rows, _ = table.lookup(vip_behind(destination), port, TCP)
     return any(not row.remote and not row.own_only and row.state in OPEN and row.takes(destination) for row in rows)

@@ -1,4 +1,4 @@
-"""Conversations between two programs of this host: packets go from one's device to the other's."""
+"""Sets up UDP conversations between two programs of this host, whose packets go straight from device to device."""
 
 from __future__ import annotations
 
@@ -8,97 +8,117 @@ from typing import TYPE_CHECKING
 
 from appswitch.model.routing.decision import Reach
 from appswitch.relay import packets
-from appswitch.relay.conntrack import Change, Flow, Flows, Hop, free_port
+from appswitch.relay.conntrack import FlowTable, Hop, Rewrite, UdpFlow, free_port
 from appswitch.relay.loopback import Loopback
-from appswitch.relay.loopback_rules import meant
+from appswitch.relay.loopback_rules import own_addresses
 from appswitch.relay.offload.offload import Offload
 from appswitch.relay.packets import Packet
-from appswitch.relay.program import Program
+from appswitch.relay.program import RelayProgram
 
 if TYPE_CHECKING:
     from appswitch.dns.forward import Stats
 
 
-class Local:
-    """Shares the `flows` with Datagrams."""
+class LocalConversations:
+    """Adds the hops of local conversations to the shared table `flows`, rewriting addresses and ports as needed."""
 
-    def __init__(self, flows: Flows, sharing: Loopback, offload: Offload, stats: Stats, random: Random) -> None:
-        self._flows, self._loopback, self._offload = flows, sharing, offload
+    def __init__(self, flows: FlowTable, loopback: Loopback, offload: Offload, stats: Stats, random: Random) -> None:
+        self._flows, self._loopback, self._offload = flows, loopback, offload
         self._stats, self._random = stats, random
 
     def begin(
         self,
-        program: Program,
+        program: RelayProgram,
         packet: Packet,
         key: bytes,
-        server: Program,
+        server: RelayProgram,
         reach: Reach,
         now: float,
-        own: int | None = None,
+        real_port: int | None = None,
     ) -> Hop:
-        """A conversation begins; `own`: of one virtual IP, and the server's true port."""
-        source_port, asked = struct.unpack_from("!HH", packet.raw, packet.at)
-        port = asked if own is None else own
+        """Start a conversation from `program` to `server`, and return the client's hop.
+
+        `real_port` is given if both share a virtual IP. It is the server's real port, which may differ from the
+        packet's.
+        """
+        source_port, target_port = struct.unpack_from("!HH", packet.raw, packet.l4_offset)
+        port = target_port if real_port is None else real_port
         source, destination = packets.packed(reach.source), server.local(reach.destination)
-        if own is not None and (server is program or packets.stored(packet.source) in meant(server.row(0, b"").vip)):
-            source = packet.source  # as over loopback
-        flow = self._flows.begin(program.id, now)
-        flow.allowed = program, server, asked
-        there = self._flows.hops(server.id)
-        # A container's socket on 0.0.0.0 may answer from another address than the one that was asked.
-        usual = server.answers_from(destination) if own is None and server.engine_addresses else ()
-        others = [each for each in usual if each != destination]
+        if real_port is not None and (
+            server is program or packets.table_form(packet.source) in own_addresses(server.row(0, b"").vip)
+        ):
+            source = packet.source  # keep the source, as loopback would
+        flow = self._flows.create(program.id, now)
+        flow.allowed = program, server, target_port
+        peer_hops = self._flows.hops(server.id)
+        # A container's socket on 0.0.0.0 may reply from an address other than the one that it was sent to.
+        reply_sources = server.reply_sources(destination) if real_port is None and server.engine_addresses else ()
+        other_sources = [address for address in reply_sources if address != destination]
 
-        # Another program of the same virtual IP may talk to this one from this very port: as in a translator.
-        def taken(shown: int) -> bool:
-            backs = (_back(Change(source, shown, each, port)) for each in (destination, *others))
-            return any(back in there or (server is program and back == key) for back in backs)
+        # Another program with the same virtual IP may already use this source port, so translate it as a NAT would.
+        def is_taken(candidate: int) -> bool:
+            reply_keys = (
+                _reply_key(Rewrite(source, candidate, address, port)) for address in (destination, *other_sources)
+            )
+            return any(reply_key in peer_hops or (server is program and reply_key == key) for reply_key in reply_keys)
 
-        if own is not None and server is not program:
-            shown_port = self._loopback.shown(program, source_port, server, source, taken)
+        if real_port is not None and server is not program:
+            visible_port = self._loopback.visible_port(program, source_port, server, source, is_taken)
         else:
-            shown_port = free_port(source_port, taken, self._random)
-        change = Change(source, shown_port, destination, port)
-        hop = self._lead(flow, program, packet, key, server, change, answers=True)
-        for each in others:
-            reverse = Change(packet.destination, asked, packet.source, source_port)
-            self._flows.lead(flow, server.id, _back(change._replace(destination=each)), program, reverse, answers=True)
-        if own is not None or others:
-            flow.due = 0
+            visible_port = free_port(source_port, is_taken, self._random)
+        change = Rewrite(source, visible_port, destination, port)
+        hop = self._add_hops(flow, program, packet, key, server, change, is_reply=True)
+        for address in other_sources:
+            reverse = Rewrite(packet.destination, target_port, packet.source, source_port)
+            self._flows.add_hop(
+                flow, server.id, _reply_key(change._replace(destination=address)), program, reverse, is_reply=True
+            )
+        if real_port is not None or other_sources:
+            flow.offload_countdown = 0
         return hop
 
-    def answer(self, program: Program, packet: Packet, key: bytes, beside: Hop, now: float) -> Hop:
-        """The other end of a conversation answers from another port than that of `beside`, whatever it is called."""
-        source_port, asked = struct.unpack_from("!HH", packet.raw, packet.at)
-        client: Program = beside.to
-        seen = beside.change or Change(packet.source, source_port, packet.destination, asked)
-        flow = self._flows.begin(program.id, now)
-        flow.allowed, flow.routed = beside.flow.allowed, beside.flow.routed
-        there = self._flows.hops(client.id)
+    def begin_reply(self, program: RelayProgram, packet: Packet, key: bytes, reply_hop: Hop, now: float) -> Hop:
+        """Start a flow for a server that replies from a new port. `reply_hop` is the hop of its original port."""
+        source_port, target_port = struct.unpack_from("!HH", packet.raw, packet.l4_offset)
+        client: RelayProgram = reply_hop.to
+        visible = reply_hop.change or Rewrite(packet.source, source_port, packet.destination, target_port)
+        flow = self._flows.create(program.id, now)
+        flow.allowed, flow.routed = reply_hop.flow.allowed, reply_hop.flow.routed
+        peer_hops = self._flows.hops(client.id)
 
-        def change(shown: int) -> Change:
-            return Change(seen.source, shown, seen.destination, seen.port)
+        def change(candidate: int) -> Rewrite:
+            return Rewrite(visible.source, candidate, visible.destination, visible.port)
 
-        shown_port = free_port(source_port, lambda shown: _back(change(shown)) in there, self._random)
-        return self._lead(flow, program, packet, key, client, change(shown_port), answers=False)
+        visible_port = free_port(
+            source_port, lambda candidate: _reply_key(change(candidate)) in peer_hops, self._random
+        )
+        return self._add_hops(flow, program, packet, key, client, change(visible_port), is_reply=False)
 
-    def _lead(
-        self, flow: Flow, program: Program, packet: Packet, key: bytes, other: Program, change: Change, *, answers: bool
+    def _add_hops(
+        self,
+        flow: UdpFlow,
+        program: RelayProgram,
+        packet: Packet,
+        key: bytes,
+        other: RelayProgram,
+        change: Rewrite,
+        *,
+        is_reply: bool,
     ) -> Hop:
-        """There with this change, and back."""
-        source_port, asked = struct.unpack_from("!HH", packet.raw, packet.at)
-        if change == Change(packet.source, source_port, packet.destination, asked):
-            hop = self._flows.lead(flow, program.id, key, other)
-            self._flows.lead(flow, other.id, _back(change), program, answers=answers)
+        """Add the forward hop with this rewrite, and the matching reverse hop. Return the forward one."""
+        source_port, target_port = struct.unpack_from("!HH", packet.raw, packet.l4_offset)
+        if change == Rewrite(packet.source, source_port, packet.destination, target_port):
+            hop = self._flows.add_hop(flow, program.id, key, other)
+            self._flows.add_hop(flow, other.id, _reply_key(change), program, is_reply=is_reply)
             self._offload.consider(flow, program, other)
         else:
-            reverse = Change(packet.destination, asked, packet.source, source_port)
-            hop = self._flows.lead(flow, program.id, key, other, change)
-            self._flows.lead(flow, other.id, _back(change), program, reverse, answers=answers)
+            reverse = Rewrite(packet.destination, target_port, packet.source, source_port)
+            hop = self._flows.add_hop(flow, program.id, key, other, change)
+            self._flows.add_hop(flow, other.id, _reply_key(change), program, reverse, is_reply=is_reply)
         self._stats.add("conversations")
         return hop
 
 
-def _back(change: Change) -> bytes:
-    """The key of what answers a datagram that came with these addresses and ports."""
+def _reply_key(change: Rewrite) -> bytes:
+    """Return the key of the replies to a datagram that is delivered with these addresses and ports."""
     return change.destination + change.source + struct.pack("!HH", change.port, change.source_port)

@@ -1,8 +1,8 @@
-"""One port space for the UDP of all programs of a virtual IP: which datagrams must leave a namespace for that, pure.
+"""Computes the routing rules that give all programs of a virtual IP one shared UDP port space. Pure.
 
-Loopback and the virtual IP lead into the program's own namespace, where others of the same virtual IP are not. Rules
-(`linux.rules`) lead out to the relay what those have bound and it has not. Ports that the kernel chose need not differ
-between namespaces: such clients are shown with ports of `SHOWN`, which no kernel chooses and which lead out of all.
+Datagrams to loopback or to its own virtual IP would stay in a program's namespace, where the other programs are not.
+Rules (`linux.rules`) divert to the relay the ports that the others have bound and this program has not. Ephemeral ports
+can collide between namespaces, so such clients appear with a port of `ALIAS_PORTS`, which every namespace diverts.
 """
 
 from __future__ import annotations
@@ -16,163 +16,173 @@ from appswitch.linux.rules import Rule
 from appswitch.model.address import LOOPBACK4, is_any, is_v4
 from appswitch.relay import packets
 
-#: Above the kernel's own choice (ip_local_port_range), as far as nobody has changed that. A rule's range ends at 65534.
-SHOWN = range(61000, 65535)
-#: Rules of one program: each costs what it sends over loopback.
-MOST = 128
-#: Places of one program of which its others are told; what it sends to itself at more may take the way by the relay.
-PORTS = 256
+#: Above the default ip_local_port_range, so the kernel never chooses them. A rule's range cannot exceed 65534.
+ALIAS_PORTS = range(61000, 65535)
+#: The limit on one program's rules. Each rule slows everything that it sends over loopback.
+MAX_RULES = 128
+#: The limit on one program's endpoints. What it sends to itself at further ones may take a detour through the relay.
+MAX_ENDPOINTS = 256
 _DNS_PORT = 53
 
 Owner = TypeVar("Owner", bound=Hashable)
 
 
 class Socket(NamedTuple):
-    """A bound socket: the address (as the table keeps it) and port; `dual`: an IPv6 one that takes IPv4 too."""
+    """A bound socket. `address` is in the table's 16-byte form, and `dual` marks an IPv6 socket that takes IPv4 too."""
 
     address: bytes
     port: int
     dual: bool
 
 
-class Place(NamedTuple):
-    """One of the addresses (as the table keeps them) that mean the program itself, and a port there."""
+class LocalEndpoint(NamedTuple):
+    """One of a program's own addresses, in the table's 16-byte form, and a port there."""
 
     destination: bytes
     port: int
 
 
-def meant(vip: bytes, more: Iterable[bytes] = ()) -> tuple[bytes, ...]:
-    """The addresses that mean the programs of a virtual IP. Not ::1: the kernel lets it pass no device.
+def own_addresses(vip: bytes, engine_addresses: Iterable[bytes] = ()) -> tuple[bytes, ...]:
+    """Return the addresses that refer to a virtual IP's programs, including a container's `engine_addresses`.
 
-    `more`: a container's addresses on its engine's networks.
+    ::1 is left out, because the kernel never sends it through a device.
     """
-    return LOOPBACK4, vip, *more
+    return LOOPBACK4, vip, *engine_addresses
 
 
-def places(
-    vip: bytes, sockets: Iterable[Socket], more: Collection[bytes] = (), *, dns: bool = False
-) -> frozenset[Place]:
-    """Where a program with these sockets takes datagrams: at `PORTS` at most, the lowest. `dns`: also at port 53."""
-    found = {
-        Place(destination, sock.port)
+def bound_endpoints(
+    vip: bytes, sockets: Iterable[Socket], engine_addresses: Collection[bytes] = (), *, dns: bool = False
+) -> frozenset[LocalEndpoint]:
+    """Return the endpoints at which these sockets receive: at most `MAX_ENDPOINTS`, lowest ports first.
+
+    Port 53 is included only if `dns` is true.
+    """
+    endpoints = {
+        LocalEndpoint(destination, sock.port)
         for sock in sockets
         if dns or sock.port != _DNS_PORT
-        for destination in meant(vip, more)
-        if _takes(sock, destination)
+        for destination in own_addresses(vip, engine_addresses)
+        if _receives_at(sock, destination)
     }
-    if len(found) > PORTS:
-        return frozenset(heapq.nsmallest(PORTS, found, key=_low_ports_first))
-    return frozenset(found)
+    if len(endpoints) > MAX_ENDPOINTS:
+        return frozenset(heapq.nsmallest(MAX_ENDPOINTS, endpoints, key=_low_ports_first))
+    return frozenset(endpoints)
 
 
-def _low_ports_first(place: Place) -> tuple[int, bytes]:
-    return place.port, place.destination
+def _low_ports_first(endpoint: LocalEndpoint) -> tuple[int, bytes]:
+    return endpoint.port, endpoint.destination
 
 
-def _takes(sock: Socket, destination: bytes) -> bool:
+def _receives_at(sock: Socket, destination: bytes) -> bool:
+    """Return whether the socket receives datagrams sent to this address."""
     if not is_any(sock.address):
         return sock.address == destination
     return sock.dual or is_v4(sock.address) == is_v4(destination)
 
 
 def plan(
-    vip: bytes, taken: Mapping[Owner, Collection[Place]], more: Iterable[bytes] = ()
+    vip: bytes, endpoints: Mapping[Owner, Collection[LocalEndpoint]], engine_addresses: Iterable[bytes] = ()
 ) -> dict[Owner, frozenset[Rule]]:
-    """The rules of each program of a virtual IP, by where each takes datagrams. None for one that is alone.
+    """Return the rules for each program of a virtual IP, given each one's endpoints.
 
-    As many as there may be: those of low ports come first.
+    A program that is alone gets none. Beyond `MAX_RULES`, the lowest ports win.
     """
-    everywhere = frozenset().union(*taken.values())
-    if len(taken) < 2 or not everywhere:
-        return dict.fromkeys(taken, frozenset())
-    answers = [Rule(packets.packed(destination), SHOWN.start, SHOWN.stop - 1) for destination in meant(vip, more)]
-    most = MOST - len(answers)
-    # Of more than its own and as many as there may be of the others', nobody needs any.
-    needed = heapq.nsmallest(most + max(map(len, taken.values())), everywhere, key=_low_ports_first)
-    rules = [(place, Rule(packets.packed(place.destination), place.port, place.port)) for place in needed]
+    all_endpoints = frozenset().union(*endpoints.values())
+    if len(endpoints) < 2 or not all_endpoints:
+        return dict.fromkeys(endpoints, frozenset())
+    alias_rules = [
+        Rule(packets.packed(destination), ALIAS_PORTS.start, ALIAS_PORTS.stop - 1)
+        for destination in own_addresses(vip, engine_addresses)
+    ]
+    limit = MAX_RULES - len(alias_rules)
+    # No program needs more candidates than its own endpoints plus the number of rules that it may have.
+    needed = heapq.nsmallest(limit + max(map(len, endpoints.values())), all_endpoints, key=_low_ports_first)
+    rules = [
+        (endpoint, Rule(packets.packed(endpoint.destination), endpoint.port, endpoint.port)) for endpoint in needed
+    ]
     return {
-        owner: frozenset([*answers, *islice((rule for place, rule in rules if place not in own), most)])
-        for owner, own in taken.items()
+        owner: frozenset([*alias_rules, *islice((rule for endpoint, rule in rules if endpoint not in own), limit)])
+        for owner, own in endpoints.items()
     }
 
 
-class Allowance:
-    """What one may cost others: `most` seconds at once, and then `share` of the time that goes by."""
+class CpuBudget:
+    """A token bucket of CPU time: it holds `burst` seconds, and refills at `share` of the elapsed time."""
 
-    def __init__(self, most: float, share: float, now: float) -> None:
-        self._most, self._share = most, share
-        self._left, self._at = most, now
+    def __init__(self, burst: float, share: float, now: float) -> None:
+        self._burst, self._share = burst, share
+        self._remaining, self._refilled_at = burst, now
 
-    def is_left(self, now: float) -> bool:
-        self._left = min(self._most, self._left + (now - self._at) * self._share)
-        self._at = now
-        return self._left > 0
+    def has_time_left(self, now: float) -> bool:
+        """Refill the bucket, and return whether any time is left."""
+        self._remaining = min(self._burst, self._remaining + (now - self._refilled_at) * self._share)
+        self._refilled_at = now
+        return self._remaining > 0
 
-    def take(self, seconds: float) -> None:
-        self._left -= seconds
+    def spend(self, seconds: float) -> None:
+        self._remaining -= seconds
 
 
 class Retries:
-    """When what has failed is tried again: after ever longer pauses, then never. What lies far back does not count."""
+    """A retry schedule with growing delays, which gives up after the last. A long time without failures resets it."""
 
-    #: Seconds.
-    PAUSES = (0.5, 5.0, 60.0, 600.0)
-    FORGIVEN = 3600.0
+    #: Both are in seconds.
+    DELAYS = (0.5, 5.0, 60.0, 600.0)
+    RESET_AFTER = 3600.0
 
     def __init__(self) -> None:
         self._count, self._last = 0, 0.0
 
     def failed(self, now: float) -> float | None:
-        """It has, just now: the moment of the next try, None when there is none."""
-        if now - self._last > self.FORGIVEN:
+        """Record a failure. Return the time of the next attempt, or None to give up."""
+        if now - self._last > self.RESET_AFTER:
             self._count = 0
         self._count, self._last = self._count + 1, now
-        return now + self.PAUSES[self._count - 1] if self._count <= len(self.PAUSES) else None
+        return now + self.DELAYS[self._count - 1] if self._count <= len(self.DELAYS) else None
 
 
-class Shown(Generic[Owner]):
-    """The ports of `SHOWN` by which clients of one virtual IP are known to its other programs."""
+class PortAliases(Generic[Owner]):
+    """Assigns ports of `ALIAS_PORTS` to the clients of one virtual IP, as seen by its other programs."""
 
     def __init__(self) -> None:
-        #: The longest unused first.
+        #: Ordered by last use, the least recently used first.
         self._by_port: dict[int, tuple[Owner, int]] = {}
         self._by_client: dict[tuple[Owner, int], int] = {}
-        self._last = SHOWN.start - 1
+        self._last = ALIAS_PORTS.start - 1
 
     def port(self, owner: Owner, port: int, taken: Collection[int]) -> int:
-        """The port by which a client is shown that sends from `port`; none of `taken`. The client's own if all are."""
-        shown = self._by_client.get((owner, port))
-        if shown is not None:
-            self._forget(shown)  # to come last
-        if shown is None or shown in taken:
-            shown = self._free(taken)
-        if shown is None:
+        """Return the alias of a client that sends from `port`, avoiding `taken`. Return `port` if none is available."""
+        alias = self._by_client.get((owner, port))
+        if alias is not None:
+            self._forget(alias)  # so that it is inserted again as the most recently used
+        if alias is None or alias in taken:
+            alias = self._next_free(taken)
+        if alias is None:
             return port
-        self._forget(shown)
-        self._by_port[shown] = owner, port
-        self._by_client[owner, port] = shown
-        return shown
+        self._forget(alias)
+        self._by_port[alias] = owner, port
+        self._by_client[owner, port] = alias
+        return alias
 
-    def client(self, shown: int) -> tuple[Owner, int] | None:
-        """Who is shown with this port, and from which one he sends."""
-        return self._by_port.get(shown)
+    def client(self, alias: int) -> tuple[Owner, int] | None:
+        """Return the program and the real port behind an alias, or None."""
+        return self._by_port.get(alias)
 
-    def leave(self, owner: Owner) -> None:
-        """He has ended."""
+    def remove_owner(self, owner: Owner) -> None:
+        """Release the aliases of a program that has ended."""
         for port in [port for port, (other, _) in self._by_port.items() if other == owner]:
             self._forget(port)
 
-    def _free(self, taken: Collection[int]) -> int | None:
-        """One that was not used for long; if all are in use, the one that was not for the longest."""
-        if len(self._by_port) + len(taken) < len(SHOWN):
-            for _ in SHOWN:
-                self._last = self._last + 1 if self._last + 1 in SHOWN else SHOWN.start
+    def _next_free(self, taken: Collection[int]) -> int | None:
+        """Return the next unused alias in rotation, or the least recently used one if all are in use."""
+        if len(self._by_port) + len(taken) < len(ALIAS_PORTS):
+            for _ in ALIAS_PORTS:
+                self._last = self._last + 1 if self._last + 1 in ALIAS_PORTS else ALIAS_PORTS.start
                 if self._last not in self._by_port and self._last not in taken:
                     return self._last
         return next((port for port in self._by_port if port not in taken), None)
 
-    def _forget(self, shown: int) -> None:
-        client = self._by_port.pop(shown, None)
+    def _forget(self, alias: int) -> None:
+        client = self._by_port.pop(alias, None)
         if client is not None:
             self._by_client.pop(client, None)

@@ -1,4 +1,4 @@
-"""Whether a container may send something to an address by its engine's network: a DNS query, or a ping."""
+"""Decides whether a container may send a DNS query or a ping to an address over its engine's network."""
 
 from __future__ import annotations
 
@@ -8,52 +8,58 @@ from appswitch.model.address import is_loopback, is_v4, pack
 from appswitch.model.containers import sandbox
 from appswitch.model.routing.decision import ByEngine, Deny, Direct
 from appswitch.model.routing.route import NO_GATEWAY
-from appswitch.relay.program import Program
-from appswitch.relay.refusals import Refusals
-from appswitch.relay.remote_conversations import DENIED
+from appswitch.relay.log_limiter import LogLimiter
+from appswitch.relay.program import RelayProgram
+from appswitch.relay.remote_conversations import DENIAL_TTL
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 
 
 class Neighbours:
+    """Applies routing and policy to the queries and pings that the relay sends on a container's behalf."""
+
     def __init__(self, table: Table, routes: Routes, outcomes: Outcomes) -> None:
         self._table, self._routes, self._outcomes = table, routes, outcomes
-        self._recorded = Refusals(interval=DENIED)
+        self._limiter = LogLimiter(interval=DENIAL_TTL)
 
-    def route(self, program: Program, address: bytes, port: int, protocol: int) -> bytes | Deny | None:
-        """The address to send to, or the denial. None if the engine's network does not lead there.
+    def route(self, program: RelayProgram, address: bytes, port: int, protocol: int) -> bytes | Deny | None:
+        """Return the address to send to, or the denial, or None if the engine's network does not reach the address.
 
-        A denial of another container is recorded, at most once a second.
+        A denial of traffic to another container is recorded, at most once a second.
         """
-        who = program.identity
-        if who is None:
+        identity = program.identity
+        if identity is None:
             return None
-        found = self._decide(program, address, port, protocol)
-        if not isinstance(found, Deny) or found.outside:
-            return found
-        if self._recorded.worth_a_line(None, (program.id, address, port), time.monotonic()):
-            self._outcomes.denied(who, found.service, (address, port), found.rule)
-        return found
+        result = self._decide(program, address, port, protocol)
+        if not isinstance(result, Deny) or result.outside:
+            return result
+        if self._limiter.should_log(None, (program.id, address, port), time.monotonic()):
+            self._outcomes.denied(identity, result.service, (address, port), result.rule)
+        return result
 
-    def _decide(self, program: Program, address: bytes, port: int, protocol: int) -> bytes | Deny | None:
-        """The virtual IP of a container on one of the sender's networks stands for its address there."""
+    def _decide(self, program: RelayProgram, address: bytes, port: int, protocol: int) -> bytes | Deny | None:
+        """Route without recording. A neighbouring container's virtual IP becomes its address on a shared network."""
         table, caller = self._table, program.caller
-        who, sandboxes = caller.identity, table.sandboxes
-        own = sandboxes.of(program.container)
+        identity, sandboxes = caller.identity, table.sandboxes
+        own_sandbox = sandboxes.of(program.container)
         if is_loopback(address):
             return None
         if table.names_of(address) is not None:
-            places = (
-                place
-                for each in sandboxes.under(address)
-                for place in (pack(attachment.address) for attachment in each.attachments)
-                if own is not None and not each.host and is_v4(place) and sandbox.direct_source(who, own, each, place)
+            candidates = (
+                candidate
+                for neighbour in sandboxes.under(address)
+                for candidate in (pack(attachment.address) for attachment in neighbour.attachments)
+                if own_sandbox is not None
+                and not neighbour.host
+                and is_v4(candidate)
+                and sandbox.direct_source(identity, own_sandbox, neighbour, candidate)
             )
-            if (found := next(places, None)) is None:
+            if (engine_address := next(candidates, None)) is None:
                 return None
-            address = found
+            address = engine_address
         decision = self._routes.decide(caller, self._routes.lookup(caller, address, port, protocol, known=False))
-        if isinstance(decision, Deny) and decision != NO_GATEWAY:  # gateways would not carry it anyway
+        # This traffic never uses a gateway, so a missing one is no denial.
+        if isinstance(decision, Deny) and decision != NO_GATEWAY:
             return decision
         return address if isinstance(decision, Direct | ByEngine) else None

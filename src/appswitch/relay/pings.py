@@ -1,4 +1,4 @@
-"""A container's ICMP echo requests go out by its engine's network, as under runc. IPv4 only."""
+"""Forwards a container's ICMP echo requests over its engine's network, so ping works as under runc. IPv4 only."""
 
 from __future__ import annotations
 
@@ -14,52 +14,60 @@ from appswitch.linux.timers import Timer
 from appswitch.model.routing.decision import Deny
 from appswitch.relay import packets
 from appswitch.relay.packets import ICMP, Packet, Reason
-from appswitch.relay.program import Program, Write
+from appswitch.relay.program import PacketWriter, RelayProgram
 
-_REQUEST, _REPLY = b"\x08\0", b"\0\0"
-_HEADER = 8
+_ECHO_REQUEST, _ECHO_REPLY = b"\x08\0", b"\0\0"
+_HEADER_SIZE = 8
 #: Seconds without a request after which a program's socket is closed.
-IDLE = 30.0
-#: Pairs of a destination and an identifier for which one program may await replies.
+IDLE_TIMEOUT = 30.0
+#: How many (destination, identifier) pairs one program may be awaiting replies for.
 MAX_TARGETS = 1024
-_BATCH = 64
+_READS_PER_EVENT = 64
 
 
 @dataclass(slots=True)
 class _Pinger:
-    """`targets`: the addresses of a request as the program sent it, by the real destination and the identifier."""
+    """One program's raw socket in its engine's network.
+
+    `targets` maps a request's real destination and identifier to its destination and source as the program sent it.
+    """
 
     sock: socket.socket
-    idle: Timer
+    idle_timer: Timer
     targets: dict[bytes, tuple[bytes, bytes]] = field(default_factory=dict)
 
 
 class Pings:
-    """`route`: see `Neighbours.route`. Rules with ports or a protocol do not apply."""
+    """Forwards the pings of all containers. `route` is `Neighbours.route`. Rules with ports or a protocol do not
+    apply.
+    """
 
     def __init__(
-        self, loop: EventLoop, route: Callable[[Program, bytes, int, int], bytes | Deny | None], write: Write
+        self,
+        loop: EventLoop,
+        route: Callable[[RelayProgram, bytes, int, int], bytes | Deny | None],
+        write: PacketWriter,
     ) -> None:
         self._loop, self._route, self._write = loop, route, write
-        self._pingers: dict[Program, _Pinger] = {}
+        self._pingers: dict[RelayProgram, _Pinger] = {}
 
-    def carry(self, program: Program, packet: Packet) -> bool:
-        """Whether the packet is an echo request that has been sent on or denied."""
+    def forward(self, program: RelayProgram, packet: Packet) -> bool:
+        """Forward or deny an echo request. Return False if the packet is none, or cannot be sent."""
         request = packet.transport
-        is_echo = packet.protocol == ICMP and request.startswith(_REQUEST) and len(request) >= _HEADER
-        if not is_echo or packet.partial or len(packet.source) != 4 or program.engine is None:
+        is_echo = packet.protocol == ICMP and request.startswith(_ECHO_REQUEST) and len(request) >= _HEADER_SIZE
+        if not is_echo or packet.is_fragment or len(packet.source) != 4 or program.engine is None:
             return False
-        found = self._route(program, packets.stored(packet.destination), 0, ICMP)
-        if isinstance(found, Deny):
+        route = self._route(program, packets.table_form(packet.destination), 0, ICMP)
+        if isinstance(route, Deny):
             if (refusal := packets.unreachable(packet, Reason.POLICY)) is not None:
                 self._write(program, refusal)
             return True
-        if found is None:
+        if route is None:
             return False
-        address = packets.packed(found)
+        address = packets.packed(route)
         try:
             pinger = self._pingers.get(program) or self._open(program)
-            pinger.idle.start(IDLE)
+            pinger.idle_timer.start(IDLE_TIMEOUT)
             pinger.sock.sendto(request, (packets.text(address), 0))
         except OSError:
             return False
@@ -68,24 +76,24 @@ class Pings:
         pinger.targets[address + request[4:6]] = packet.destination, packet.source
         return True
 
-    def _open(self, program: Program) -> _Pinger:
+    def _open(self, program: RelayProgram) -> _Pinger:
         with program.outer_network():
             sock = socket.socket(socket.AF_INET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, ICMP)
         pinger = self._pingers[program] = _Pinger(sock, Timer(self._loop, partial(self.detach, program)))
         self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_reply, program, pinger))
         return pinger
 
-    def _on_reply(self, program: Program, pinger: _Pinger, _events: int) -> None:
+    def _on_reply(self, program: RelayProgram, pinger: _Pinger, _events: int) -> None:
         with suppress(OSError):  # nothing more to read
-            for _ in range(_BATCH):
+            for _ in range(_READS_PER_EVENT):
                 reply = packets.parse(pinger.sock.recv(1 << 16))
-                if reply is None or not reply.transport.startswith(_REPLY):
+                if reply is None or not reply.transport.startswith(_ECHO_REPLY):
                     continue
-                if (ends := pinger.targets.get(reply.source + reply.transport[4:6])) is not None:
-                    self._write(program, packets.icmp(*ends, reply.transport))
+                if (addresses := pinger.targets.get(reply.source + reply.transport[4:6])) is not None:
+                    self._write(program, packets.icmp(*addresses, reply.transport))
 
-    def detach(self, program: Program) -> None:
+    def detach(self, program: RelayProgram) -> None:
         if (pinger := self._pingers.pop(program, None)) is not None:
-            pinger.idle.cancel()
+            pinger.idle_timer.cancel()
             self._loop.forget(pinger.sock.fileno())
             pinger.sock.close()

@@ -1,7 +1,8 @@
-"""A small value for each UDP conversation, in a file that the next relay or gateway process reads.
+"""Pins: a small value for each UDP conversation, stored in a file that the next relay or gateway process reads.
 
-The file is an array of records: the digest of a key, then its value. A free record is all zeros. Every change is
-written at once, so the pins also survive SIGKILL. Without room on the disk they last as long as the process.
+They let a conversation keep its instance across a restart. The file is an array of records: the digest of a key, then
+its value. A free record is all zeros. Every change is written immediately, so the pins also survive SIGKILL. If the
+disk is full, they last only as long as the process.
 """
 
 from __future__ import annotations
@@ -20,26 +21,31 @@ log = logging.getLogger("appswitch.relay")
 
 
 def digest(key: bytes) -> bytes:
-    """The form in which `Pins` takes keys."""
+    """Hash a key into the fixed-size form that `Pins` takes."""
     return blake2b(key, digest_size=DIGEST_SIZE).digest()
 
 
 class Pins:
-    """A pin is *idle* while no conversation of this process holds it. Beyond `capacity`, idle pins are evicted."""
+    """The file of pins. A pin is idle while no conversation of this process holds it.
+
+    Beyond `capacity`, the oldest idle pins are evicted.
+    """
 
     def __init__(self, path: str, capacity: int) -> None:
         self._capacity, self._fd = capacity, -1
         data = b""
         with suppress(OSError), open(path, "rb") as file:
             data = file.read()
-        records = (data[at : at + _RECORD_SIZE] for at in range(0, len(data) - _RECORD_SIZE + 1, _RECORD_SIZE))
+        records = (
+            data[offset : offset + _RECORD_SIZE] for offset in range(0, len(data) - _RECORD_SIZE + 1, _RECORD_SIZE)
+        )
         values = {record[:DIGEST_SIZE]: record[DIGEST_SIZE:] for record in records if record != _FREE}
-        #: The number of each pin's record, and its value.
+        #: The slot number and the value of each pin.
         self._pins = {key: (slot, value) for slot, (key, value) in enumerate(values.items())}
         self._idle = OrderedDict.fromkeys(values)
-        self._free: list[int] = []
+        self._free_slots: list[int] = []
         try:
-            # A new file, because a former gateway may still write to the old one.
+            # Write a new file, because the previous gateway process may still write to the old one.
             self._fd = os.open(f"{path}.new", os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
             os.write(self._fd, b"".join(key + value for key, value in values.items()))
             os.rename(f"{path}.new", path)
@@ -53,32 +59,33 @@ class Pins:
             self._fd = -1
 
     def get(self, key: bytes) -> bytes | None:
-        """The value, padded with zeros to VALUE_SIZE."""
-        found = self._pins.get(key)
-        return None if found is None else found[1]
+        """Return the pin's value, padded with zeros to VALUE_SIZE, or None."""
+        entry = self._pins.get(key)
+        return None if entry is None else entry[1]
 
     def is_idle(self, key: bytes) -> bool:
         return key in self._idle
 
     def hold(self, key: bytes, value: bytes = b"") -> None:
+        """Create or replace a pin, and mark it as in use."""
         self.remove(key)
         if len(self._pins) >= self._capacity and self._idle:
             self.remove(next(iter(self._idle)))
-        slot = self._free.pop() if self._free else len(self._pins)
+        slot = self._free_slots.pop() if self._free_slots else len(self._pins)
         value = value.ljust(VALUE_SIZE, b"\0")
         self._pins[key] = slot, value
         self._write(slot, key + value)
 
     def release(self, key: bytes) -> None:
-        """Make the pin idle: its conversation may resume."""
+        """Make the pin idle. It is kept, so that its conversation can resume."""
         if key in self._pins:
             self._idle[key] = None
 
     def remove(self, key: bytes) -> None:
-        if (found := self._pins.pop(key, None)) is not None:
+        if (entry := self._pins.pop(key, None)) is not None:
             self._idle.pop(key, None)
-            self._free.append(found[0])
-            self._write(found[0], _FREE)
+            self._free_slots.append(entry[0])
+            self._write(entry[0], _FREE)
 
     def _write(self, slot: int, record: bytes) -> None:
         with suppress(OSError):  # the disk is full, or the file is closed

@@ -1,4 +1,4 @@
-"""An attached program, as the relay knows it."""
+"""The relay's record of one program: its network device, addresses, identity and helper sockets."""
 
 from __future__ import annotations
 
@@ -19,21 +19,23 @@ from appswitch.model.containers.container import Attachment
 from appswitch.model.containers.engine_tags import isolation_reason
 from appswitch.model.routing.route import Caller
 from appswitch.model.service import UDP, Service, instance_number
-from appswitch.relay.packets import Whole, packed, stored
+from appswitch.relay.packets import Reassembler, packed, table_form
 
-#: Source of IPv6 packets of a program without an IPv6 address, in its namespace alone (launch.namespace_setup).
+#: The IPv6 source address of a program that has no other. It is valid only in its namespace (launch.namespace_setup).
 LINK_LOCAL = b"\xfe\x80" + bytes(13) + b"\1"
 
 
-class Program:
-    """Its device, its addresses (packed), its sockets for DNS on loopback, and who it is.
+class RelayProgram:
+    """A program that is attached to the relay. `fd` is its device, and `sockets` are its DNS sockets on loopback.
 
-    `identity` is None where the supervisor did not tell it: then no datagrams of the program are carried. `diag` is
-    None where it cannot be asked which ports are bound, `route` where no rules can be set in its namespace.
+    If `identity` is None, the supervisor sent none, and the program's datagrams are not forwarded. `diag` queries its
+    bound ports, and `route` sets routing rules in its namespace; either is None if that is not possible.
     """
 
     def __init__(self, message: messages.AttachDevice) -> None:
-        """Takes over the message's descriptors. Closes them and raises ValueError or OSError if it is unusable."""
+        """Take ownership of the message's descriptors. Closes them and raises ValueError or OSError if it is
+        invalid.
+        """
         self.id, self.name = message.number, message.name or str(message.number)
         self.fd, self.kind = message.device, message.kind
         self.identity, self.container = message.identity, message.container
@@ -42,15 +44,14 @@ class Program:
         self.expected, self.links = dict(message.expected), dict(message.links)
         self.egress, self.by_gateway = message.egress, message.egress == "gateway"
         self.balance, self.weight, self.since = message.balance, message.weight, message.since
-        #: Hops of datagrams whose first fragment has been seen, by addresses and identification; and what there is of
-        #: them, for a hop to another host.
-        self.fragments: dict[bytes, tuple[Any, Whole]] = {}
-        #: Its health check does not pass (`health`).
+        #: For each datagram whose first fragment has passed: its hop, and its reassembly if it goes to another host.
+        self.fragments: dict[bytes, tuple[Any, Reassembler]] = {}
+        #: Whether its health check is failing (`health.py`).
         self.failing = False
-        #: The turn of the loop in which packets of its came last.
-        self.turn = -1
-        #: Until when conversations wait for the relay to have nothing left of what it sent (`offload`); 0: none do.
-        self.settling = 0.0
+        #: The last iteration of the event loop in which it sent packets.
+        self.last_iteration = -1
+        #: Until when its conversations wait for its queue to empty before they are offloaded; 0 if none is waiting.
+        self.settle_deadline = 0.0
         fds = [fd for fd in (*message.dns, message.diag, message.route, message.engine) if fd is not None]
         sockets: dict[int | None, socket.socket] = {}
         try:
@@ -65,25 +66,27 @@ class Program:
                 os.close(sockets[fd].detach() if fd in sockets else fd)
             raise
         if self.identity is not None:
-            self.addresses.add(self.identity.source4[12:])  # of an IPv6 identity: it is on the device, too
+            self.addresses.add(self.identity.source4[12:])  # an IPv6 identity also has this IPv4 address on its device
         self.set_attachments(() if self.container is None else self.container.attachments)
         self.sockets = [sockets[fd] for fd in message.dns]
         self.dns_cookies = {
             int.from_bytes(sock.getsockopt(socket.SOL_SOCKET, SO_COOKIE, 8), sys.byteorder) for sock in self.sockets
         }
-        #: Of a container: a socket in its engine's namespace.
+        #: For a container, a socket in its engine's network namespace.
         self.engine = sockets.get(message.engine)
         self.route = sockets.get(message.route)
         self.diag = None if message.diag is None else UdpDiag(sockets[message.diag])
 
     @property
     def caller(self) -> Caller:
-        """The program as the routing decision takes it."""
+        """The program as an input to the routing decision."""
         assert self.identity is not None
         return Caller(self.identity, self.egress, self.container)
 
     def set_attachments(self, attachments: Sequence[Attachment]) -> None:
-        """What a container's engine has given it now. Its sockets may still be bound to former addresses."""
+        """Update a container's engine networks. Old addresses stay valid, because sockets may still be bound to
+        them.
+        """
         self.attachments = tuple(attachments)
         self.engine_addresses = tuple(_packed(each.address) for each in attachments)
         self.addresses.update(self.engine_addresses)
@@ -98,14 +101,14 @@ class Program:
             self.route.close()
 
     def outer_network(self) -> AbstractContextManager[None]:
-        """Where its sockets to the outside are made: a container's engine's network, else the host's. OSError."""
+        """Enter the network from which it reaches the outside: its engine's, or the host's. Raises OSError."""
         return nullcontext() if self.engine is None else other_namespace.of_socket(self.engine.fileno())
 
     def may_send_from(self, address: bytes) -> bool:
-        """Whether packets of this program may come from `address`.
+        """Return whether the program may use the packed `address` as a source.
 
-        Besides its own: loopback and IPv6 link-local addresses, its source where it has none of the family.
-        They mean nothing outside its namespace.
+        Besides its own addresses, loopback and IPv6 link-local ones are allowed. The kernel uses them if the program
+        has no address of that family, and they mean nothing outside its namespace.
         """
         if address in self.addresses:
             return True
@@ -114,17 +117,17 @@ class Program:
         return address[0] == 0xFE and address[1] & 0xC0 == 0x80
 
     def local(self, address: bytes) -> bytes:
-        """Where an address of the table that stands for this program is found in its namespace, packed."""
+        """Convert one of the program's addresses from the table's form to the packed one that its namespace has."""
         assert self.identity is not None
         if is_v4(address):
             return address[12:]
         return LINK_LOCAL if is_v4(self.identity.vip) and address not in self.engine_addresses else address
 
-    def answers_from(self, address: bytes) -> tuple[bytes, ...]:
-        """The sources of answers to datagrams for this (packed) address of its own, the usual one first.
+    def reply_sources(self, address: bytes) -> tuple[bytes, ...]:
+        """Return the source addresses from which it may reply to datagrams for the packed `address`, likeliest first.
 
         Without an IPv4 virtual IP, its sockets on 0.0.0.0 send from 127.0.0.1 (launch.namespace_setup). In a container
-        they send from the engine's address or from the virtual IP, whichever of them was asked.
+        they send from the engine's address or from the virtual IP, whichever of them was addressed.
         """
         assert self.identity is not None
         if self.engine_first:
@@ -132,21 +135,24 @@ class Program:
             return tuple(dict.fromkeys([*usual, address]))
         if len(address) == 4 and not is_v4(self.identity.vip):
             return LOOPBACK4[12:], address
-        return (self._virtual_like(address), address) if address in self.engine_addresses else (address,)
+        return (self._virtual_address_for(address), address) if address in self.engine_addresses else (address,)
 
-    def _virtual_like(self, address: bytes) -> bytes:
+    def _virtual_address_for(self, address: bytes) -> bytes:
+        """Return the program's packed virtual address of the same family as `address`."""
         assert self.identity is not None
-        return self.local(self.identity.source_for(stored(address)))
+        return self.local(self.identity.source_for(table_form(address)))
 
-    def receives_at(self, source: bytes, source_port: int, asked: bytes, port: int) -> bytes:
-        """Where a datagram for an address of its engine's finds a socket: there, at its virtual IP, or nowhere."""
-        places = [asked] * (asked in self.engine_addresses) + [self._virtual_like(asked)]
-        return next((place for place in places if self.takes(source, source_port, place, port)), b"")
+    def receives_at(self, source: bytes, source_port: int, destination: bytes, port: int) -> bytes:
+        """Return where a datagram for an engine address finds a socket: at that address, the virtual IP, or b""."""
+        candidates = [destination] * (destination in self.engine_addresses) + [self._virtual_address_for(destination)]
+        return next(
+            (candidate for candidate in candidates if self.has_socket_for(source, source_port, candidate, port)), b""
+        )
 
-    def shares(self, other: Program, destination: bytes) -> bool:
-        """Whether an address of its own (as the table keeps it) also means another program of its virtual IP.
+    def shares(self, other: RelayProgram, destination: bytes) -> bool:
+        """Return whether one of its own addresses, in the table's form, also reaches `other` on the same virtual IP.
 
-        As `Sandboxes.visible` has it for TCP.
+        This matches what `Sandboxes.visible` decides for TCP.
         """
         assert self.identity is not None
         assert other.identity is not None
@@ -160,23 +166,26 @@ class Program:
             return True
         return not ours.exclusive and isolation_reason(self.identity.tags, other.identity.tags) is None
 
-    def takes(self, source: bytes, source_port: int, destination: bytes, port: int) -> bool:
-        """Has it a socket for such a datagram (packed addresses)? Where that cannot be asked: yes, and it will tell."""
+    def has_socket_for(self, source: bytes, source_port: int, destination: bytes, port: int) -> bool:
+        """Return whether it has a socket for such a datagram. Addresses are packed.
+
+        Without `diag` the answer is True; the program's kernel then sends an ICMP error if there is no socket.
+        """
         return self.diag is None or self.diag.takes(source, source_port, destination, port)
 
     def row(
         self, port: int, bound: bytes, *, instance: int = 0, dual: bool = False, cookie: int = 0, since: float = 0.0
     ) -> Service:
-        """A UDP port of its own: a row of the table with a cookie, or without one a stand-in for any of its sockets."""
-        who = self.identity
-        assert who is not None
+        """Return a service row for one of its UDP ports. A row without a `cookie` stands for any of its sockets."""
+        identity = self.identity
+        assert identity is not None
         return Service(
-            vip=who.vip,
+            vip=identity.vip,
             port=port,
             instance=instance or instance_number(self.id),
             program=self.id,
-            name=who.name,
-            tags=who.tags,
+            name=identity.name,
+            tags=identity.tags,
             bound=bound,
             dual=dual,
             listener="",
@@ -184,18 +193,18 @@ class Program:
             balance=self.balance,
             transport="auto",
             since=since or self.since,
-            uid=who.uid,
+            uid=identity.uid,
             cookie=cookie,
             proto=UDP,
             weight=self.weight,
-            alone=not who.named,
+            alone=not identity.named,
         )
 
 
-class Write(Protocol):
-    """Delivers a packet to a program's namespace, and has done what was left to be done for it."""
+class PacketWriter(Protocol):
+    """A function that delivers a packet to a program's namespace, completing any offload that its device lacks."""
 
-    def __call__(self, program: Program, packet: bytes, left: Unfinished = FINISHED, /) -> object: ...
+    def __call__(self, program: RelayProgram, packet: bytes, offload: Unfinished = FINISHED, /) -> object: ...
 
 
 def _packed(text: str) -> bytes:

@@ -1,8 +1,8 @@
-"""Who takes datagrams of which the table does not tell: asked of the hosts where the virtual IP has programs.
+"""Asks other hosts whether they have a receiver for a UDP port that is not in the service table.
 
-A client may know of a port before this host does, because the server told it over TCP (iperf 3, TFTP, RTSP); and ports
-that the kernel chose are in no table. What a program sends there waits until one of the hosts says that it has a taker,
-or all have said that they have none.
+A client can learn of a port before this host does, because the server sent it over TCP (iperf 3, TFTP, RTSP), and
+ephemeral ports are never in the table. The query goes to the hosts that have programs with the virtual IP. The
+program's datagrams are queued until one host reports a receiver, or all report that they have none.
 """
 
 from __future__ import annotations
@@ -19,80 +19,90 @@ from appswitch.header import datagram
 from appswitch.header.datagram import Datagram
 from appswitch.linux.timers import Timers
 from appswitch.model.service import PeerEndpoint
-from appswitch.relay.host_socket import OtherHost, PeerRelays
 from appswitch.relay.packets import Packet, Reason
-from appswitch.relay.program import Program
+from appswitch.relay.peer_relays import PeerRelays, RemotePeer
+from appswitch.relay.program import RelayProgram
 
 if TYPE_CHECKING:
     from appswitch.dns.forward import Stats
     from appswitch.table.store import Table
 
-#: The number of a question between hosts.
-QUESTION = struct.Struct("!Q")
-#: Seconds for which an answer is waited for: far more than a network takes.
-PATIENCE = 1.0
-#: Hosts that are asked about one port; questions that one program may have open; what may wait for one's answer.
-_HOSTS, _OPEN, _HELD, _HELD_BYTES = 16, 16, 64, 1 << 18
+#: The payload of a query between relays: its number. The answer appends one byte, the verdict.
+QUERY_NUMBER = struct.Struct("!Q")
+#: Seconds to wait for the answers, far more than a network needs.
+QUERY_TIMEOUT = 1.0
+#: Limits: the hosts asked per query, one program's pending queries, and the packets and bytes queued per query.
+_MAX_HOSTS, _MAX_PENDING, _MAX_QUEUED, _MAX_QUEUED_BYTES = 16, 16, 64, 1 << 18
 
 
 @dataclass(slots=True)
-class Question:
-    """What waits for an answer: datagrams of a program's with one `key`, the first of which was `packets[0]`.
+class ReceiverQuery:
+    """A pending query, and the program's packets with this `key` that wait for its answer.
 
-    `source`, `destination`: as the server is to see them. `asked`: the hosts that have not answered, by their relays'
-    lives.
+    `source` and `destination` are the addresses that the server is to see. `pending` holds the hosts that have not
+    answered yet, by the epochs of their relays.
     """
 
-    program: Program
+    program: RelayProgram
     key: bytes
     source: bytes
     destination: bytes
     number: int
-    asked: dict[bytes, tuple[str, PeerEndpoint]]
+    pending: dict[bytes, tuple[str, PeerEndpoint]]
     packets: list[Packet] = field(default_factory=list)
     size: int = 0
     denied: bool = False
     timer: int = 0
 
 
-def places(table: Table, vip: bytes) -> tuple[dict[bytes, tuple[str, PeerEndpoint]], bool]:
-    """The other hosts that have programs under a virtual IP, by the lives of their relays, and whether that is all."""
+def relays_for(table: Table, vip: bytes) -> tuple[dict[bytes, tuple[str, PeerEndpoint]], bool]:
+    """Return the other hosts that have programs with this virtual IP, by relay epoch, and whether none is missing."""
     others = dict.fromkeys(claim.host for claim in table.claims(vip) if claim.host)
-    found = ((host, table.relay(host)) for host in others)
-    known = {place.life: (host, place) for host, place in islice(found, _HOSTS) if place is not None}
+    relays = ((host, table.relay(host)) for host in others)
+    known = {endpoint.life: (host, endpoint) for host, endpoint in islice(relays, _MAX_HOSTS) if endpoint is not None}
     return known, len(known) == len(others)
 
 
-class TakerQuestions:
-    """`found` is told of a question who takes its datagrams: host, place and instance; `nobody` why nobody does."""
+class ReceiverQueries:
+    """Sends the queries and collects their answers.
+
+    `on_found` receives a query with its receiver's host, relay endpoint and instance. `on_refused` receives a query
+    that has no receiver, and the reason.
+    """
 
     def __init__(
         self,
         timers: Timers,
-        hosts: PeerRelays,
+        relays: PeerRelays,
         table: Table,
         stats: Stats,
-        found: Callable[[Question, str, PeerEndpoint, int, float], None],
-        nobody: Callable[[Question, Reason, float], None],
+        on_found: Callable[[ReceiverQuery, str, PeerEndpoint, int, float], None],
+        on_refused: Callable[[ReceiverQuery, Reason, float], None],
     ) -> None:
-        self._hosts, self._table, self._stats, self._found, self._nobody = hosts, table, stats, found, nobody
-        self._timers, self._numbers = timers, 0
-        self._questions: dict[int, Question] = {}
-        self._of: defaultdict[int, dict[bytes, Question]] = defaultdict(dict)
+        self._relays, self._table, self._stats, self._on_found, self._on_refused = (
+            relays,
+            table,
+            stats,
+            on_found,
+            on_refused,
+        )
+        self._timers, self._last_number = timers, 0
+        self._queries: dict[int, ReceiverQuery] = {}
+        self._by_program: defaultdict[int, dict[bytes, ReceiverQuery]] = defaultdict(dict)
 
-    def holds(self, program: Program, key: bytes, packet: Packet) -> bool:
-        """Keep the packet if its question is open: it goes on, or is lost, with those before it."""
-        question = self._of[program.id].get(key) if program.id in self._of else None
-        if question is None:
+    def queue_if_pending(self, program: RelayProgram, key: bytes, packet: Packet) -> bool:
+        """Return whether a query is pending for this key. If so, queue the packet, or drop it if the queue is full."""
+        query = self._by_program[program.id].get(key) if program.id in self._by_program else None
+        if query is None:
             return False
-        if len(question.packets) < _HELD and question.size + len(packet.raw) <= _HELD_BYTES:
-            question.packets.append(packet)
-            question.size += len(packet.raw)
+        if len(query.packets) < _MAX_QUEUED and query.size + len(packet.raw) <= _MAX_QUEUED_BYTES:
+            query.packets.append(packet)
+            query.size += len(packet.raw)
         return True
 
     def begin(
         self,
-        program: Program,
+        program: RelayProgram,
         packet: Packet,
         key: bytes,
         vip: bytes,
@@ -100,65 +110,65 @@ class TakerQuestions:
         destination: bytes,
         ports: tuple[int, int],
         now: float,
-        only: bytes = b"",
+        only_epoch: bytes = b"",
     ) -> bool:
-        """Ask the hosts that have programs under `vip`; False when there are none, or too much is asked already.
+        """Ask the hosts that have programs with `vip`. Return False if there are none, or too many queries are pending.
 
-        `only`: the life of one's relay, if no other is to be asked.
+        If `only_epoch` is given, only the relay with that epoch is asked.
         """
-        who = program.identity
-        assert who is not None
-        if self._hosts.place is None or len(self._of.get(program.id, ())) >= _OPEN:
+        identity = program.identity
+        assert identity is not None
+        if self._relays.endpoint is None or len(self._by_program.get(program.id, ())) >= _MAX_PENDING:
             return False
-        asked, _ = places(self._table, vip)
-        if only:
-            asked = {life: place for life, place in asked.items() if life == only}
-        if not asked:
+        pending, _ = relays_for(self._table, vip)
+        if only_epoch:
+            pending = {epoch: endpoint for epoch, endpoint in pending.items() if epoch == only_epoch}
+        if not pending:
             return False
-        self._numbers += 1
-        question = Question(program, key, source, destination, self._numbers, asked)
-        question.timer = self._timers.call_at(now + PATIENCE, partial(self._on_timeout, question))
-        self._questions[question.number] = self._of[program.id][key] = question
-        self.holds(program, key, packet)
-        for host, place in asked.values():
-            away = OtherHost(*place, datagram.ASK, 0, source, ports[0], destination, ports[1], who.tags)
-            away.party = self._table.policy.access().party_for(host, who)
-            self._hosts.send(away, QUESTION.pack(question.number))
+        self._last_number += 1
+        query = ReceiverQuery(program, key, source, destination, self._last_number, pending)
+        query.timer = self._timers.call_at(now + QUERY_TIMEOUT, partial(self._on_timeout, query))
+        self._queries[query.number] = self._by_program[program.id][key] = query
+        self.queue_if_pending(program, key, packet)
+        for host, endpoint in pending.values():
+            peer = RemotePeer(*endpoint, datagram.ASK, 0, source, ports[0], destination, ports[1], identity.tags)
+            peer.party = self._table.policy.access().party_for(host, identity)
+            self._relays.send(peer, QUERY_NUMBER.pack(query.number))
             self._stats.add("udp_asked")
         return True
 
-    def told(self, said: Datagram, now: float) -> None:
-        """A host has answered."""
-        if len(said.payload) != QUESTION.size + 1:
+    def on_answer(self, reply: Datagram, now: float) -> None:
+        """Handle a host's answer."""
+        if len(reply.payload) != QUERY_NUMBER.size + 1:
             return
-        question = self._questions.get(*QUESTION.unpack_from(said.payload))
-        if question is None or said.sender not in question.asked:
+        query = self._queries.get(*QUERY_NUMBER.unpack_from(reply.payload))
+        if query is None or reply.sender not in query.asked:
             return
-        host, place = question.asked.pop(said.sender)
-        verdict = said.payload[-1]
+        host, endpoint = query.asked.pop(reply.sender)
+        verdict = reply.payload[-1]
         if verdict == datagram.DATA:
-            self._end(question)
-            self._found(question, host, place, said.instance, now)
+            self._remove(query)
+            self._on_found(query, host, endpoint, reply.instance, now)
             return
-        question.denied = question.denied or verdict == datagram.DENIED
-        if not question.asked:
-            self._end(question)
-            self._nobody(question, Reason.POLICY if question.denied else Reason.PORT, now)
+        query.denied = query.denied or verdict == datagram.DENIED
+        if not query.asked:
+            self._remove(query)
+            self._on_refused(query, Reason.POLICY if query.denied else Reason.PORT, now)
 
-    def leave(self, program: Program) -> None:
-        """It has ended: what it sent is nobody's."""
-        for question in list(self._of.get(program.id, {}).values()):
-            self._end(question)
+    def cancel_all(self, program: RelayProgram) -> None:
+        """Cancel the queries of a program that has ended, and drop their packets."""
+        for query in list(self._by_program.get(program.id, {}).values()):
+            self._remove(query)
 
-    def _on_timeout(self, question: Question) -> None:
+    def _on_timeout(self, query: ReceiverQuery) -> None:
         """Drop the datagrams of an unanswered question, as a network that is down would."""
-        self._end(question)
+        self._remove(query)
         self._stats.add("udp_unanswered")
 
-    def _end(self, question: Question) -> None:
-        self._timers.cancel(question.timer)
-        del self._questions[question.number]
-        of = self._of[question.program.id]
-        del of[question.key]
-        if not of:
-            del self._of[question.program.id]
+    def _remove(self, query: ReceiverQuery) -> None:
+        self._timers.cancel(query.timer)
+        del self._queries[query.number]
+        queries = self._by_program[query.program.id]
+        del queries[query.key]
+        if not queries:
+            del self._by_program[query.program.id]

@@ -1,6 +1,7 @@
-"""The relay: one process and one thread (but for `hub`) that reads the programs' devices, carries UDP, answers DNS.
+"""The relay's process: it reads the programs' network devices, forwards UDP, answers DNS and rejects other packets.
 
-It exits at the end of its control socket. With nothing to do the process sleeps without a timer.
+It has one thread, apart from that of `offload/hub.py`. It exits when the supervisor closes the control socket. When
+idle, it sleeps without a timer.
 """
 
 from __future__ import annotations
@@ -26,20 +27,20 @@ from appswitch.linux import device, vnet
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.vnet import FINISHED, Unfinished
 from appswitch.model.address import pack
-from appswitch.relay import batches, packets, streams
+from appswitch.relay import batches, dns_streams, packets
 from appswitch.relay.datagrams import Datagrams
 from appswitch.relay.dns_queries import Deliver, DnsQueries
-from appswitch.relay.dns_replies import MESSAGE, DnsReplies
+from appswitch.relay.dns_replies import MESSAGE_OFFSET, DnsReplyCache
+from appswitch.relay.log_limiter import LogLimiter
 from appswitch.relay.pings import Pings
-from appswitch.relay.program import Program
-from appswitch.relay.refusals import Refusals
+from appswitch.relay.program import RelayProgram
 from appswitch.relay.resolver_file import ResolverFile
 from appswitch.relay.resolvers import Resolvers
 from appswitch.table.store import Table
 
 DNS_PORT = 53
-DRAIN = 64  # packets of one device in a turn of the loop: the others' turn comes whatever one program sends
-FRESH = 8  # packets that one counts as which begins a conversation
+PACKET_BUDGET = 64  # per device and iteration of the loop, so that no program can starve the others
+NEW_CONVERSATION_COST = 8  # how many packets of that budget a new conversation costs
 
 log = logging.getLogger("appswitch.relay")
 
@@ -55,15 +56,15 @@ def run(
     stats: Stats,
     host_file: str = resolv_conf.HOST,
 ) -> NoReturn:
-    """Serve until the supervisor closes `control`, then exit with 0.
+    """Serve until the supervisor closes `control`, then exit with status 0.
 
-    `open_table` is called once, in this process; without a table only DNS is carried. `virtual_range`: CIDR notation.
-    `run_dir`: where the socket for DNS over TCP goes, and the resolver file that programs see. `upstreams`: numeric
-    addresses to ask instead of the host's resolvers. `host_file`: the host's resolv.conf, followed as it changes.
-    Raises OSError when the socket cannot be made, ValueError when an upstream is no address.
+    `open_table` is called once, in this process; without a table, only DNS is served. `virtual_range` is in CIDR
+    notation. `run_dir` receives the socket for DNS over TCP, and the resolv.conf that programs see. `upstreams` are
+    numeric addresses to query instead of the resolvers in `host_file`, the host's resolv.conf, which is reread when it
+    changes. Raises OSError if the socket cannot be created, and ValueError if an upstream is not an address.
     """
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    _, max_fds = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max_fds, max_fds))
     directory, table = open_table()
     relay = Relay(
         control,
@@ -84,7 +85,7 @@ def run(
 
 
 class Relay:
-    """The loop and what it serves."""
+    """Owns the event loop and the attached programs, and dispatches their packets. See `run` for the parameters."""
 
     def __init__(
         self,
@@ -102,36 +103,36 @@ class Relay:
         self._control, self._stats = control, stats
         self._loop = EventLoop()
         self._resolver_file = ResolverFile(run_dir, domain, virtual_range, host_file)
-        of_host = Forwarder(self._loop, stats, upstreams, host=self._resolver_file.follow)
-        path = os.path.join(run_dir, streams.NAME)
-        self._streams = streams.Streams(self._loop, path, self._resolve_stream)
-        self._programs: dict[int, Program] = {}
-        self._refusals = Refusals()
+        host_forwarder = Forwarder(self._loop, stats, upstreams, host=self._resolver_file.refresh)
+        path = os.path.join(run_dir, dns_streams.SOCKET_NAME)
+        self._streams = dns_streams.DnsStreams(self._loop, path, self._resolve_stream)
+        self._programs: dict[int, RelayProgram] = {}
+        self._log_limiter = LogLimiter()
         self._datagrams: Datagrams | None = None
         if table is not None:
             self._datagrams = Datagrams(self._loop, table, stats, virtual_range, run_dir, self._write)
         gateways = self._datagrams.gateways if self._datagrams is not None and upstreams is None else None
         route = None if self._datagrams is None else self._datagrams.neighbours.route
-        self._resolvers = Resolvers(self._loop, stats, of_host, gateways, route)
+        self._resolvers = Resolvers(self._loop, stats, host_forwarder, gateways, route)
         self._pings = None if route is None else Pings(self._loop, route, self._write)
         answer = partial(decide, domain=domain, virtual_range=virtual_range)
         self._queries = DnsQueries(self._loop, directory, table, self._resolvers, stats, answer)
-        self._replies = None if table is None else DnsReplies(table.version)
-        self._ended = False
-        self._turns = 0
+        self._reply_cache = None if table is None else DnsReplyCache(table.version)
+        self._stopped = False
+        self._iteration = 0
         control.setblocking(False)
         self._loop.watch(control.fileno(), select.EPOLLIN, self._on_control)
 
     def serve(self) -> None:
-        """Work until the control socket ends."""
-        while not self._ended:
+        """Run the event loop until the control socket is closed."""
+        while not self._stopped:
             self._loop.turn()
-            self._turns += 1
+            self._iteration += 1
 
     def close(self) -> None:
-        """Give everything back but the control socket."""
+        """Close everything except the control socket."""
         if self._datagrams is not None:
-            self._datagrams.affinity.close()  # first, so that the next relay finds the conversations
+            self._datagrams.affinity.close()  # first, so that the pins remain for the next relay process
         for program in list(self._programs.values()):
             self._detach(program)
         if self._datagrams is not None:
@@ -140,25 +141,25 @@ class Relay:
         self._streams.close()
         self._loop.close()
 
-    # ---- programs ----
+    # ---- Programs ----
 
     def _on_control(self, _events: int) -> None:
         try:
-            self._obey(codec.receive(self._control))
+            self._handle_message(codec.receive(self._control))
         except EOFError:
-            self._ended = True
-        except (ValueError, KeyError, TypeError, OSError) as problem:
-            log.error("invalid message from the supervisor: %s", problem)
+            self._stopped = True
+        except (ValueError, KeyError, TypeError, OSError) as error:
+            log.error("invalid message from the supervisor: %s", error)
 
-    def _obey(self, message: Message) -> None:
+    def _handle_message(self, message: Message) -> None:
         match message:
             case messages.SetNode(node):
                 if self._datagrams is not None:
                     self._datagrams.join(node)
-                # All of this host is to go by a new key before the others are told of it.
+                # Acknowledge, because this whole host must use a new key before other hosts learn of it.
                 codec.send(self._control, messages.NodeApplied())
             case messages.AttachDevice():
-                program = Program(message)
+                program = RelayProgram(message)
                 if old := self._programs.get(program.id):
                     self._detach(old)
                 try:
@@ -169,118 +170,120 @@ class Relay:
                 finally:
                     if message.answer:
                         codec.send(self._control, messages.Attached(program.id))
-            case messages.SetTags(number, tags, request):
-                if number in self._programs and self._datagrams is not None:
-                    self._datagrams.retag(self._programs[number], tags)
-                self._forget_replies()
+            case messages.SetTags(program_id, tags, request):
+                if program_id in self._programs and self._datagrams is not None:
+                    self._datagrams.retag(self._programs[program_id], tags)
+                self._clear_reply_cache()
                 codec.send(self._control, messages.Tagged(request))
-            case messages.DetachDevice(number) if number in self._programs:
-                self._detach(self._programs[number])
-                self._resolvers.forget(number)
+            case messages.DetachDevice(program_id) if program_id in self._programs:
+                self._detach(self._programs[program_id])
+                self._resolvers.forget(program_id)
 
-    def _attach(self, program: Program) -> None:
-        self._resolver_file.follow()
+    def _attach(self, program: RelayProgram) -> None:
+        self._resolver_file.refresh()
         self._programs[program.id] = program
         self._loop.watch(program.fd, select.EPOLLIN, partial(self._on_device, program))
         for sock in program.sockets:
-            self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_socket, program, sock))
+            self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_dns_socket, program, sock))
         if self._datagrams is not None:
             self._datagrams.attach(program)
 
-    def _detach(self, program: Program) -> None:
+    def _detach(self, program: RelayProgram) -> None:
         self._programs.pop(program.id, None)
         if self._datagrams is not None:
             self._datagrams.detach(program)
         if self._pings is not None:
             self._pings.detach(program)
-        self._refusals.forget(program.id)
-        self._forget_replies()
+        self._log_limiter.forget(program.id)
+        self._clear_reply_cache()
         self._drop_device(program)
         for sock in program.sockets:
             self._loop.forget(sock.fileno())
             sock.close()
         program.close_netlink()
 
-    def _drop_device(self, program: Program) -> None:
+    def _drop_device(self, program: RelayProgram) -> None:
         if program.fd >= 0:
             self._loop.forget(program.fd)
             os.close(program.fd)
             program.fd = -1
 
-    # ---- packets ----
+    # ---- Packets ----
 
-    def _on_device(self, program: Program, _events: int) -> None:
-        # Where one packet comes at a time, to look for a second costs more than another turn.
-        left = DRAIN if program.turn == self._turns - 1 or program.settling else 1
-        program.turn = self._turns
-        burst = self._datagrams.burst(program) if self._datagrams is not None else None
+    def _on_device(self, program: RelayProgram, _events: int) -> None:
+        """Read and handle the packets that a program has sent, up to its budget for this iteration."""
+        # If packets come one at a time, a second read that finds nothing costs more than another iteration.
+        budget = PACKET_BUDGET if program.last_iteration == self._iteration - 1 or program.settle_deadline else 1
+        program.last_iteration = self._iteration
+        fast_path = self._datagrams.burst(program) if self._datagrams is not None else None
         now, drained = time.monotonic(), False
-        while left > 0 and program.fd >= 0:
+        while budget > 0 and program.fd >= 0:
             try:
                 frame = device.read_frame(program.fd)
             except (BlockingIOError, InterruptedError):
                 drained = True
                 break
-            except OSError as problem:
-                # A packet socket says once that its device went down. Anything else is the end of the device.
-                if problem.errno != errno.ENETDOWN:
+            except OSError as error:
+                # A packet socket reports once that its device went down. Any other error means that the device is gone.
+                if error.errno != errno.ENETDOWN:
                     self._drop_device(program)
                 break
-            left -= 1
-            if burst is not None:
-                work = burst.forward(frame, now, left > 0)
-                if work:
-                    left -= work - 1
+            budget -= 1
+            if fast_path is not None:
+                cost = fast_path.forward(frame, now, budget > 0)
+                if cost:
+                    budget -= cost - 1
                     continue
-                burst.flush()
-            if self._answer_again(program, frame):
+                fast_path.flush()
+            if self._answer_from_cache(program, frame):
                 continue
-            packet = _packet(program.kind, frame)
-            if packet is not None and not packets.is_group(packet.destination):
-                left -= FRESH * self._on_packet(program, packet) + max(0, len(packet.payloads) - 1)
-        if burst is not None:
-            burst.flush()
-        if program.settling and (drained or program.settling < now) and self._datagrams is not None:
+            packet = _parse_frame(program.kind, frame)
+            if packet is not None and not packets.is_multicast_or_broadcast(packet.destination):
+                budget -= NEW_CONVERSATION_COST * self._on_packet(program, packet) + max(0, len(packet.payloads) - 1)
+        if fast_path is not None:
+            fast_path.flush()
+        if program.settle_deadline and (drained or program.settle_deadline < now) and self._datagrams is not None:
             self._datagrams.settle(program)
 
-    def _on_packet(self, program: Program, packet: packets.Packet) -> bool:
-        """Whether a conversation began, which takes longer."""
+    def _on_packet(self, program: RelayProgram, packet: packets.Packet) -> bool:
+        """Handle a packet on the slow path. Return whether it was costly, because it had to be routed."""
         if not program.may_send_from(packet.source):
             self._stats.add("spoofed")
             return False
         if packet.port == DNS_PORT and packet.protocol == packets.UDP and not _is_own_server(program, packet):
-            server, reply = packets.stored(packet.destination), partial(self._reply, program, packet)
+            server, reply = packets.table_form(packet.destination), partial(self._deliver_dns_answer, program, packet)
             for query in packet.payloads:
                 answer = self._queries.resolve(query, program.id, program, server, False, reply)
                 if (
                     answer
-                    and self._replies
+                    and self._reply_cache
                     and len(packet.payloads) == 1
                     and (sent := packets.udp_reply(packet, answer))
                 ):
-                    self._replies.put(program.id, packet.raw, sent)
+                    self._reply_cache.put(program.id, packet.raw, sent)
             if packet.payloads:
                 return False
         elif self._datagrams is not None and program.identity is not None:
             if packet.protocol == packets.UDP:
                 return self._datagrams.carry(program, packet)
-            if self._pings is not None and self._pings.carry(program, packet):
+            if self._pings is not None and self._pings.forward(program, packet):
                 return True
             if packet.protocol in (packets.ICMP, packets.ICMPV6):
                 self._datagrams.complain(program, packet)
         self._refuse(program, packet)
         return False
 
-    def _refuse(self, program: Program, packet: packets.Packet) -> None:
+    def _refuse(self, program: RelayProgram, packet: packets.Packet) -> None:
+        """Reject a packet that the relay does not forward, with an ICMP error or a TCP reset."""
         refusal = packets.refusal(packet)
         if refusal is not None:
             self._stats.add("datagrams_refused")
             self._log_refusal(program, packet)
             self._write(program, refusal)
 
-    def _log_refusal(self, program: Program, packet: packets.Packet) -> None:
-        what = (packet.protocol, packet.destination, packet.port)
-        if self._refusals.worth_a_line(program.id, what, time.monotonic()):
+    def _log_refusal(self, program: RelayProgram, packet: packets.Packet) -> None:
+        subject = (packet.protocol, packet.destination, packet.port)
+        if self._log_limiter.should_log(program.id, subject, time.monotonic()):
             destination = packets.text(packet.destination)
             if packet.port:
                 destination = f"[{destination}]" if ":" in destination else destination
@@ -293,35 +296,37 @@ class Relay:
                 destination,
             )
 
-    def _reply(self, program: Program, packet: packets.Packet, answer: bytes | None) -> None:
+    def _deliver_dns_answer(self, program: RelayProgram, packet: packets.Packet, answer: bytes | None) -> None:
+        """Send a DNS answer to the program, truncated if it is too long for the device."""
         if answer is None:
             return
-        if not self._send(program, packet, answer):
-            self._send(program, packet, dns.truncated(answer))
+        if not self._send_reply(program, packet, answer):
+            self._send_reply(program, packet, dns.truncated(answer))
 
-    def _send(self, program: Program, packet: packets.Packet, answer: bytes) -> bool:
+    def _send_reply(self, program: RelayProgram, packet: packets.Packet, answer: bytes) -> bool:
         reply = packets.udp_reply(packet, answer)
         return reply is not None and self._write(program, reply)
 
-    def _write(self, program: Program, packet: bytes, left: Unfinished = FINISHED, /) -> bool:
-        """Deliver to the program's namespace; False when the packet is too long for its device."""
+    def _write(self, program: RelayProgram, packet: bytes, offload: Unfinished = FINISHED, /) -> bool:
+        """Deliver a packet to the program's namespace. Return False if it is too long for the device."""
         if program.fd >= 0:
             try:
-                if not left.start or device.has_header(program.kind):
-                    device.write_packet(program.fd, program.kind, packet, left)
+                if not offload.start or device.has_header(program.kind):
+                    device.write_packet(program.fd, program.kind, packet, offload)
                 else:
-                    for each in batches.finished(packet, left):
-                        device.write_packet(program.fd, program.kind, each)
-            except OSError as problem:
-                return problem.errno != errno.EMSGSIZE
+                    for segment in batches.segment(packet, offload):
+                        device.write_packet(program.fd, program.kind, segment)
+            except OSError as error:
+                return error.errno != errno.EMSGSIZE
         return True
 
-    def _on_socket(self, program: Program, sock: socket.socket, _events: int) -> None:
+    def _on_dns_socket(self, program: RelayProgram, sock: socket.socket, _events: int) -> None:
+        """Resolve the queries at one of the program's DNS sockets on loopback."""
         server = pack(sock.getsockname()[0]) if program.engine_first else None
-        for _ in range(DRAIN):
+        for _ in range(PACKET_BUDGET):
             try:
                 query, client = sock.recvfrom(dns.LIMIT, socket.MSG_DONTWAIT)
-            except OSError:  # nothing more, or word that a client did not wait for its answer
+            except OSError:  # nothing more to read, or an ICMP error because a client did not wait for its answer
                 return
 
             def deliver(answer: bytes | None, client: Any = client) -> None:
@@ -335,31 +340,32 @@ class Relay:
 
     # ---- DNS ----
 
-    def _answer_again(self, program: Program, frame: bytes) -> bool:
+    def _answer_from_cache(self, program: RelayProgram, frame: bytes) -> bool:
+        """Answer a DNS query from the reply cache. Return False on a miss."""
         query = frame[device.BEFORE[program.kind] :]
-        if self._replies is None or (reply := self._replies.get(program.id, query)) is None:
+        if self._reply_cache is None or (reply := self._reply_cache.get(program.id, query)) is None:
             return False
         self._stats.add("dns_answered")
         self._stats.add("dns_reused")
         self._write(program, reply)
-        self._queries.record(program, query[MESSAGE:], reply[MESSAGE:])
+        self._queries.record(program, query[MESSAGE_OFFSET:], reply[MESSAGE_OFFSET:])
         return True
 
-    def _forget_replies(self) -> None:
-        if self._replies is not None:
-            self._replies.clear()
+    def _clear_reply_cache(self) -> None:
+        if self._reply_cache is not None:
+            self._reply_cache.clear()
 
     def _resolve_stream(self, query: bytes, program: int, server: bytes | None, deliver: Deliver) -> None:
         self._queries.resolve(query, program, self._programs.get(program), server, True, deliver)
 
 
-def _is_own_server(program: Program, packet: packets.Packet) -> bool:
-    """A container with its engine's resolv.conf may serve DNS to its own execs."""
+def _is_own_server(program: RelayProgram, packet: packets.Packet) -> bool:
+    """Return whether a container queries its own DNS server, as its execs may with the engine's resolv.conf."""
     return program.engine_first and program.may_send_from(packet.destination)
 
 
-def _packet(kind: str, frame: bytes) -> packets.Packet | None:
-    """What a device of this kind was read of."""
+def _parse_frame(kind: str, frame: bytes) -> packets.Packet | None:
+    """Parse a frame that was read from a device of this kind."""
     raw = frame[device.BEFORE[kind] :]
     if not device.has_header(kind):
         return packets.parse(raw)

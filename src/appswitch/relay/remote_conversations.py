@@ -1,4 +1,7 @@
-"""Conversations between programs of different hosts: relay to relay, both of which ask policy."""
+"""Forwards UDP conversations between programs on different hosts, from relay to relay. Both relays apply policy.
+
+This file handles both roles: the client's host, and the server's. A relay's epoch identifies its current process.
+"""
 
 from __future__ import annotations
 
@@ -23,12 +26,12 @@ from appswitch.model.routing.resolve import arrives
 from appswitch.model.service import UDP, PeerEndpoint, Service, program_of
 from appswitch.relay import packets
 from appswitch.relay.affinity import Affinity
-from appswitch.relay.conntrack import Change, Flows, Hop, free_port
-from appswitch.relay.host_socket import OtherHost, PeerRelays
-from appswitch.relay.listener_queries import ABOUT_TCP, listens
+from appswitch.relay.conntrack import FlowTable, Hop, Rewrite, free_port
+from appswitch.relay.listener_queries import TCP_QUERY_SIZE, listens
 from appswitch.relay.packets import Packet, Reason, packed
-from appswitch.relay.program import Program, Write
-from appswitch.relay.receiver_queries import QUESTION
+from appswitch.relay.peer_relays import PeerRelays, RemotePeer
+from appswitch.relay.program import PacketWriter, RelayProgram
+from appswitch.relay.receiver_queries import QUERY_NUMBER
 from appswitch.table.codec import service_key
 from appswitch.table.outcomes import Outcomes
 
@@ -36,334 +39,369 @@ if TYPE_CHECKING:
     from appswitch.dns.forward import Stats
     from appswitch.table.store import Table
 
-#: Whose the hops of other hosts' datagrams are: their keys begin with the life of the relay that sends them.
-OTHERS = "@"
-#: Conversations that one other host may have begun at a time, and seconds for which a denial is remembered.
-_MOST, DENIED = 16384, 1.0
-#: Programs of one virtual IP that are asked whether they take a datagram.
-ASKED = 256
-_WHOLE_V6 = device.MTU - 40 - 8
+#: The owner of the hops for datagrams from other hosts. Their keys begin with the sending relay's epoch.
+REMOTE_OWNER = "@"
+#: The limit on conversations started by one other host, and the seconds for which a denial is cached.
+_MAX_FLOWS_PER_HOST, DENIAL_TTL = 16384, 1.0
+#: How many programs of one virtual IP are checked for a socket that receives a datagram.
+MAX_CANDIDATES = 256
+_MAX_UNFRAGMENTED_V6 = device.MTU - 40 - 8
 _REASONS = {datagram.NOBODY: Reason.PORT, datagram.DENIED: Reason.POLICY}
-_KINDS = {Reason.PORT: datagram.NOBODY, Reason.NOBODY: datagram.NOBODY, Reason.POLICY: datagram.DENIED}
+_KINDS = {Reason.PORT: datagram.NOBODY, Reason.HOST: datagram.NOBODY, Reason.POLICY: datagram.DENIED}
 
 
 class RemoteConversations:
-    """Shares the `flows` with Datagrams. `deliver` writes a packet to a program, `refuse` an ICMP error about one."""
+    """The conversations with other hosts, which are in the shared table `flows`.
+
+    `programs_at` returns the programs with an address. `deliver` writes a packet to a program, and `refuse` an ICMP
+    error about one of its packets.
+    """
 
     def __init__(
         self,
-        flows: Flows,
-        hosts: PeerRelays,
+        flows: FlowTable,
+        relays: PeerRelays,
         table: Table,
         stats: Stats,
         outcomes: Outcomes,
-        programs: Callable[[bytes], Iterable[Program]],
-        by_number: Callable[[int], Program | None],
-        deliver: Write,
-        refuse: Callable[[Program, Packet, Reason], None],
+        programs_at: Callable[[bytes], Iterable[RelayProgram]],
+        program_by_id: Callable[[int], RelayProgram | None],
+        deliver: PacketWriter,
+        refuse: Callable[[RelayProgram, Packet, Reason], None],
         random: Random,
         affinity: Affinity,
     ) -> None:
-        self._by_number, self._affinity = by_number, affinity
-        self._flows, self._hosts, self._table, self._stats, self._outcomes = flows, hosts, table, stats, outcomes
-        self._programs, self._deliver, self._refuse, self._random = programs, deliver, refuse, random
-        #: Called with what other hosts say to questions (`who_takes`).
-        self.told: Callable[[Datagram, float], None] = lambda found, now: None
+        self._program_by_id, self._affinity = program_by_id, affinity
+        self._flows, self._relays, self._table, self._stats, self._outcomes = flows, relays, table, stats, outcomes
+        self._programs_at, self._deliver, self._refuse, self._random = programs_at, deliver, refuse, random
+        #: Called with other hosts' answers to this relay's queries (`receiver_queries.py`, `listener_queries.py`).
+        self.on_query_answer: Callable[[Datagram, float], None] = lambda received, now: None
 
-    # ---- of a program here ----
+    # ---- Datagrams from programs on this host ----
 
-    def begin(self, program: Program, packet: Packet, key: bytes, row: Service, reach: Reach, now: float) -> Hop:
-        """A conversation with an instance on another host that the table tells of."""
-        who = program.identity
-        assert who is not None
-        ends = reach.source, 0, reach.destination, packet.port
-        away = OtherHost(row.real, row.epoch, datagram.DATA, row.instance, *ends, who.tags, service_key(row))
-        away.version, away.failing = self._table.version(), row.state in FAILING
+    def begin(self, program: RelayProgram, packet: Packet, key: bytes, row: Service, reach: Reach, now: float) -> Hop:
+        """Start a conversation with the instance `row` on another host."""
+        identity = program.identity
+        assert identity is not None
+        endpoints = reach.source, 0, reach.destination, packet.port
+        peer = RemotePeer(row.real, row.epoch, datagram.DATA, row.instance, *endpoints, identity.tags, service_key(row))
+        peer.version, peer.failing = self._table.version(), row.state in FAILING
         access = self._table.policy.access()
-        away.party = access.party_for(row.host, who)
-        hop = self.lead(program, packet, key, away, now)
+        peer.party = access.party_for(row.host, identity)
+        hop = self.open_flow(program, packet, key, peer, now)
         hop.flow.allowed = program, access.party(row), packet.port
         return hop
 
-    def lead(self, program: Program, packet: Packet, key: bytes, away: OtherHost, now: float) -> Hop:
-        """A conversation with that other end, or one more; the port by which the program is shown is chosen here."""
-        source_port, port = struct.unpack_from("!HH", packet.raw, packet.at)
-        flow = self._flows.begin(program.id, now)
-        others = self._flows.hops(OTHERS)
+    def open_flow(self, program: RelayProgram, packet: Packet, key: bytes, peer: RemotePeer, now: float) -> Hop:
+        """Create a flow to `peer` with hops in both directions, and choose the source port that the peer sees."""
+        source_port, port = struct.unpack_from("!HH", packet.raw, packet.l4_offset)
+        flow = self._flows.create(program.id, now)
+        remote_hops = self._flows.hops(REMOTE_OWNER)
 
-        def back(shown: int) -> bytes:
-            return away.life + _key(away.destination, away.port, away.source, shown)
+        def reply_key(candidate: int) -> bytes:
+            return peer.epoch + _key(peer.destination, peer.port, peer.source, candidate)
 
-        shown_port = free_port(source_port, lambda shown: back(shown) in others, self._random)
-        flow.peer = away = replace(away, source_port=shown_port)
-        if away.host and program.identity is not None:
-            away.party = self._table.policy.access().party_for(away.host, program.identity)
-        hop = self._flows.lead(flow, program.id, key, away)
-        change = Change(packet.destination, port, packet.source, source_port)
-        self._flows.lead(flow, OTHERS, back(shown_port), program, change, answers=True)
+        visible_port = free_port(source_port, lambda candidate: reply_key(candidate) in remote_hops, self._random)
+        flow.peer = peer = replace(peer, source_port=visible_port)
+        if peer.host and program.identity is not None:
+            peer.party = self._table.policy.access().party_for(peer.host, program.identity)
+        hop = self._flows.add_hop(flow, program.id, key, peer)
+        change = Rewrite(packet.destination, port, packet.source, source_port)
+        self._flows.add_hop(flow, REMOTE_OWNER, reply_key(visible_port), program, change, is_reply=True)
         self._stats.add("conversations")
         return hop
 
-    def is_there(self, away: OtherHost) -> bool:
-        """Is the instance at the other end still what the table tells of? Updates `away.failing`."""
-        if not away.row and not away.host:
-            return not away.provisional
+    def is_current(self, peer: RemotePeer) -> bool:
+        """Return whether the table still has the peer's instance, at the same relay. Also update `peer.failing`."""
+        if not peer.row and not peer.host:
+            return not peer.provisional
         version = self._table.version()
-        if version != away.version:
-            place: PeerEndpoint | None = None
-            if away.host:
-                place = self._table.relay(away.host)
-                rows, _ = self._table.lookup(vip_behind(away.destination), away.port, UDP)
-                instance = away.host, program_of(away.instance)
-                away.failing = any((row.host, row.program) == instance and row.state in FAILING for row in rows)
-            elif (row := self._table.service(away.row)) is not None:
-                place, away.failing = PeerEndpoint(row.real, row.epoch), row.state in FAILING
-            if place != (away.address, away.life):
+        if version != peer.version:
+            endpoint: PeerEndpoint | None = None
+            if peer.host:
+                endpoint = self._table.relay(peer.host)
+                rows, _ = self._table.lookup(vip_behind(peer.destination), peer.port, UDP)
+                instance = peer.host, program_of(peer.instance)
+                peer.failing = any((row.host, row.program) == instance and row.state in FAILING for row in rows)
+            elif (row := self._table.service(peer.row)) is not None:
+                endpoint, peer.failing = PeerEndpoint(row.real, row.epoch), row.state in FAILING
+            if endpoint != (peer.address, peer.epoch):
                 return False
-            away.version = version
+            peer.version = version
         return True
 
-    def send(self, away: OtherHost, payload: bytes, traffic_class: int) -> None:
-        """A program's datagram to the other end."""
-        self._hosts.send(away, payload, traffic_class)
+    def send(self, peer: RemotePeer, payload: bytes, traffic_class: int) -> None:
+        """Send a program's datagram to the remote peer."""
+        self._relays.send(peer, payload, traffic_class)
 
-    def complain(self, away: OtherHost, reason: Reason) -> None:
-        """The program here did not take what came from there."""
-        if away.kind == datagram.ANSWER:
-            self._hosts.send(away, b"", kind=_KINDS[reason])
+    def report_error(self, peer: RemotePeer, reason: Reason) -> None:
+        """Tell a remote client that the program on this host did not accept its datagram."""
+        if peer.kind == datagram.ANSWER:
+            self._relays.send(peer, b"", kind=_KINDS[reason])
 
-    # ---- from other hosts ----
+    # ---- Datagrams from other hosts ----
 
-    def arrived(self, found: Datagram, address: tuple[str, int], now: float) -> None:
-        """A datagram that another host of the cluster has sent."""
-        if found.kind == datagram.ASK:
-            self._answer(found, address)
+    def on_datagram(self, received: Datagram, address: tuple[str, int], now: float) -> None:
+        """Handle a verified datagram from another relay: a query, an answer, an error, or data for a program."""
+        if received.kind == datagram.ASK:
+            self._answer_query(received, address)
             return
-        if found.kind == datagram.TELL:
-            self.told(found, now)
+        if received.kind == datagram.TELL:
+            self.on_query_answer(received, now)
             return
-        key = _key_of(found)
-        hop = self._flows.find(OTHERS, key, now)
-        if found.kind in _REASONS:
+        key = _key_of(received)
+        hop = self._flows.find(REMOTE_OWNER, key, now)
+        if received.kind in _REASONS:
             if hop is not None:
-                self._tell(hop, _REASONS[found.kind])
+                self._on_peer_refused(hop, _REASONS[received.kind])
             return
-        if hop is not None and _is_for_another(found, hop):
+        if hop is not None and _has_failed_over(received, hop):
             self._flows.drop(hop.flow)
             hop = None
         if hop is None:
-            hop = self._answered(found, address, key, now)
-            if hop is None and found.kind == datagram.DATA:
-                hop = self._open(found, address, key, now)
+            hop = self._accept_new_port(received, address, key, now)
+            if hop is None and received.kind == datagram.DATA:
+                hop = self._accept_client(received, address, key, now)
             if hop is None:
                 return
-        elif isinstance(hop.flow.peer, OtherHost):
+        elif isinstance(hop.flow.peer, RemotePeer):
             hop.flow.peer.address = address
         change = hop.change
         if change is None:
-            self._hosts.send(hop.flow.peer, b"", kind=datagram.DENIED)
+            self._relays.send(hop.flow.peer, b"", kind=datagram.DENIED)
             return
-        # As a kernel does: what is longer than the device's packets goes in fragments, summed.
-        cut = len(change.source) == 16 and len(found.payload) > _WHOLE_V6
+        # Like the kernel, fragment a packet that exceeds the device's MTU. Fragments need a complete checksum.
+        must_fragment = len(change.source) == 16 and len(received.payload) > _MAX_UNFRAGMENTED_V6
         packet = packets.udp(
             change.source,
             change.source_port,
             change.destination,
             change.port,
-            found.payload,
-            found.traffic_class,
-            summed=cut,
+            received.payload,
+            received.traffic_class,
+            with_checksum=must_fragment,
         )
-        if packet is None:  # sent by IPv6, which has room for more, and taken by IPv4
+        if packet is None:  # sent over IPv6, which allows longer datagrams, but received over IPv4
             self._stats.add("udp_too_long")
             return
         self._stats.add("datagrams")
-        if cut:
-            for each in packets.halves(packet, self._random.getrandbits(32)):
-                self._deliver(hop.to, each)
+        if must_fragment:
+            for fragment in packets.split_in_two(packet, self._random.getrandbits(32)):
+                self._deliver(hop.to, fragment)
         else:
-            self._deliver(hop.to, packet, packets.unsummed(packet))
+            self._deliver(hop.to, packet, packets.deferred_checksum(packet))
 
-    def _open(self, found: Datagram, address: tuple[str, int], key: bytes, now: float) -> Hop | None:
-        """A conversation that a client elsewhere begins; None when it may not, which its host is told."""
-        back = _back(found, address, datagram.ANSWER)
-        program, reason = self._server(found)
-        owner = OTHERS + found.sender.hex()
+    def _accept_client(self, received: Datagram, address: tuple[str, int], key: bytes, now: float) -> Hop | None:
+        """Start a conversation for a remote client. If there is no receiver, tell its host and return None.
+
+        A denied conversation gets a hop without a rewrite, on which the caller reports the denial.
+        """
+        client = _reply_peer(received, address, datagram.ANSWER)
+        program, reason = self._find_server(received)
+        owner = REMOTE_OWNER + received.sender.hex()
         if program is None:
-            if reason is Reason.POLICY:  # remembered for a while, so that it is not written down for each datagram
-                flow = self._flows.begin(owner, now, DENIED, _MOST)
-                flow.peer = back
-                return self._flows.lead(flow, OTHERS, key, None)
-            self._hosts.send(back, b"", kind=_KINDS[reason])
+            if reason is Reason.POLICY:  # cache the denial, so that it is not recorded for each datagram
+                flow = self._flows.create(owner, now, DENIAL_TTL, _MAX_FLOWS_PER_HOST)
+                flow.peer = client
+                return self._flows.add_hop(flow, REMOTE_OWNER, key, None)
+            self._relays.send(client, b"", kind=_KINDS[reason])
             return None
-        source, here = packed(found.source), program.local(found.destination)
-        taken = self._flows.hops(program.id)
+        source, local_address = packed(received.source), program.local(received.destination)
+        program_hops = self._flows.hops(program.id)
 
-        def answers(shown: int) -> list[bytes]:
-            return [own + source + struct.pack("!HH", found.port, shown) for own in program.answers_from(here)]
+        def reply_keys(candidate: int) -> list[bytes]:
+            return [
+                own + source + struct.pack("!HH", received.port, candidate)
+                for own in program.reply_sources(local_address)
+            ]
 
-        def is_taken(answer: bytes) -> bool:
-            hop = taken.get(answer)
-            if hop is None or (isinstance(hop.to, OtherHost) and _is_former(hop.to, back)):
+        def is_taken(reply_key: bytes) -> bool:
+            hop = program_hops.get(reply_key)
+            if hop is None or (isinstance(hop.to, RemotePeer) and _is_earlier_epoch(hop.to, client)):
                 return False
-            # After a restart, an answer that came before the client's next datagram was taken for a new conversation.
-            return isinstance(hop.to, Program) or not self._affinity.answered_before(program, answer)
+            # After a restart, a reply sent before the client's next datagram was mistaken for a new conversation.
+            return isinstance(hop.to, RelayProgram) or not self._affinity.replied_before(program, reply_key)
 
-        shown_port = free_port(found.source_port, lambda shown: any(map(is_taken, answers(shown))), self._random)
-        usual = answers(shown_port)[0]
-        back.provisional = self._affinity.pinned(program, usual) is not None
-        if back.provisional and usual in taken:
-            self._affinity.release(taken[usual].flow)
-        flow = self._flows.begin(owner, now, most=_MOST)
-        flow.peer, flow.allowed = back, (_sender(found), program, found.port)
-        hop = self._flows.lead(flow, OTHERS, key, program, Change(source, shown_port, here, found.port))
-        for answer in answers(shown_port):
-            self._flows.lead(flow, program.id, answer, back, answers=not back.provisional)
-        self._affinity.pin_answers(flow, program, usual)
+        visible_port = free_port(
+            received.source_port, lambda candidate: any(map(is_taken, reply_keys(candidate))), self._random
+        )
+        main_key = reply_keys(visible_port)[0]
+        client.provisional = self._affinity.pinned(program, main_key) is not None
+        if client.provisional and main_key in program_hops:
+            self._affinity.release(program_hops[main_key].flow)
+        flow = self._flows.create(owner, now, limit=_MAX_FLOWS_PER_HOST)
+        flow.peer, flow.allowed = client, (_sender(received), program, received.port)
+        hop = self._flows.add_hop(
+            flow, REMOTE_OWNER, key, program, Rewrite(source, visible_port, local_address, received.port)
+        )
+        for reply_key in reply_keys(visible_port):
+            self._flows.add_hop(flow, program.id, reply_key, client, is_reply=not client.provisional)
+        self._affinity.pin_replies(flow, program, main_key)
         return hop
 
-    def _answered(self, found: Datagram, address: tuple[str, int], key: bytes, now: float) -> Hop | None:
-        """One with whom a program here talks answers from another port; None: it does not talk with him."""
-        beside = self._beside(found)
-        if beside is None or beside.change is None:
+    def _accept_new_port(self, received: Datagram, address: tuple[str, int], key: bytes, now: float) -> Hop | None:
+        """Start a flow for a peer that replies from a new port. Return None if no program here talks to that peer."""
+        reply_hop = self._find_reply_hop(received)
+        if reply_hop is None or reply_hop.change is None:
             return None
-        program, change = beside.to, beside.change
-        asked: OtherHost = beside.flow.peer
-        row = self._table.service(asked.row) if asked.row else None
-        host = asked.host if row is None else row.host
-        away = replace(asked, address=address, port=found.source_port, row=b"", host=host, version=0)
-        taken = self._flows.hops(program.id)
+        program, change = reply_hop.to, reply_hop.change
+        original: RemotePeer = reply_hop.flow.peer
+        row = self._table.service(original.row) if original.row else None
+        host = original.host if row is None else row.host
+        peer = replace(original, address=address, port=received.source_port, row=b"", host=host, version=0)
+        program_hops = self._flows.hops(program.id)
 
-        def answer(shown: int) -> bytes:
-            return change.destination + change.source + struct.pack("!HH", change.port, shown)
+        def reply_key(candidate: int) -> bytes:
+            return change.destination + change.source + struct.pack("!HH", change.port, candidate)
 
-        shown_port = free_port(found.source_port, lambda shown: answer(shown) in taken, self._random)
-        flow = self._flows.begin(OTHERS + found.sender.hex(), now, most=_MOST)
-        flow.peer, flow.allowed = away, beside.flow.allowed
-        hop = self._flows.lead(flow, OTHERS, key, program, change._replace(source_port=shown_port))
-        self._flows.lead(flow, program.id, answer(shown_port), away)
+        visible_port = free_port(
+            received.source_port, lambda candidate: reply_key(candidate) in program_hops, self._random
+        )
+        flow = self._flows.create(REMOTE_OWNER + received.sender.hex(), now, limit=_MAX_FLOWS_PER_HOST)
+        flow.peer, flow.allowed = peer, reply_hop.flow.allowed
+        hop = self._flows.add_hop(flow, REMOTE_OWNER, key, program, change._replace(source_port=visible_port))
+        self._flows.add_hop(flow, program.id, reply_key(visible_port), peer)
         return hop
 
-    def _beside(self, found: Datagram) -> Hop | None:
-        """How a program here gets the answers of him who has sent this from another port, if it may have it."""
-        beside = self._flows.beside(OTHERS, _key_of(found))
-        # An answer tells no tags: policy was asked when the program began to talk with him.
-        if beside is None or found.kind == datagram.ANSWER:
-            return beside
+    def _find_reply_hop(self, received: Datagram) -> Hop | None:
+        """Return the hop of the sender's replies from its original port, if policy lets it use another port too."""
+        reply_hop = self._flows.find_any_port(REMOTE_OWNER, _key_of(received))
+        # A reply carries no tags. Policy was checked when the program started the conversation.
+        if reply_hop is None or received.kind == datagram.ANSWER:
+            return reply_hop
         access = self._table.policy.access()
-        asked: OtherHost = beside.flow.peer
+        original: RemotePeer = reply_hop.flow.peer
         return (
-            beside
-            if access.verdict(access.party(beside.to.identity), _sender(found), asked.port, UDP).allowed
+            reply_hop
+            if access.verdict(access.party(reply_hop.to.identity), _sender(received), original.port, UDP).allowed
             else None
         )
 
-    def _server(self, found: Datagram) -> tuple[Program | None, Reason]:
-        """The program that a client's datagram is for, if it may have it; else why not."""
-        program = self._by_number(program_of(found.instance))
-        # A gateway may name the IPv4 address of a program with an IPv6 virtual IP; `arrives` checks that.
-        if program is None or not (_is_from_outside(found) or program in self._programs(found.destination)):
+    def _find_server(self, received: Datagram) -> tuple[RelayProgram | None, Reason]:
+        """Return the program that receives a client's datagram, or None and the reason why none does."""
+        program = self._program_by_id(program_of(received.instance))
+        # A gateway may use the IPv4 address of a program with an IPv6 virtual IP; `_check_receiver` verifies that.
+        if program is None or not (_is_from_outside(received) or program in self._programs_at(received.destination)):
             return None, Reason.PORT
-        refused = self._refuses(program, found)
+        refused = self._check_receiver(program, received)
         if refused is None:
             return program, Reason.PORT
         reason, rule = refused
-        if reason is Reason.NOBODY:
+        if reason is Reason.HOST:
             self._stats.add("udp_misdirected")
         elif reason is Reason.POLICY:
-            self._note(program, found, rule)
+            self._record_denial(program, received, rule)
         return None, reason
 
-    def _refuses(self, program: Program, found: Datagram) -> tuple[Reason, str] | None:
-        """Why this program does not get a client's datagram (NOBODY: not for it), and the rule; None: it does."""
+    def _check_receiver(self, program: RelayProgram, received: Datagram) -> tuple[Reason, str] | None:
+        """Return None if the program may receive the datagram, or else the reason and the denying rule.
+
+        `Reason.HOST` means that the datagram is not addressed to this program.
+        """
         if program.identity is None:
-            return Reason.NOBODY, ""
-        row = program.row(found.port, found.destination)
-        if any(map(is_loopback, (found.source, found.destination))):
-            return Reason.NOBODY, ""  # neither leaves its host
-        if is_v4(found.source) != is_v4(found.destination):
-            return Reason.NOBODY, ""
-        if not arrives(row, found.source, found.destination, found.port, found.party):
-            return Reason.NOBODY, ""
-        here = program.local(found.destination)
-        if not program.takes(packed(found.source), found.source_port, here, found.port):
+            return Reason.HOST, ""
+        row = program.row(received.port, received.destination)
+        if any(map(is_loopback, (received.source, received.destination))):
+            return Reason.HOST, ""  # loopback addresses never leave their host
+        if is_v4(received.source) != is_v4(received.destination):
+            return Reason.HOST, ""
+        if not arrives(row, received.source, received.destination, received.port, received.party):
+            return Reason.HOST, ""
+        local_address = program.local(received.destination)
+        if not program.has_socket_for(packed(received.source), received.source_port, local_address, received.port):
             return Reason.PORT, ""
         access = self._table.policy.access()
-        verdict = access.verdict(_sender(found), access.party(program.identity), found.port, UDP)
-        self._outcomes.audit(verdict, _sender(found), 0, row.label, (found.destination, found.port))
+        verdict = access.verdict(_sender(received), access.party(program.identity), received.port, UDP)
+        self._outcomes.audit(verdict, _sender(received), 0, row.label, (received.destination, received.port))
         return None if verdict.allowed else (Reason.POLICY, verdict.rule)
 
-    def _note(self, program: Program, found: Datagram, rule: str) -> None:
-        """Policy forbids this."""
+    def _record_denial(self, program: RelayProgram, received: Datagram, rule: str) -> None:
+        """Record that policy denied a remote client."""
         assert program.identity is not None
-        client = self._outcomes.named(_sender(found), found.source)
-        self._outcomes.denied(client, program.identity.label, (found.destination, found.port), rule)
+        client = self._outcomes.named(_sender(received), received.source)
+        self._outcomes.denied(client, program.identity.label, (received.destination, received.port), rule)
 
-    def _answer(self, found: Datagram, address: tuple[str, int]) -> None:
-        """Another host asks who takes such datagrams."""
-        back = _back(found, address, datagram.TELL)
-        if len(found.payload) == ABOUT_TCP:
-            there = listens(self._table, found.destination, found.port)
-            self._hosts.send(back, found.payload + bytes([datagram.DATA if there else datagram.NOBODY]))
+    def _answer_query(self, received: Datagram, address: tuple[str, int]) -> None:
+        """Answer another host's query for a UDP receiver or a TCP listener."""
+        asker = _reply_peer(received, address, datagram.TELL)
+        if len(received.payload) == TCP_QUERY_SIZE:
+            has_listener = listens(self._table, received.destination, received.port)
+            self._relays.send(asker, received.payload + bytes([datagram.DATA if has_listener else datagram.NOBODY]))
             return
-        if len(found.payload) != QUESTION.size:
+        if len(received.payload) != QUERY_NUMBER.size:
             return
-        said = [(each, self._refuses(each, found)) for each in islice(self._programs(found.destination), ASKED)]
-        takers = [program.row(found.port, found.destination) for program, refused in said if refused is None]
-        # Without those whose claim to the address is barred (`table.claims`).
-        rows = self._table.lookup(vip_behind(found.destination), found.port, UDP, more=takers)[0]
-        takers = balance.usable([row for row in rows if not row.remote and not row.cookie])
-        denied = [(each, refused[1]) for each, refused in said if refused and refused[0] is Reason.POLICY]
+        results = [
+            (each, self._check_receiver(each, received))
+            for each in islice(self._programs_at(received.destination), MAX_CANDIDATES)
+        ]
+        receivers = [
+            program.row(received.port, received.destination) for program, refused in results if refused is None
+        ]
+        # The lookup removes programs whose claim to the address is barred (`table.claims`).
+        rows = self._table.lookup(vip_behind(received.destination), received.port, UDP, more=receivers)[0]
+        receivers = balance.usable([row for row in rows if not row.remote and not row.cookie])
+        denied = [(each, refused[1]) for each, refused in results if refused and refused[0] is Reason.POLICY]
         verdict = datagram.NOBODY
-        if (beside := self._beside(found)) is not None:
-            verdict, back.instance = datagram.DATA, beside.to.row(0, found.destination).instance
-        elif takers:
-            verdict, back.instance = datagram.DATA, self._random.choice(takers).instance
+        if (reply_hop := self._find_reply_hop(received)) is not None:
+            verdict, asker.instance = datagram.DATA, reply_hop.to.row(0, received.destination).instance
+        elif receivers:
+            verdict, asker.instance = datagram.DATA, self._random.choice(receivers).instance
         elif denied:
             verdict = datagram.DENIED
-            self._note(denied[0][0], found, denied[0][1])
-        self._hosts.send(back, found.payload + bytes([verdict]))
+            self._record_denial(denied[0][0], received, denied[0][1])
+        self._relays.send(asker, received.payload + bytes([verdict]))
 
-    def _tell(self, hop: Hop, reason: Reason) -> None:
-        """The other end has refused what a program here sent."""
-        back = hop.change
-        assert back is not None
-        sent = packets.udp(back.destination, back.port, back.source, back.source_port, b"")
+    def _on_peer_refused(self, hop: Hop, reason: Reason) -> None:
+        """Send the program an ICMP error because the peer refused its datagram, and drop the conversation."""
+        reverse = hop.change
+        assert reverse is not None
+        sent = packets.udp(reverse.destination, reverse.port, reverse.source, reverse.source_port, b"")
         packet = packets.parse(sent) if sent is not None else None
         if packet is not None:
             self._refuse(hop.to, packet, reason)
         self._flows.drop(hop.flow)
 
 
-def _back(found: Datagram, address: tuple[str, int], kind: int) -> OtherHost:
-    """The way back to who sent this."""
-    return OtherHost(address, found.sender, kind, 0, found.destination, found.port, found.source, found.source_port, ())
+def _reply_peer(received: Datagram, address: tuple[str, int], kind: int) -> RemotePeer:
+    """Return the peer through which to reply to this datagram's sender."""
+    return RemotePeer(
+        address,
+        received.sender,
+        kind,
+        0,
+        received.destination,
+        received.port,
+        received.source,
+        received.source_port,
+        (),
+    )
 
 
-def _sender(found: Datagram) -> Party:
-    return remote_client(found.party, found.source, found.tags, found.destination)
+def _sender(received: Datagram) -> Party:
+    """Return the datagram's sender as policy sees it."""
+    return remote_client(received.party, received.source, received.tags, received.destination)
 
 
-def _is_from_outside(found: Datagram) -> bool:
-    return found.party is not None and found.party.outside
+def _is_from_outside(received: Datagram) -> bool:
+    return received.party is not None and received.party.outside
 
 
-def _key_of(found: Datagram) -> bytes:
-    """A client from outside has no part in the conversations of a program with the same address."""
-    mark = b"outside" if _is_from_outside(found) else b""
-    return found.sender + mark + _key(found.source, found.source_port, found.destination, found.port)
+def _key_of(received: Datagram) -> bytes:
+    """Return the datagram's hop key. It keeps an outside client apart from a program with the same address."""
+    mark = b"outside" if _is_from_outside(received) else b""
+    return received.sender + mark + _key(received.source, received.source_port, received.destination, received.port)
 
 
 def _key(source: bytes, source_port: int, destination: bytes, port: int) -> bytes:
     return source + destination + struct.pack("!HH", source_port, port)
 
 
-def _is_for_another(found: Datagram, hop: Hop) -> bool:
-    """Whether the client has failed over from one instance on this host to another."""
-    return found.kind == datagram.DATA and hop.to is not None and program_of(found.instance) not in (0, hop.to.id)
+def _has_failed_over(received: Datagram, hop: Hop) -> bool:
+    """Return whether the client has failed over from one instance on this host to another."""
+    return received.kind == datagram.DATA and hop.to is not None and program_of(received.instance) not in (0, hop.to.id)
 
 
-def _is_former(old: OtherHost, new: OtherHost) -> bool:
-    """Is it the same client, known from an earlier life of its host's relay?"""
+def _is_earlier_epoch(old: RemotePeer, new: RemotePeer) -> bool:
+    """Return whether `old` is the same client as `new`, but from an earlier epoch of its host's relay."""
     same = (old.address[0], old.destination, old.port) == (new.address[0], new.destination, new.port)
-    return same and old.life != new.life
+    return same and old.epoch != new.epoch

@@ -1,4 +1,4 @@
-"""The file that programs see as /etc/resolv.conf, kept in step with the host's."""
+"""Writes the file that programs see as /etc/resolv.conf, and keeps it in step with the host's."""
 
 from __future__ import annotations
 
@@ -10,28 +10,31 @@ import socket
 from appswitch.dns import resolv_conf
 from appswitch.model.virtual_ip import resolver_address
 
-NAME = "resolv.conf"
+FILE_NAME = "resolv.conf"
 
 log = logging.getLogger("appswitch.relay")
 
 
 class ResolverFile:
-    """In `run_dir`; names the resolver of `virtual_range` and `domain`, and what the `host`'s file says besides."""
+    """The programs' resolv.conf in `run_dir`.
+
+    It names the switch's resolver in `virtual_range` and its `domain`, and takes other settings from the file `host`.
+    """
 
     def __init__(self, run_dir: str, domain: str, virtual_range: str, host: str = resolv_conf.HOST) -> None:
-        self._path, self._domain = os.path.join(run_dir, NAME), domain
+        self._path, self._domain = os.path.join(run_dir, FILE_NAME), domain
         self._nameserver = resolver_address(ipaddress.IPv4Network(virtual_range))
         self._host = resolv_conf.Followed(host)
         self._written: resolv_conf.ResolvConf | None = None
 
-    def follow(self) -> resolv_conf.ResolvConf:
-        """What the host's file says now; the programs' file says it too afterwards."""
-        now = self._host.now()
-        if now is not self._written:
-            self._written = now
+    def refresh(self) -> resolv_conf.ResolvConf:
+        """Return the host's current configuration, and rewrite the programs' file if that has changed."""
+        current = self._host.now()
+        if current is not self._written:
+            self._written = current
             try:
-                text = resolv_conf.compose(now, self._nameserver, self._domain, socket.gethostname())
+                text = resolv_conf.compose(current, self._nameserver, self._domain, socket.gethostname())
                 resolv_conf.write_over(self._path, text)
-            except OSError as problem:
-                log.error("programs do not see what the host's %s says now: %s", resolv_conf.HOST, problem)
-        return now
+            except OSError as error:
+                log.error("programs do not see what the host's %s says now: %s", resolv_conf.HOST, error)
+        return current

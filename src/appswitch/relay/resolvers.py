@@ -1,4 +1,4 @@
-"""Who is asked for a name that is not in the table: the host's resolvers, a gateway's, or a container's."""
+"""Chooses the upstream for a DNS name that is not in the table: the host's resolvers, a gateway, or a container's."""
 
 from __future__ import annotations
 
@@ -17,117 +17,125 @@ from appswitch.model.containers.container import DOCKER_BRIDGE, DOCKER_DNS
 from appswitch.model.routing.decision import Deny
 from appswitch.model.service import TCP, UDP
 from appswitch.relay.egress_gateways import DatagramGateways
-from appswitch.relay.program import Program
+from appswitch.relay.program import RelayProgram
 
-PORT = 53
+DNS_PORT = 53
 
 
 class Resolvers:
-    """A container asks its engine's servers from its engine's network, so the engine's rules hold for DNS too."""
+    """Forwards each program's queries to the right upstream.
+
+    A container's queries are sent from its engine's network, so that the engine's firewall rules apply to DNS too.
+    """
 
     def __init__(
         self,
         loop: EventLoop,
         stats: Stats,
-        of_host: Forwarder,
+        host_forwarder: Forwarder,
         gateways: DatagramGateways | None,
-        route: Callable[[Program, bytes, int, int], bytes | Deny | None] | None = None,
+        route: Callable[[RelayProgram, bytes, int, int], bytes | Deny | None] | None = None,
     ) -> None:
-        """`gateways`: asked for programs that go out by them. `route`: see `Neighbours.route`."""
+        """`gateways` resolves for the programs that use egress gateways. `route` is `Neighbours.route`."""
         self._gateways, self._route = gateways, route
         if gateways is not None:
-            self._of_gateways = Forwarder(loop, stats, host=lambda: gateways.resolvers, attempt=gateways.ask)
-        self._loop, self._stats, self._of_host = loop, stats, of_host
-        self._of_container: dict[int, tuple[list[str], Forwarder]] = {}
-        #: Those that may have questions in flight.
+            self._gateway_forwarder = Forwarder(loop, stats, host=lambda: gateways.resolvers, attempt=gateways.ask)
+        self._loop, self._stats, self._host_forwarder = loop, stats, host_forwarder
+        self._container_forwarders: dict[int, tuple[list[str], Forwarder]] = {}
+        #: The forwarders that may have queries in flight.
         self._busy: set[Forwarder] = set()
 
     def submit(
         self,
         query: bytes,
-        number: int,
-        program: Program | None,
+        program_id: int,
+        program: RelayProgram | None,
         over_tcp: bool,
         deliver: Answer,
         server: bytes | None = None,
     ) -> None:
-        """As `Forwarder.submit`, for the program of this number. `server`: the address that it asked."""
-        addressed = self._addressed(program, server, over_tcp)
-        if isinstance(addressed, Deny):
+        """Forward a program's query, like `Forwarder.submit`. `server` is the address that the program queried."""
+        chosen = self._chosen_server(program, server, over_tcp)
+        if isinstance(chosen, Deny):
             deliver(dns.error(query, dns.REFUSED))
-        elif addressed is None or program is None:
-            self._submit(self._of(program), query, number, over_tcp, deliver)
+        elif chosen is None or program is None:
+            self._submit(self._default_forwarder(program), query, program_id, over_tcp, deliver)
         else:
-            servers = replace(resolv_conf.parse(f"nameserver {unpack(addressed)}"), over_tcp=over_tcp)
+            servers = replace(resolv_conf.parse(f"nameserver {unpack(chosen)}"), over_tcp=over_tcp)
             if self._uses_gateways(program):
-                deliver = partial(self._or_gateways, query, number, over_tcp, deliver)
-            self._submit(self._of_engine(program), query, number, over_tcp, deliver, servers)
+                deliver = partial(self._fall_back_to_gateways, query, program_id, over_tcp, deliver)
+            self._submit(self._engine_forwarder(program), query, program_id, over_tcp, deliver, servers)
 
     def _submit(
         self,
         forwarder: Forwarder,
         query: bytes,
-        number: int,
+        program_id: int,
         over_tcp: bool,
         deliver: Answer,
         servers: resolv_conf.ResolvConf | None = None,
     ) -> None:
         self._busy = {*filter(len, self._busy), forwarder}
-        forwarder.submit(query, number, over_tcp, deliver, servers)
+        forwarder.submit(query, program_id, over_tcp, deliver, servers)
 
-    def _or_gateways(self, query: bytes, number: int, over_tcp: bool, deliver: Answer, answer: bytes) -> None:
-        """The engine knows the container's neighbours, but only the gateways may know the outside."""
+    def _fall_back_to_gateways(
+        self, query: bytes, program_id: int, over_tcp: bool, deliver: Answer, answer: bytes
+    ) -> None:
+        """Deliver the engine's answer, or ask the gateways if it is an error: only they may know outside names."""
         if answer[3] & 15 == dns.NOERROR:
             deliver(answer)
         else:
-            self._submit(self._of_gateways, query, number, over_tcp, deliver)
+            self._submit(self._gateway_forwarder, query, program_id, over_tcp, deliver)
 
-    def _addressed(self, program: Program | None, server: bytes | None, over_tcp: bool) -> bytes | Deny | None:
-        """The server that a container with its engine's resolv.conf has chosen. None: use the program's usual ones."""
+    def _chosen_server(self, program: RelayProgram | None, server: bytes | None, over_tcp: bool) -> bytes | Deny | None:
+        """Return the server that a container with its engine's resolv.conf chose, or a denial; None for the default."""
         if program is None or program.container is None or not program.engine_first or server is None:
             return None
         if unpack(server) in program.container.resolvers:
             return server
-        found = self._route(program, server, PORT, TCP if over_tcp else UDP) if self._route else None
-        # As for every other program, a server outside that it may not reach is replaced by the usual ones.
-        return None if isinstance(found, Deny) and found.outside else found
+        route = self._route(program, server, DNS_PORT, TCP if over_tcp else UDP) if self._route else None
+        # As for any other program, a denied outside server is replaced by the default ones.
+        return None if isinstance(route, Deny) and route.outside else route
 
-    def _uses_gateways(self, program: Program) -> bool:
-        return program.by_gateway and self._gateways is not None and self._gateways.any
+    def _uses_gateways(self, program: RelayProgram) -> bool:
+        return program.by_gateway and self._gateways is not None and self._gateways.available
 
-    def _of(self, program: Program | None) -> Forwarder:
+    def _default_forwarder(self, program: RelayProgram | None) -> Forwarder:
+        """Return the program's default forwarder."""
         if program is not None and self._uses_gateways(program):
-            return self._of_gateways
+            return self._gateway_forwarder
         if program is None or program.container is None or not program.container.resolvers:
-            return self._of_host  # a container has no resolvers if it was started before an upgrade
-        return self._of_engine(program)
+            return self._host_forwarder  # a container has no resolvers if it was started before an upgrade
+        return self._engine_forwarder(program)
 
-    def _of_engine(self, program: Program) -> Forwarder:
+    def _engine_forwarder(self, program: RelayProgram) -> Forwarder:
+        """Return the forwarder to a container's own resolvers, creating it anew if they have changed."""
         assert program.container is not None
         resolvers = list(program.container.resolvers)
         networks = {each.network for each in (*program.container.attachments, *program.attachments)}
-        # After `docker network connect`, Docker gives a container of its default bridge its own resolver.
+        # After `docker network connect`, Docker gives a container on its default bridge the embedded resolver.
         if DOCKER_BRIDGE in networks and len(networks) > 1 and DOCKER_DNS not in resolvers:
             resolvers.insert(0, DOCKER_DNS)
-        known = self._of_container.get(program.id)
-        if known is None or known[0] != resolvers:
+        cached = self._container_forwarders.get(program.id)
+        if cached is None or cached[0] != resolvers:
             servers = resolv_conf.parse("".join(f"nameserver {server}\n" for server in resolvers))
             # Docker's answers claim to be valid for ten minutes, but change whenever a container starts.
             cache = Cache(entries=0) if program.engine_first or DOCKER_DNS in resolvers else None
-            attempt = partial(self._from_engine, program)
+            attempt = partial(self._send_from_engine, program)
             forwarder = Forwarder(self._loop, self._stats, host=lambda: servers, attempt=attempt, cache=cache)
-            known = self._of_container[program.id] = resolvers, forwarder
-        return known[1]
+            cached = self._container_forwarders[program.id] = resolvers, forwarder
+        return cached[1]
 
-    def _from_engine(self, program: Program, send: Send, heard: Heard) -> Attempt:
+    def _send_from_engine(self, program: RelayProgram, send: Send, on_answer: Heard) -> Attempt:
+        """Send a query from the container's engine network."""
         with program.outer_network():
-            return by_socket(self._loop, send, heard)
+            return by_socket(self._loop, send, on_answer)
 
-    def forget(self, number: int) -> None:
-        """The program has ended."""
-        self._of_container.pop(number, None)
+    def forget(self, program_id: int) -> None:
+        """Drop the forwarder and the pending queries of a program that has ended."""
+        self._container_forwarders.pop(program_id, None)
         for forwarder in self._busy:
-            forwarder.forget(number)
+            forwarder.forget(program_id)
         self._busy = set(filter(len, self._busy))
 
     def close(self) -> None:

@@ -1,6 +1,7 @@
-"""Datagrams to the address that an engine has given a container. They pass the same policy as those to its virtual IP.
+"""Routes datagrams sent to the address that an engine (Docker, Podman) has assigned to a container.
 
-Between containers of one network on this host they go from device to device. All others cross the engine's network.
+They pass the same policy as datagrams to its virtual IP. Between containers on one network of this host they go from
+device to device; all others cross the engine's network. A sandbox is the engine's namespace for a container or pod.
 """
 
 from __future__ import annotations
@@ -16,40 +17,40 @@ from appswitch.model.routing.decision import Deny, Leave, Reach, Refuse
 from appswitch.model.routing.route import Lookup
 from appswitch.model.service import UDP
 from appswitch.relay import packets
-from appswitch.relay.conntrack import Flows, Hop
-from appswitch.relay.local import Local
+from appswitch.relay.conntrack import FlowTable, Hop
+from appswitch.relay.local import LocalConversations
 from appswitch.relay.loopback import Loopback
 from appswitch.relay.packets import Packet
-from appswitch.relay.program import Program
-from appswitch.relay.recording import Recording
-from appswitch.relay.remote_conversations import ASKED
+from appswitch.relay.program import RelayProgram
+from appswitch.relay.recording import ConversationRecorder
+from appswitch.relay.remote_conversations import MAX_CANDIDATES
 from appswitch.table import sandboxes
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 
-#: Seconds after which a conversation is decided again that would be direct if its port were bound.
-_RETRY = 1.0
+#: Seconds after which a conversation is routed again, if it would have been direct had its port been bound.
+_REROUTE_AFTER = 1.0
 
 
 class SandboxConversations:
-    """Shares the `flows` with Datagrams. `execute` carries out a decision that leads to no instance."""
+    """Adds such conversations to the shared table `flows`. `execute` carries out decisions that reach no instance."""
 
     def __init__(
         self,
         loop: EventLoop,
         table: Table,
-        flows: Flows,
-        local: Local,
+        flows: FlowTable,
+        local: LocalConversations,
         loopback: Loopback,
         routes: Routes,
         outcomes: Outcomes,
-        recording: Recording,
-        execute: Callable[[Program, Packet, bytes, Leave | Deny | Refuse, float], Hop | None],
+        recording: ConversationRecorder,
+        execute: Callable[[RelayProgram, Packet, bytes, Leave | Deny | Refuse, float], Hop | None],
     ) -> None:
         self._loop, self._table, self._flows, self._local, self._loopback = loop, table, flows, local, loopback
         self._routes, self._outcomes, self._recording, self._execute = routes, outcomes, recording, execute
-        self._members: dict[int, list[Program]] = {}
+        self._members: dict[int, list[RelayProgram]] = {}
         self._watcher = table.records.watch(sandboxes.KIND)
         loop.watch(self._watcher.fd, select.EPOLLIN, self._on_change)
 
@@ -57,12 +58,12 @@ class SandboxConversations:
         self._loop.forget(self._watcher.fd)
         self._watcher.close()
 
-    def attach(self, program: Program) -> None:
+    def attach(self, program: RelayProgram) -> None:
         if program.sandbox:
             self._members.setdefault(program.sandbox, []).append(program)
             self._update(program.sandbox)
 
-    def detach(self, program: Program) -> None:
+    def detach(self, program: RelayProgram) -> None:
         if program in (members := self._members.get(program.sandbox, [])):
             members.remove(program)
             if not members:
@@ -70,46 +71,48 @@ class SandboxConversations:
 
     def _on_change(self, _events: int) -> None:
         self._watcher.clear()
-        for id_ in self._members:
-            self._update(id_)
+        for sandbox_id in self._members:
+            self._update(sandbox_id)
 
-    def _update(self, id_: int) -> None:
-        """If the engine has connected or disconnected the sandbox, its conversations there are decided again."""
-        found = self._table.sandboxes.get(id_)
-        for program in self._members[id_]:
-            if found is not None and found.attachments != program.attachments:
-                program.set_attachments(found.attachments)
+    def _update(self, sandbox_id: int) -> None:
+        """Drop the sandbox's conversations at engine addresses if its networks have changed, so they are routed
+        again.
+        """
+        record = self._table.sandboxes.get(sandbox_id)
+        for program in self._members[sandbox_id]:
+            if record is not None and record.attachments != program.attachments:
+                program.set_attachments(record.attachments)
                 for flow in {hop.flow for hop in self._flows.hops(program.id).values() if hop.flow.routed}:
                     self._flows.drop(flow)
 
-    def begin(self, program: Program, packet: Packet, key: bytes, to: Lookup, now: float) -> Hop | None:
-        """Start a conversation with `to.target`. Returns None if that failed, after notifying the program."""
-        who, address, own, target = program.caller.identity, to.address, to.own, to.target
+    def begin(self, program: RelayProgram, packet: Packet, key: bytes, lookup: Lookup, now: float) -> Hop | None:
+        """Start a conversation with `lookup.target`. On failure, notify the program and return None."""
+        identity, address, own_sandbox, target = program.caller.identity, lookup.address, lookup.own, lookup.target
         assert target is not None
-        source_port, port = struct.unpack_from("!HH", packet.raw, packet.at)
-        source = None if target.host else sandbox.direct_source(who, own, target, address)
-        members = [] if source is None else self._members.get(target.id, [])[:ASKED]
-        real = None
-        takers: dict[int, tuple[Program, bytes]] = {}
-        if program in members and self._loopback.is_own(program, who.vip):
-            rows, real = self._loopback.rows(program, address, source_port, port, members)
-            takers = {each.id: (each, packet.destination) for each in members}
+        source_port, port = struct.unpack_from("!HH", packet.raw, packet.l4_offset)
+        source = None if target.host else sandbox.direct_source(identity, own_sandbox, target, address)
+        members = [] if source is None else self._members.get(target.id, [])[:MAX_CANDIDATES]
+        real_port = None
+        receivers: dict[int, tuple[RelayProgram, bytes]] = {}
+        if program in members and self._loopback.is_own(program, identity.vip):
+            rows, real_port = self._loopback.receivers(program, address, source_port, port, members)
+            receivers = {member.id: (member, packet.destination) for member in members}
         else:
-            for each in members:
+            for member in members:
                 assert source is not None
-                if here := each.receives_at(packets.packed(source), source_port, packet.destination, port):
-                    takers[each.id] = each, here
-            more = [each.row(port, address) for each, _ in takers.values()]
-            found = self._table.lookup(target.vip, port, UDP, client=who, more=more)[0]
-            rows = [row for row in found if not (row.cookie or row.remote)]
-        decision = self._routes.decide(program.caller, to._replace(rows=rows))
+                if local_address := member.receives_at(packets.packed(source), source_port, packet.destination, port):
+                    receivers[member.id] = member, local_address
+            member_rows = [member.row(port, address) for member, _ in receivers.values()]
+            all_rows = self._table.lookup(target.vip, port, UDP, client=identity, more=member_rows)[0]
+            rows = [row for row in all_rows if not (row.cookie or row.remote)]
+        decision = self._routes.decide(program.caller, lookup._replace(rows=rows))
         self._outcomes.audit_decision(decision, program.id, (address, port))
         hop: Hop | None
         if isinstance(decision, Reach):
             row = decision.instances[0]
-            server, here = takers[row.program]
-            reach = replace(decision, destination=packets.stored(here))
-            hop = self._local.begin(program, packet, key, server, reach, now, real)
+            server, local_address = receivers[row.program]
+            reach = replace(decision, destination=packets.table_form(local_address))
+            hop = self._local.begin(program, packet, key, server, reach, now, real_port)
             self._recording.reached(program, decision, row)
         else:
             hop = self._execute(program, packet, key, decision, now)
@@ -117,6 +120,6 @@ class SandboxConversations:
                 return hop
             hop.flow.allowed = program, target, port
             if source is not None:
-                hop.flow.ends = now + _RETRY
+                hop.flow.expires_at = now + _REROUTE_AFTER
         hop.flow.routed = True
         return hop

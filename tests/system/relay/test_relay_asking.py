@@ -20,8 +20,8 @@ from appswitch.model.policy.verdict import Access
 from appswitch.model.service import PeerEndpoint
 from appswitch.relay import packets, receiver_queries
 from appswitch.relay.packets import Packet, Reason
-from appswitch.relay.program import Program
-from appswitch.relay.receiver_queries import PATIENCE, TakerQuestions
+from appswitch.relay.program import RelayProgram
+from appswitch.relay.receiver_queries import QUERY_TIMEOUT, ReceiverQueries
 from support.manual_clock import ManualClock
 
 SERVER, CLIENT = "10.0.0.2", "10.0.0.1"
@@ -39,7 +39,7 @@ class Cluster:
         self.stats: Counter[str] = Counter()
         self.policy = SimpleNamespace(access=Access)
         self.clock = ManualClock(Timers)
-        self.asking = TakerQuestions(self.clock.timers, self, self, self, self.found, self.nobody)  # type: ignore[arg-type]
+        self.asking = ReceiverQueries(self.clock.timers, self, self, self, self.found, self.nobody)  # type: ignore[arg-type]
 
     def send(self, away: Any, payload: bytes) -> bool:
         assert (away.kind, away.source, away.destination) == (datagram.ASK, pack(CLIENT), pack(SERVER))
@@ -62,7 +62,7 @@ class Cluster:
     def nobody(self, question: Any, reason: Reason, now: float) -> None:
         self.outcome.append((reason, len(question.packets)))
 
-    def ask(self, program: Program, port: int = 1000, now: float = 0.0) -> bool:
+    def ask(self, program: RelayProgram, port: int = 1000, now: float = 0.0) -> bool:
         packet, key = sent(port)
         return self.asking.begin(program, packet, key, pack(SERVER), pack(CLIENT), pack(SERVER), (port, 2000), now)
 
@@ -72,7 +72,7 @@ class Cluster:
             *(datagram.TELL, 0, b"a" * 8, PLACES[host].life, 1, instance, pack(SERVER), pack(CLIENT), 2000, 1000),
             *((), payload),
         )
-        self.asking.told(said, 0.0)
+        self.asking.on_answer(said, 0.0)
 
 
 def sent(port: int, payload: bytes = b"payload") -> tuple[Packet, bytes]:
@@ -90,31 +90,31 @@ def cluster() -> Cluster:
 
 
 @pytest.fixture
-def program() -> Iterator[Program]:
+def program() -> Iterator[RelayProgram]:
     identity = Identity(None, pack(CLIENT), (), 0, True)
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        yield Program(AttachDevice(1, device.TUN, [CLIENT], ours.fileno(), identity=identity))
+        yield RelayProgram(AttachDevice(1, device.TUN, [CLIENT], ours.fileno(), identity=identity))
 
 
 def test_every_host_of_the_address_is_asked_once_and_the_first_that_has_a_taker_gets_all(
-    cluster: Cluster, program: Program
+    cluster: Cluster, program: RelayProgram
 ) -> None:
     assert cluster.ask(program)
     assert [life for life, _ in cluster.sent] == [PLACES[host].life for host in "bcd"]
     packet, key = sent(1000)
-    assert [cluster.asking.holds(program, key, packet) for _ in range(3)] == [True] * 3
+    assert [cluster.asking.queue_if_pending(program, key, packet) for _ in range(3)] == [True] * 3
     cluster.tell("b", 1, datagram.NOBODY)
     cluster.tell("c", 1, datagram.DATA, 7)
     cluster.tell("d", 1, datagram.DATA, 8)
     assert cluster.outcome == [("c", PLACES["c"], 7, 4)]
-    assert not cluster.asking.holds(program, key, packet)
+    assert not cluster.asking.queue_if_pending(program, key, packet)
     assert cluster.clock.timers.next_timeout() is None
 
 
 @pytest.mark.parametrize(("verdict", "reason"), [(datagram.NOBODY, Reason.PORT), (datagram.DENIED, Reason.POLICY)])
 def test_nobody_is_there_when_all_have_said_so(
-    cluster: Cluster, program: Program, verdict: int, reason: Reason
+    cluster: Cluster, program: RelayProgram, verdict: int, reason: Reason
 ) -> None:
     cluster.ask(program)
     for host, said in (("b", verdict), ("c", datagram.NOBODY), ("b", datagram.DATA), ("b", verdict)):
@@ -124,34 +124,34 @@ def test_nobody_is_there_when_all_have_said_so(
     assert cluster.outcome == [(reason, 1)]
 
 
-def test_what_nobody_asked_changes_nothing(cluster: Cluster, program: Program) -> None:
+def test_what_nobody_asked_changes_nothing(cluster: Cluster, program: RelayProgram) -> None:
     cluster.ask(program)
     cluster.tell("b", 2, datagram.DATA)
     for payload in (b"", bytes(8), bytes(10)):
         said = Datagram(datagram.TELL, 0, b"", PLACES["b"].life, 1, 1, bytes(16), bytes(16), 0, 0, (), payload)
-        cluster.asking.told(said, 0.0)
+        cluster.asking.on_answer(said, 0.0)
     assert cluster.outcome == []
     cluster.tell("b", 1, datagram.DATA, 9)
     assert cluster.outcome == [("b", PLACES["b"], 9, 1)]
 
 
-def test_an_answer_that_does_not_come_leaves_nothing_behind(cluster: Cluster, program: Program) -> None:
+def test_an_answer_that_does_not_come_leaves_nothing_behind(cluster: Cluster, program: RelayProgram) -> None:
     cluster.ask(program)
     cluster.ask(program, 1001, now=0.5)
     cluster.tell("b", 1, datagram.NOBODY)
-    assert cluster.clock.timers.next_timeout() == PATIENCE
-    cluster.clock.advance(PATIENCE)
+    assert cluster.clock.timers.next_timeout() == QUERY_TIMEOUT
+    cluster.clock.advance(QUERY_TIMEOUT)
     assert cluster.stats["udp_unanswered"] == 1
     assert cluster.clock.timers.next_timeout() == 0.5
     cluster.tell("c", 1, datagram.DATA, 7)
-    cluster.asking.leave(program)
+    cluster.asking.cancel_all(program)
     cluster.tell("c", 2, datagram.DATA, 7)
     assert cluster.outcome == []
     assert cluster.clock.timers.next_timeout() is None
     assert cluster.ask(program)
 
 
-def test_what_waits_is_bounded(cluster: Cluster, program: Program, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_waits_is_bounded(cluster: Cluster, program: RelayProgram, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(receiver_queries, "_OPEN", 2)
     monkeypatch.setattr(receiver_queries, "_HELD", 3)
     monkeypatch.setattr(receiver_queries, "_HELD_BYTES", 2000)
@@ -159,15 +159,15 @@ def test_what_waits_is_bounded(cluster: Cluster, program: Program, monkeypatch: 
     assert [cluster.ask(program, port) for port in (1000, 1001, 1002)] == [True, True, False]
     assert len(cluster.sent) == 4
     for payload in (bytes(10), bytes(10), bytes(10)):
-        assert cluster.asking.holds(program, sent(1000)[1], sent(1000, payload)[0])
+        assert cluster.asking.queue_if_pending(program, sent(1000)[1], sent(1000, payload)[0])
     for payload in (bytes(1500), bytes(1500), bytes(10)):
-        assert cluster.asking.holds(program, sent(1001)[1], sent(1001, payload)[0])
+        assert cluster.asking.queue_if_pending(program, sent(1001)[1], sent(1001, payload)[0])
     cluster.tell("b", 1, datagram.DATA)
     cluster.tell("b", 2, datagram.DATA)
     assert [found[-1] for found in cluster.outcome] == [3, 3]  # type: ignore[index]
 
 
-def test_nobody_is_asked_where_there_is_none(cluster: Cluster, program: Program) -> None:
+def test_nobody_is_asked_where_there_is_none(cluster: Cluster, program: RelayProgram) -> None:
     cluster.hosts = ["", "unknown"]
     assert not cluster.ask(program)
     cluster.hosts, cluster.place = ["b"], None

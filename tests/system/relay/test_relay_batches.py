@@ -10,8 +10,8 @@ import pytest
 from appswitch.linux import vnet
 from appswitch.linux.vnet import FINISHED, MAX_SEGMENTS, Unfinished
 from appswitch.relay import batches, fast_path, packets
-from appswitch.relay.conntrack import Change
-from appswitch.relay.readdress import readdressed
+from appswitch.relay.conntrack import Rewrite
+from appswitch.relay.readdress import rewrite
 from system.relay.bench import A, B, Bench, datagram
 from system.relay.wire import CLIENT, SERVER
 
@@ -24,7 +24,9 @@ def packed(text: str) -> bytes:
 
 
 def made(version: int, payload: bytes, *, summed: bool = False) -> bytes:
-    packet = packets.udp(packed(CLIENT[version]), PORTS[0], packed(SERVER[version]), PORTS[1], payload, summed=summed)
+    packet = packets.udp(
+        packed(CLIENT[version]), PORTS[0], packed(SERVER[version]), PORTS[1], payload, with_checksum=summed
+    )
     assert packet is not None
     return packet
 
@@ -46,7 +48,7 @@ def pseudo(packet: bytes, start: int) -> bytes:
 def test_datagrams_are_put_together_and_taken_apart(version: int) -> None:
     start, payloads = START[version], [b"%d" % number * 50 for number in range(7)]
     frames = [b"before" + made(version, payload) for payload in payloads]
-    packet = b"".join(batches.joined(frames, 6, 6 + start))
+    packet = b"".join(batches.coalesce(frames, 6, 6 + start))
     assert packet[start : start + 8] == struct.pack("!HHHH", *PORTS, 8 + 350, words(pseudo(packet, start)))
     if version == 4:
         assert words(packet[:20]) == 0xFFFF
@@ -54,7 +56,7 @@ def test_datagrams_are_put_together_and_taken_apart(version: int) -> None:
     found = packets.parse(packet, left)
     assert found is not None
     assert found.payloads == payloads
-    apart = list(batches.finished(packet, left))
+    apart = list(batches.segment(packet, left))
     whole = [packets.parse(each) for each in apart]
     assert [each.payloads for each in whole if each is not None] == [[payload] for payload in payloads]
     for each in apart:
@@ -77,7 +79,7 @@ def test_what_is_left_to_be_done_is_believed_only_if_it_fits(version: int) -> No
     other = packet[:9] + b"\6" + packet[10:] if version == 4 else packet[:6] + b"\6" + packet[7:]
     found = packets.parse(other, Unfinished(start, 3))
     assert found is not None
-    assert found.left == FINISHED
+    assert found.offload == FINISHED
 
 
 @pytest.mark.parametrize("link", [0, 14])
@@ -92,7 +94,7 @@ def test_headers_are_read_as_they_are_written(link: int) -> None:
 def test_a_packet_goes_on_under_other_addresses_with_its_checksum_yet_to_come() -> None:
     packet = packets.parse(made(6, bytes(30)), Unfinished(40, 10))
     assert packet is not None
-    changed = readdressed(packet, Change(bytes(15) + b"\7", 7, bytes(15) + b"\x08", 8))
+    changed = rewrite(packet, Rewrite(bytes(15) + b"\7", 7, bytes(15) + b"\x08", 8))
     assert struct.unpack_from("!HHHH", changed, 40) == (7, 8, 38, words(pseudo(changed, 40)))
 
 
@@ -108,7 +110,7 @@ def bench(tmp_path: Path) -> Iterator[Bench]:
 
 def frame(payload: bytes = b"payload", source_port: int = 1000, left: Unfinished = Unfinished(20)) -> bytes:  # noqa: B008
     """From A to B, as a TUN device with a header gives it."""
-    raw = packets.udp(packed(A), source_port, packed(B), 2000, payload, summed=False)
+    raw = packets.udp(packed(A), source_port, packed(B), 2000, payload, with_checksum=False)
     assert raw is not None
     return vnet.pack(left, 0) + raw
 
@@ -134,7 +136,7 @@ def begun(bench: Bench, kinds: tuple[str, str] = ("tun-vnet", "tun-vnet")) -> tu
     one.send(frame(b"first"))
     bench.turn()
     assert b"first" in two.recv(100)
-    bench.relay._programs[1].turn = bench.relay._turns - 1
+    bench.relay._programs[1].last_iteration = bench.relay._iteration - 1
     return one, two
 
 
@@ -178,7 +180,7 @@ def test_a_batch_has_no_more_than_fits(bench: Bench, monkeypatch: pytest.MonkeyP
 @pytest.mark.parametrize("kind", ["tun-vnet", "tun"])
 def test_a_batch_goes_whole_or_is_cut_and_takes_its_time(bench: Bench, kind: str) -> None:
     one, two = begun(bench, ("tun-vnet", kind))
-    bench.relay._programs[1].turn = bench.relay._turns - 1
+    bench.relay._programs[1].last_iteration = bench.relay._iteration - 1
     for _ in range(2):
         one.send(frame(b"x" * MAX_SEGMENTS * 5, left=Unfinished(20, 5)))
     bench.turn()

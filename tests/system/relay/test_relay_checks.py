@@ -10,8 +10,8 @@ from appswitch.model.identity import Identity
 from appswitch.model.policy.verdict import Access
 from appswitch.relay import packets
 from appswitch.relay.packets import Reason
-from appswitch.relay.program import Program
-from appswitch.relay.readdress import complaint
+from appswitch.relay.program import RelayProgram
+from appswitch.relay.readdress import parse_icmp_error
 from appswitch.relay.remote_conversations import RemoteConversations
 
 HERE, THERE = b"\xfd" + b"\1" * 15, b"\xfd" + b"\2" * 15
@@ -34,20 +34,20 @@ def test_an_extension_header_is_as_long_as_it_says() -> None:
 
 def test_only_unreachable_is_a_complaint() -> None:
     rest = bytes(7) + packets.udp(THERE, 1, HERE, 2, b"x")
-    assert complaint(ipv6(packets.ICMPV6, b"\1" + rest)) is not None
-    assert complaint(ipv6(packets.ICMPV6, b"\x80" + rest)) is None
-    assert complaint(ipv6(packets.UDP, b"\1" + rest)) is None
+    assert parse_icmp_error(ipv6(packets.ICMPV6, b"\1" + rest)) is not None
+    assert parse_icmp_error(ipv6(packets.ICMPV6, b"\x80" + rest)) is None
+    assert parse_icmp_error(ipv6(packets.UDP, b"\1" + rest)) is None
 
 
 def test_a_program_sends_from_its_own_and_from_local_addresses_alone() -> None:
     program = SimpleNamespace(addresses={bytes([10, 0, 0, 1])})
     allowed = ["10.0.0.1", "127.0.0.9", "fe80::1"]
     for text in [*allowed, "10.0.0.2", "254.128.0.1", "7f00::1", "fd80::1", "fec0::1"]:
-        assert Program.may_send_from(program, ipaddress.ip_address(text).packed) == (text in allowed), text
+        assert RelayProgram.may_send_from(program, ipaddress.ip_address(text).packed) == (text in allowed), text
 
 
 def test_another_hosts_datagram_needs_an_identity_a_socket_and_no_loopback() -> None:
-    program = Program.__new__(Program)
+    program = RelayProgram.__new__(RelayProgram)
     program.id, program.balance, program.since, program.weight = 1, "", 0.0, 1
     program.identity = Identity("web", THERE, (), 0)
     program.diag = SimpleNamespace(takes=lambda *ends: ends[-1] == 80)
@@ -57,17 +57,17 @@ def test_another_hosts_datagram_needs_an_identity_a_socket_and_no_loopback() -> 
 
     def refusal(**changes: object) -> object:
         said = Datagram(DATA, 0, b"", b"another!", 1, 1 << 24, HERE, THERE, 1000, 80, (), b"")
-        return RemoteConversations._refuses(remote, program, said._replace(**changes))
+        return RemoteConversations._check_receiver(remote, program, said._replace(**changes))
 
     assert refusal() is None
     assert refusal(port=81) == (Reason.PORT, "")
-    assert refusal(source=pack("::1")) == (Reason.NOBODY, "")
-    assert refusal(source=pack("::1"), destination=pack("::1")) == (Reason.NOBODY, "")
-    assert refusal(source=pack("10.0.0.1")) == (Reason.NOBODY, "")
+    assert refusal(source=pack("::1")) == (Reason.HOST, "")
+    assert refusal(source=pack("::1"), destination=pack("::1")) == (Reason.HOST, "")
+    assert refusal(source=pack("10.0.0.1")) == (Reason.HOST, "")
     program.identity = None
-    assert refusal() == (Reason.NOBODY, "")
+    assert refusal() == (Reason.HOST, "")
 
 
 def test_a_fragment_header_without_offset_or_more_is_a_whole_packet() -> None:
     packet = ipv6(44, bytes([59]) + bytes(7))
-    assert (packet.partial, packet.transport) == (False, b"")
+    assert (packet.is_fragment, packet.transport) == (False, b"")

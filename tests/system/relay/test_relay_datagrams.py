@@ -14,9 +14,9 @@ from appswitch.linux import device
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.relay import packets
-from appswitch.relay.conntrack import MOST
-from appswitch.relay.host_socket import OtherHost
-from appswitch.relay.relay import DRAIN, FRESH
+from appswitch.relay.conntrack import MAX_FLOWS_PER_OWNER
+from appswitch.relay.peer_relays import RemotePeer
+from appswitch.relay.relay import NEW_CONVERSATION_COST, PACKET_BUDGET
 from system.relay.bench import A, B, Bench, C, datagram
 
 
@@ -87,17 +87,19 @@ def test_a_flood_has_its_turn_like_others(bench: Bench, fresh: bool, monkeypatch
     bench.turn()
     assert flooding.recv(100) == datagram(C, 1000, A, 2000)
     # What begins a conversation counts as several: it takes longer.
-    assert reads[endless] == (-(-DRAIN // (1 + FRESH)) if fresh else DRAIN - FRESH)
+    assert reads[endless] == (
+        -(-PACKET_BUDGET // (1 + NEW_CONVERSATION_COST)) if fresh else PACKET_BUDGET - NEW_CONVERSATION_COST
+    )
 
 
 def test_conversations_are_bounded(bench: Bench) -> None:
     one, two = bench.attach(A), bench.attach(B)
     two.close()
-    for port in range(MOST + 100):
+    for port in range(MAX_FLOWS_PER_OWNER + 100):
         one.send(datagram(A, 1000 + port, B, 2000))
         bench.turn()
     assert bench.relay._datagrams is not None
-    assert len(bench.relay._datagrams._flows) <= MOST
+    assert len(bench.relay._datagrams._flows) <= MAX_FLOWS_PER_OWNER
 
 
 def test_no_descriptors_are_left_when_programs_have_gone(bench: Bench) -> None:
@@ -165,7 +167,7 @@ def test_another_host_reaches_nobody_without_an_address_of_his_own(bench: Bench)
     assert bench.relay._datagrams is not None
     for number, vip in enumerate((known, unknown), start=1):
         said = Datagram(DATA, 0, b"", b"another!", 1, number << 24, pack(B), pack(vip), 1000, 2000, (), b"payload")
-        bench.relay._datagrams._remote.arrived(said, ("192.0.2.1", 7), 0.0)
+        bench.relay._datagrams._remote.on_datagram(said, ("192.0.2.1", 7), 0.0)
     assert programs[0].recv(100).endswith(b"payload")
     programs[1].setblocking(False)
     with pytest.raises(BlockingIOError):
@@ -182,20 +184,20 @@ def test_of_another_host_the_one_who_was_asked_may_answer_from_any_port(bench: B
     across = bench.relay._datagrams._remote
     asked = packets.parse(datagram(vip, 1000, B, 69))
     assert asked is not None
-    away = OtherHost(("192.0.2.1", 7), life, DATA, 0, pack(vip), 0, pack(B), 69, ())
-    across.lead(bench.relay._programs[1], asked, packets.key(asked) or b"", away, 0.0)
+    away = RemotePeer(("192.0.2.1", 7), life, DATA, 0, pack(vip), 0, pack(B), 69, ())
+    across.open_flow(bench.relay._programs[1], asked, packets.key(asked) or b"", away, 0.0)
 
     def hears(kind: int = ANSWER, source: str = B, port: int = 1000, life: bytes = life, group: str = "1") -> bool:
         ports = next(bench.numbers) + 5000, port
         tags = (("group", group),) if kind == DATA else ()
         said = Datagram(kind, 0, b"", life, 1, 1 << 24, pack(source), pack(vip), *ports, tags, b"payload")
-        across.arrived(said, ("192.0.2.1", 7), 0.0)
+        across.on_datagram(said, ("192.0.2.1", 7), 0.0)
         try:
             packet = packets.parse(client.recv(100))
         except BlockingIOError:
             return False
         assert packet is not None
-        assert packet.datagram == packets.Datagram(*ports, b"payload")
+        assert packet.datagram == packets.UdpDatagram(*ports, b"payload")
         return True
 
     assert hears()

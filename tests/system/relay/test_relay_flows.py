@@ -5,18 +5,18 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.relay.conntrack import Flows
+from appswitch.relay.conntrack import FlowTable
 
 
-def flows(most: int = 8, **more: Any) -> tuple[Flows, list[object]]:
+def flows(most: int = 8, **more: Any) -> tuple[FlowTable, list[object]]:
     ended: list[object] = []
-    return Flows(ended.append, most=most, **more), ended
+    return FlowTable(ended.append, max_per_owner=most, **more), ended
 
 
-def joined(table: Flows, client: str, server: str, number: int, now: float) -> None:
-    flow = table.begin(client, now)
-    table.lead(flow, client, b"there%d" % number, server)
-    table.lead(flow, server, b"back%d" % number, client)
+def joined(table: FlowTable, client: str, server: str, number: int, now: float) -> None:
+    flow = table.create(client, now)
+    table.add_hop(flow, client, b"there%d" % number, server)
+    table.add_hop(flow, server, b"back%d" % number, client)
 
 
 def test_silence_ends_no_conversation() -> None:
@@ -53,15 +53,15 @@ def test_of_too_many_in_all_whoever_has_most_gives_room() -> None:
 
 def test_an_answer_may_come_from_another_port_to_the_one_that_asked_alone() -> None:
     table, _ = flows()
-    flow = table.begin("client", 0.0)
-    table.lead(flow, "client", b"toward" + bytes([0, 9, 0, 69]), "server")
-    asked = table.lead(flow, "server", b"back" + bytes([0, 69, 0, 9]), "client", answers=True)
-    assert table.beside("server", b"back" + bytes([1, 1, 0, 9])) is asked
-    assert table.beside("server", b"back" + bytes([1, 1, 0, 8])) is None
-    assert table.beside("client", b"toward" + bytes([0, 8, 0, 69])) is None
-    assert table.beside("other", b"back" + bytes([1, 1, 0, 9])) is None
+    flow = table.create("client", 0.0)
+    table.add_hop(flow, "client", b"toward" + bytes([0, 9, 0, 69]), "server")
+    asked = table.add_hop(flow, "server", b"back" + bytes([0, 69, 0, 9]), "client", is_reply=True)
+    assert table.find_any_port("server", b"back" + bytes([1, 1, 0, 9])) is asked
+    assert table.find_any_port("server", b"back" + bytes([1, 1, 0, 8])) is None
+    assert table.find_any_port("client", b"toward" + bytes([0, 8, 0, 69])) is None
+    assert table.find_any_port("other", b"back" + bytes([1, 1, 0, 9])) is None
     table.drop(flow)
-    assert table.beside("server", b"back" + bytes([1, 1, 0, 9])) is None
+    assert table.find_any_port("server", b"back" + bytes([1, 1, 0, 9])) is None
 
 
 def test_others_datagrams_with_the_same_key_go_their_own_way() -> None:
@@ -75,7 +75,7 @@ def test_whoever_leaves_takes_all_conversations_along() -> None:
     joined(table, "a", "b", 1, 0.0)
     joined(table, "a", "c", 2, 0.0)
     joined(table, "b", "a", 3, 0.0)
-    table.leave("b")
+    table.remove_owner("b")
     assert table.find("a", b"there1", 1.0) is None
     assert table.find("a", b"back3", 1.0) is None
     assert table.find("a", b"there2", 1.0) is not None
@@ -85,8 +85,8 @@ def test_whoever_leaves_takes_all_conversations_along() -> None:
 def test_a_conversation_that_takes_another_s_place_leaves_nothing_of_it() -> None:
     table, ended = flows()
     joined(table, "a", "b", 1, 0.0)
-    flow = table.begin("a", 1.0)
-    table.lead(flow, "a", b"there1", "c")
+    flow = table.create("a", 1.0)
+    table.add_hop(flow, "a", b"there1", "c")
     assert sorted(ended) == ["a", "b"]  # type: ignore[type-var]
     assert len(table) == 1
     assert not table.hops("b")
@@ -95,9 +95,9 @@ def test_a_conversation_that_takes_another_s_place_leaves_nothing_of_it() -> Non
 def test_a_port_that_is_closed_sets_its_clients_free() -> None:
     table, _ = flows()
     for port in (80, 81):
-        flow = table.begin("client", 0.0)
-        table.lead(flow, "client", b"x%d" % port, "server")
-        table.lead(flow, "server", b"addresses" + port.to_bytes(2, "big") + b"\x99\x99", "client")
+        flow = table.create("client", 0.0)
+        table.add_hop(flow, "client", b"x%d" % port, "server")
+        table.add_hop(flow, "server", b"addresses" + port.to_bytes(2, "big") + b"\x99\x99", "client")
     table.port_closed("server", 80)
     assert table.find("client", b"x80", 1.0) is None
     assert table.find("client", b"x81", 1.0) is not None
@@ -105,7 +105,7 @@ def test_a_port_that_is_closed_sets_its_clients_free() -> None:
 
 def test_a_passing_word_does_not_last_however_often_it_is_asked() -> None:
     table, _ = flows()
-    table.lead(table.begin("a", 0.0, 1.0), "a", b"key", "no")
+    table.add_hop(table.create("a", 0.0, 1.0), "a", b"key", "no")
     assert table.find("a", b"key", 0.9) is not None
     assert table.find("a", b"key", 1.1) is None
 
@@ -123,6 +123,6 @@ def test_never_more_than_so_many_and_nothing_is_left_over(steps: list[tuple[str,
             assert len(there) <= 8
             assert {key[5:] for key in there} == {key[4:] for key in back}
     for owner in ("a", "b"):
-        table.leave(owner)
+        table.remove_owner(owner)
         assert not table.hops("server-of-" + owner)
     assert len(table) == 0

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from appswitch.linux.event_loop import EventLoop
-from appswitch.relay.egress_sockets import SHARE, SILENCE, EgressSocket, EgressSockets
+from appswitch.relay.egress_sockets import IDLE_TIMEOUT, MAX_PER_PROGRAM, EgressSocket, EgressSockets
 from support.manual_clock import ManualClock
 from support.modes import MYSELF
 from support.program import DEADLINE
@@ -90,16 +90,16 @@ def test_an_error_is_told_of_the_address_that_it_is_about(bench: Bench, server: 
 
 def test_silent_ones_are_kept_as_long_as_the_program_keeps_the_socket(bench: Bench) -> None:
     for port in (1, 2, 3):
-        bench.open(port).used = bench.clock.now + (port == 3) * SILENCE / 2
+        bench.open(port).last_used = bench.clock.now + (port == 3) * IDLE_TIMEOUT / 2
     bench.closed.update((2, 3))
     for left in ({1, 3}, {1}, {1}):
-        bench.clock.advance(SILENCE + 1)
+        bench.clock.advance(IDLE_TIMEOUT + 1)
         assert bench.ports() == left
 
 
 def test_of_too_many_the_closed_ones_go_first(bench: Bench) -> None:
-    for port in range(SHARE):
-        bench.open(port).used = float(port)
+    for port in range(MAX_PER_PROGRAM):
+        bench.open(port).last_used = float(port)
     bench.closed.update((77, 200))
     bench.open(1000)
-    assert bench.ports() == {*range(SHARE // 8 - 2, SHARE), 1000} - {77, 200}
+    assert bench.ports() == {*range(MAX_PER_PROGRAM // 8 - 2, MAX_PER_PROGRAM), 1000} - {77, 200}

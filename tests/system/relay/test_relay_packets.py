@@ -48,9 +48,9 @@ def checked(raw: bytes | None, protocol: int) -> Packet:
 @pytest.mark.parametrize("version", [4, 6])
 def test_parse(version: int) -> None:
     packet = sent(version)
-    assert packet.datagram == packets.Datagram(4000, 123, b"hello")
+    assert packet.datagram == packets.UdpDatagram(4000, 123, b"hello")
     assert packet.port == 123
-    assert (packet.partial, packet.first) == (False, True)
+    assert (packet.is_fragment, packet.is_first) == (False, True)
 
 
 def test_parse_ignores_what_follows_the_packet() -> None:
@@ -65,7 +65,7 @@ def test_parse_ignores_what_follows_the_packet() -> None:
 def test_a_datagram_is_as_long_as_its_header_says_or_none(version: int, length: int, whole: bool) -> None:
     body = struct.pack("!HHHH", 4000, 123, length, 0) + b"hello"
     packet = sent(version, body=body)
-    assert packet.datagram == (packets.Datagram(4000, 123, b"hello"[: length - 8]) if whole else None)
+    assert packet.datagram == (packets.UdpDatagram(4000, 123, b"hello"[: length - 8]) if whole else None)
     assert len(packet.payloads) == whole
 
 
@@ -73,17 +73,17 @@ def test_parse_ip_options() -> None:
     raw = ip(UDP, b"\1\1\1\0" + datagram(), CLIENT[4], SERVER[4])
     packet = parse(b"\x46" + raw[1:])
     assert packet is not None
-    assert packet.datagram == packets.Datagram(4000, 123, b"hello")
+    assert packet.datagram == packets.UdpDatagram(4000, 123, b"hello")
 
 
 def test_parse_extension_headers() -> None:
     options = bytes([60, 0, 1, 4, 0, 0, 0, 0]) + bytes([44, 1]) + bytes(14) + bytes([UDP, 0, 0, 0, 0, 0, 0, 1])
     packet = sent(6, 0, options + datagram())
-    assert packet.datagram == packets.Datagram(4000, 123, b"hello")
+    assert packet.datagram == packets.UdpDatagram(4000, 123, b"hello")
     fragment = sent(6, 44, bytes([UDP, 0, 0, 1, 0, 0, 0, 1]) + datagram())
-    assert (fragment.partial, fragment.first, fragment.datagram, fragment.port) == (True, True, None, 123)
+    assert (fragment.is_fragment, fragment.is_first, fragment.datagram, fragment.port) == (True, True, None, 123)
     later = sent(6, 44, bytes([UDP, 0, 0, 8, 0, 0, 0, 1]) + datagram())
-    assert (later.partial, later.first, refusal(later)) == (True, False, None)
+    assert (later.is_fragment, later.is_first, refusal(later)) == (True, False, None)
 
 
 def test_parse_fragments() -> None:
@@ -92,16 +92,16 @@ def test_parse_fragments() -> None:
     later = parse(raw[:6] + b"\0\1" + raw[8:])
     assert first is not None
     assert later is not None
-    assert (first.partial, first.first, first.datagram) == (True, True, None)
+    assert (first.is_fragment, first.is_first, first.datagram) == (True, True, None)
     assert refusal(first) is not None
-    assert (later.partial, later.first, later.port, refusal(later)) == (True, False, 0, None)
+    assert (later.is_fragment, later.is_first, later.port, refusal(later)) == (True, False, 0, None)
 
 
 @pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize("payload", [b"", b"x", b"answer", bytes(1000), b"\xff" * 1001])
 def test_udp_reply(version: int, payload: bytes) -> None:
     packet = checked(udp_reply(sent(version), payload), UDP)
-    assert packet.datagram == packets.Datagram(123, 4000, payload)
+    assert packet.datagram == packets.UdpDatagram(123, 4000, payload)
     assert packet.transport[6:8] != b"\0\0"  # that would say that there is no checksum
 
 
@@ -227,12 +227,12 @@ def exercise(raw: bytes) -> None:
     packet = parse(raw)
     if packet is None:
         return
-    assert packet.at <= len(packet.raw) <= len(raw)
+    assert packet.l4_offset <= len(packet.raw) <= len(raw)
     assert 0 <= packet.port <= 65535
     answer = refusal(packet)
     if answer is not None:
         own_icmp = ICMP if len(packet.source) == 4 else ICMPV6
-        assert packet.protocol != own_icmp or packet.raw[packet.at] in (8, 13, 128)
+        assert packet.protocol != own_icmp or packet.raw[packet.l4_offset] in (8, 13, 128)
         built = parse(answer)
         assert built is not None
         assert (built.source, built.destination) == (packet.destination, packet.source)
@@ -292,14 +292,14 @@ def test_halves_are_fragments_of_which_the_datagram_is_made_again(payload: bytes
     source, destination = pack(CLIENT[6]), pack(SERVER[6])
     packet = packets.udp(source, 4000, destination, 5000, payload, 0x20)
     assert packet is not None
-    first, rest = (parse(half) for half in packets.halves(packet, number))
+    first, rest = (parse(half) for half in packets.split_in_two(packet, number))
     assert first is not None
     assert rest is not None
-    assert (first.partial, first.first, rest.partial, rest.first) == (True, True, True, False)
-    assert packets.fragment(first) == packets.fragment(rest)
+    assert (first.is_fragment, first.is_first, rest.is_fragment, rest.is_first) == (True, True, True, False)
+    assert packets.fragment_key(first) == packets.fragment_key(rest)
     assert packets.key(first) == packets.key(parse(packet) or first)
     assert packets.traffic_class(rest) == 0x20
-    whole = packets.Whole()
+    whole = packets.Reassembler()
     order = {"both": (first, rest), "first": (first,), "rest": (rest,), "swapped": (rest, first)}[came]
     assert [whole.add(part) for part in order] == ([None, payload] if came == "both" else [None] * len(order))
 
@@ -321,7 +321,7 @@ def test_a_datagram_is_made_of_its_own_fragments_in_order_alone(version: int, or
         packet = parse(raw)
         assert packet is not None
         parts.append(packet)
-    whole = packets.Whole()
+    whole = packets.Reassembler()
     *before, last = [whole.add(parts[number]) for number in order]
     assert before == [None, None]
     assert last == (bytes(range(40)) if order == (0, 1, 2) else None)
@@ -329,9 +329,9 @@ def test_a_datagram_is_made_of_its_own_fragments_in_order_alone(version: int, or
 
 @given(st.lists(st.binary(min_size=40, max_size=120)))
 def test_fragments_of_any_kind_make_no_more_than_was_sent(bodies: list[bytes]) -> None:
-    whole = packets.Whole()
+    whole = packets.Reassembler()
     for body in bodies:
         packet = parse(struct.pack("!IHBB", 6 << 28, len(body), 44, 64) + bytes(32) + b"\x11" + body[1:])
-        if packet is not None and packet.partial:
+        if packet is not None and packet.is_fragment:
             found = whole.add(packet)
             assert found is None or len(found) <= sum(map(len, bodies))

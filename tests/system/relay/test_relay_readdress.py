@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from appswitch.relay import packets
-from appswitch.relay.conntrack import Change
+from appswitch.relay.conntrack import Rewrite
 from appswitch.relay.packets import Reason
-from appswitch.relay.readdress import complaint, readdressed
+from appswitch.relay.readdress import parse_icmp_error, rewrite
 
 ports = st.integers(1, 65535)
 
@@ -27,9 +27,9 @@ def test_it_is_as_if_it_had_been_sent_so(
     assert sent is not None
     wanted = packets.udp(other, c, another, d, payload)
     assert wanted is not None
-    found = readdressed(sent, Change(other, c, another, d))
+    found = rewrite(sent, Rewrite(other, c, another, d))
     # 0 and 0xFFFF are one sum (RFC 1071); packets with a sum of zero have none.
-    at = sent.at + 6
+    at = sent.l4_offset + 6
     sums = [struct.unpack_from("!H", each, at)[0] % 65535 for each in (found, wanted)]
     assert sums[0] == sums[1]
     assert found[:at] + found[at + 2 :] == wanted[:at] + wanted[at + 2 :]
@@ -41,7 +41,7 @@ def test_without_a_checksum_it_stays_without_one() -> None:
     raw[26:28] = b"\0\0"
     packet = packets.parse(bytes(raw))
     assert packet is not None
-    assert readdressed(packet, Change(b"\x0a\0\0\3", 1, b"\x0a\0\0\4", 2))[26:28] == b"\0\0"
+    assert rewrite(packet, Rewrite(b"\x0a\0\0\3", 1, b"\x0a\0\0\4", 2))[26:28] == b"\0\0"
 
 
 @pytest.mark.parametrize("reason", list(Reason))
@@ -52,12 +52,12 @@ def test_a_complaint_is_understood(size: int, reason: Reason) -> None:
     assert sent is not None
     error = packets.parse(packets.unreachable(sent, reason) or b"")
     assert error is not None
-    found = complaint(error)
+    found = parse_icmp_error(error)
     assert found is not None
     assert (found.source, found.source_port, found.destination, found.port) == (source, 1000, destination, 2000)
     assert found.payload == b"payload"
     # NOBODY has no code of its own: it is told by those of the others.
-    as_heard = {Reason.NOBODY: Reason.POLICY if size == 4 else Reason.PORT}
+    as_heard = {Reason.HOST: Reason.POLICY if size == 4 else Reason.PORT}
     assert found.reason is as_heard.get(reason, reason)
 
 
@@ -68,4 +68,4 @@ def test_whatever_an_error_quotes_nothing_breaks(protocol: int, body: bytes) -> 
         v4 = struct.pack("!BBHHHBBH", 0x45, 0, 20 + len(content), 0, 0, 64, protocol, 0) + bytes(8) + content
         packet = packets.parse(v4)
         assert packet is not None
-        complaint(packet)
+        parse_icmp_error(packet)

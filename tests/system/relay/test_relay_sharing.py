@@ -18,8 +18,8 @@ from appswitch.model.address import ANY4, pack
 from appswitch.relay import loopback
 from appswitch.relay.bound_ports import BoundPorts
 from appswitch.relay.loopback import Loopback
-from appswitch.relay.loopback_rules import SHOWN, Retries, Socket
-from appswitch.relay.program import Program
+from appswitch.relay.loopback_rules import ALIAS_PORTS, Retries, Socket
+from appswitch.relay.program import RelayProgram
 from support.manual_clock import ManualClock
 
 VIP = pack("10.1.2.3")
@@ -43,12 +43,12 @@ class Standing:
         return True
 
 
-def program(sockets: ExitStack, name: str) -> Program:
+def program(sockets: ExitStack, name: str) -> RelayProgram:
     """One whose socket is none of the kernel's: nobody answers."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
     sockets.enter_context(ours)
     sockets.enter_context(theirs)
-    return cast(Program, Standing(name, ours))
+    return cast(RelayProgram, Standing(name, ours))
 
 
 class TimedLoopback(Loopback):
@@ -71,7 +71,7 @@ class TimedLoopback(Loopback):
 
 
 def markers(where: Path) -> list[str]:
-    return os.listdir(where / loopback.DIRECTORY)
+    return os.listdir(where / loopback.SHARED_VIPS_DIRECTORY)
 
 
 def test_who_cannot_have_rules_is_left_out(tmp_path: Path, sockets: ExitStack) -> None:
@@ -80,7 +80,7 @@ def test_who_cannot_have_rules_is_left_out(tmp_path: Path, sockets: ExitStack) -
     for each in programs:
         shared.attach(each)
     assert markers(tmp_path) == [VIP.hex()]
-    assert not shared.bound(programs[0], [Socket(ANY4, 5000, False)])
+    assert not shared.set_bound(programs[0], [Socket(ANY4, 5000, False)])
     assert not any(shared.is_own(each, VIP) for each in programs)
     assert markers(tmp_path) == []
     shared.announce(programs[0], 5001)
@@ -112,9 +112,9 @@ def kernel(monkeypatch: pytest.MonkeyPatch) -> Kernel:
     return Kernel(monkeypatch)
 
 
-def ports(shared: Loopback, one: Program) -> set[int]:
+def ports(shared: Loopback, one: RelayProgram) -> set[int]:
     """What leaves its namespace, but for what clients are shown with."""
-    return {rule.first for rule in cast(Any, shared)._rules[one].now} - {SHOWN.start}
+    return {rule.first for rule in cast(Any, shared)._rules[one].now} - {ALIAS_PORTS.start}
 
 
 def test_rules_that_could_not_be_set_are_tried_again(
@@ -127,7 +127,7 @@ def test_rules_that_could_not_be_set_are_tried_again(
         shared.attach(each)
     assert shared.moments() == []
     kernel.error = errno.ENOBUFS
-    shared.bound(one, [Socket(ANY4, 5000, False)])
+    shared.set_bound(one, [Socket(ANY4, 5000, False)])
     assert not shared.is_own(one, VIP)
     assert not shared.is_own(two, VIP)
     assert len(kernel.cleared) == 2  # nothing leads out that the relay would not take
@@ -135,12 +135,12 @@ def test_rules_that_could_not_be_set_are_tried_again(
         moment = max(shared.moments())
         assert shared.overdue(min(shared.moments()) - 0.001) == {}
         assert shared.overdue(moment).keys() == {one, two}
-        shared.bound(one, [Socket(ANY4, 5000, False)])
+        shared.set_bound(one, [Socket(ANY4, 5000, False)])
     assert markers(tmp_path) == []
     kernel.error = 0
     assert shared.overdue(max(shared.moments())).keys() == {one, two}
     assert markers(tmp_path) == [VIP.hex()]
-    shared.bound(one, [Socket(ANY4, 5000, False)])
+    shared.set_bound(one, [Socket(ANY4, 5000, False)])
     assert ports(shared, two) == {5000}
     assert shared.is_own(one, VIP)
     assert shared.is_own(two, VIP)
@@ -161,12 +161,12 @@ def test_rules_are_not_tried_without_end(
     kernel.error = errno.ENOBUFS
     tries = 0
     while True:
-        shared.bound(one, [Socket(ANY4, 5000, False)])
+        shared.set_bound(one, [Socket(ANY4, 5000, False)])
         if not shared.moments():
             break
         tries += 1
         shared.overdue(max(shared.moments()))
-    assert tries == len(Retries.PAUSES)
+    assert tries == len(Retries.DELAYS)
     assert [record.getMessage().count("any more") for record in caplog.records] == [0, 0, 1, 1]
     # Nor at all when its owner keeps the kernel busy, or when it has ended.
     for error, waiting in ((errno.ETIMEDOUT, 0), (errno.ENOBUFS, 2)):
@@ -175,7 +175,7 @@ def test_rules_are_not_tried_without_end(
         for each in (three, four):
             shared.attach(each)
         kernel.error = error
-        shared.bound(three, [Socket(ANY4, 5000, False)])
+        shared.set_bound(three, [Socket(ANY4, 5000, False)])
         assert len(shared.moments()) == waiting
         for each in (three, four):
             shared.detach(each)
@@ -189,20 +189,20 @@ def test_a_bind_whose_end_is_not_told_is_over_some_time(tmp_path: Path, sockets:
         shared.attach(each)
     shared.announce(one, 5000)
     assert ports(shared, two) == {5000}
-    shared.over(one, 5000)
-    shared.bound(one, [])
+    shared.bind_finished(one, 5000)
+    shared.set_bound(one, [])
     assert ports(shared, two) == set()
     assert shared.moments() == []  # nothing is waited for as a rule
     shared.announce(one, 5001)
     [moment] = shared.moments()
     shared.announce(one, 5002)
-    shared.over(one, 5002)
-    shared.bound(one, [])
+    shared.bind_finished(one, 5002)
+    shared.set_bound(one, [])
     assert ports(shared, two) == {5001}
     assert shared.overdue(moment - 0.001) == {}
     assert shared.overdue(moment) == {one: {5001}}
     assert shared.moments() == []
-    shared.bound(one, [])
+    shared.set_bound(one, [])
     assert ports(shared, two) == set()
 
 
@@ -222,7 +222,7 @@ def test_each_bind_has_its_time(tmp_path: Path, sockets: ExitStack, kernel: Kern
 
 
 def test_what_is_no_virtual_ip_s_is_left_alone(tmp_path: Path) -> None:
-    directory = tmp_path / loopback.DIRECTORY
+    directory = tmp_path / loopback.SHARED_VIPS_DIRECTORY
     (directory / "aa").mkdir(parents=True)
     for name in (".strange", VIP.hex()):
         (directory / name).touch()

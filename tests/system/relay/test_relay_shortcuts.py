@@ -1,19 +1,19 @@
 """Which conversations take the way past the relay: pure."""
 
-from appswitch.relay.conntrack import Flow, Flows
+from appswitch.relay.conntrack import FlowTable, UdpFlow
 from appswitch.relay.offload.bytecode import KEY
 from appswitch.relay.offload.shortcuts import MapEntry, Shortcuts, map_key
 
 A, B = bytes(range(12)), bytes(range(12, 24))
 
 
-def conversation(one: str = "1", other: str = "2", key: bytes = A, back: bytes = B) -> Flow:
-    flow = Flow(one, 10.0, 5.0)
+def conversation(one: str = "1", other: str = "2", key: bytes = A, back: bytes = B) -> UdpFlow:
+    flow = UdpFlow(one, 10.0, 5.0)
     flow.keys = [(one, key), (other, back)]
     return flow
 
 
-def open_both(plan: Shortcuts) -> Flow:
+def open_both(plan: Shortcuts) -> UdpFlow:
     flow = conversation()
     assert plan.request(flow) == ["1", "2"]
     plan.set_veth("1", 11)
@@ -85,21 +85,21 @@ def test_keys_of_both_versions_differ() -> None:
 
 def test_a_conversation_that_goes_past_the_relay_is_not_silent() -> None:
     seen = {"at": 0.0}
-    gone: list[Flow] = []
-    flows = Flows(lambda _: None, most=8, last_seen=lambda _: seen["at"], forgotten=gone.append)
+    gone: list[UdpFlow] = []
+    flows = FlowTable(lambda _: None, max_per_owner=8, last_seen=lambda _: seen["at"], on_drop=gone.append)
 
     def fill(start: float) -> None:
         for number in range(8):
-            other = flows.begin("1", start + number)
-            flows.lead(other, "1", b"key%d" % (start + number), "there")
+            other = flows.create("1", start + number)
+            flows.add_hop(other, "1", b"key%d" % (start + number), "there")
 
-    flow = flows.begin("1", 0.0)
-    flows.lead(flow, "1", A, "there")
-    flow.due, seen["at"] = 1, 100.0
+    flow = flows.create("1", 0.0)
+    flows.add_hop(flow, "1", A, "there")
+    flow.offload_countdown, seen["at"] = 1, 100.0
     fill(1.0)
     assert flow not in gone
     assert len(gone) == 2
     # The negative control.
-    flow.seen = seen["at"] = 0.0
+    flow.last_seen = seen["at"] = 0.0
     fill(101.0)
     assert flow in gone

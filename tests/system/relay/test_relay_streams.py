@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from appswitch.linux.event_loop import EventLoop
-from appswitch.relay import streams
-from appswitch.relay.streams import Streams
+from appswitch.relay import dns_streams
+from appswitch.relay.dns_streams import DnsStreams
 from support.manual_clock import ManualClock
 from support.program import DEADLINE
 
@@ -32,7 +32,7 @@ class Bench:
         self.later: list[Deliver] = []
         self.asked: list[tuple[bytes, int]] = []
         self.size = 0
-        self.streams = Streams(self.loop, path, self._resolve, idle=30, limit=6, share=4)
+        self.streams = DnsStreams(self.loop, path, self._resolve, idle_timeout=30, limit=6, max_per_program=4)
 
     def _resolve(self, query: bytes, program: int, server: bytes | None, deliver: Deliver) -> None:
         self.asked.append((query, program))
@@ -114,7 +114,7 @@ def test_answers_come_as_they_are_ready(bench: Bench) -> None:
 
 def test_more_queries_than_are_taken_at_a_time(bench: Bench) -> None:
     client = bench.client()
-    queries = [b"%d" % number for number in range(streams.PIPELINE * 5)]
+    queries = [b"%d" % number for number in range(dns_streams.MAX_PIPELINED * 5)]
     client.send(framed(*queries))
     bench.turn()
     assert client.recv(65536) == framed(*(b"re:" + query for query in queries))
@@ -122,13 +122,13 @@ def test_more_queries_than_are_taken_at_a_time(bench: Bench) -> None:
 
 def test_a_client_waits_when_it_has_too_many_queries_in_hand(bench: Bench) -> None:
     client = bench.client()
-    client.send(framed(*[b"later"] * (streams.PIPELINE + 10)))
+    client.send(framed(*[b"later"] * (dns_streams.MAX_PIPELINED + 10)))
     bench.turn()
-    assert len(bench.asked) == streams.PIPELINE
+    assert len(bench.asked) == dns_streams.MAX_PIPELINED
     for deliver in list(bench.later):
         deliver(b"x")
     bench.turn()
-    assert len(bench.asked) == streams.PIPELINE + 10
+    assert len(bench.asked) == dns_streams.MAX_PIPELINED + 10
 
 
 def test_the_last_answers_after_the_clients_end(bench: Bench) -> None:
@@ -166,7 +166,7 @@ def test_a_stalled_client_holds_up_nobody_and_stops_being_read(bench: Bench) -> 
         bench.turn()
     assert sent < 200 * 700
     in_hand = sum(len(connection._out) for connection in bench.streams._open if hasattr(connection, "_out"))
-    assert in_hand < streams.BACKLOG + 31000
+    assert in_hand < dns_streams.MAX_UNSENT + 31000
     bench.size = 0
     other.send(framed(b"one"))
     bench.turn()
@@ -271,7 +271,7 @@ def test_a_new_listener_takes_the_place_of_an_old_one(bench: Bench) -> None:
     assert client.recv(100) == framed(b"re:one")
     successor.streams.close()
     assert not os.path.exists(bench.path)
-    bench.streams = Streams(bench.loop, bench.path, bench._resolve)
+    bench.streams = DnsStreams(bench.loop, bench.path, bench._resolve)
     successor.loop.close()
 
 

@@ -13,7 +13,7 @@ from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
 from appswitch.linux import device
 from appswitch.relay import packets
-from appswitch.relay.relay import DRAIN, Relay
+from appswitch.relay.relay import PACKET_BUDGET, Relay
 from support.program import DEADLINE
 from system.relay.wire import CLIENT, SERVER, datagram, ip
 
@@ -138,7 +138,7 @@ def test_one_turn_serves_everybody_however_much_one_sends(bench: Bench, monkeypa
     assert answer is not None
     assert answer.datagram is not None
     assert dnslib.DNSRecord.parse(answer.datagram.payload).rr
-    assert max(reads.values()) == DRAIN
+    assert max(reads.values()) == PACKET_BUDGET
 
 
 def test_a_second_attach_replaces_the_first(bench: Bench) -> None:
@@ -162,7 +162,7 @@ def test_a_program_that_leaves_with_a_query_in_flight(bench: Bench) -> None:
     bystander = bench.attach(2)
     bench.upstream.sendto(bytes(dnslib.DNSRecord.parse(asked).reply().pack()), relay)
     bench.turn()
-    assert len(bench.relay._resolvers._of_host) == 0
+    assert len(bench.relay._resolvers._host_forwarder) == 0
     bench.turn()
     assert bench.stats["spoofed"] == 0
     bystander.setblocking(False)
@@ -187,7 +187,7 @@ def test_one_address_port_and_id_in_two_programs_at_once(bench: Bench) -> None:
     by_name = {str(dnslib.DNSRecord.parse(message).q.qname): message for message in asked}
     for name, address in (("two.test.", "192.0.2.2"), ("one.test.", "192.0.2.1")):  # in the other order
         bench.upstream.sendto(answered(by_name[name], address), asked[by_name[name]])
-    until(bench, lambda: len(bench.relay._resolvers._of_host) == 0)
+    until(bench, lambda: len(bench.relay._resolvers._host_forwarder) == 0)
     assert heard(one) == [(4000, 7, "one.test.", ["192.0.2.1"])]
     assert heard(two) == [(4000, 7, "two.test.", ["192.0.2.2"])]
     assert ids != {7}
@@ -199,7 +199,7 @@ def test_one_question_of_two_programs_is_answered_to_each_as_it_asked(bench: Ben
     two.send(asking("SAME.test", 8, 4002))
     bench.turn()
     bench.answer_upstream("192.0.2.1")
-    until(bench, lambda: len(bench.relay._resolvers._of_host) == 0)
+    until(bench, lambda: len(bench.relay._resolvers._host_forwarder) == 0)
     assert heard(one) == [(4001, 7, "same.test.", ["192.0.2.1"])]
     assert heard(two) == [(4002, 8, "SAME.test.", ["192.0.2.1"])]
 
@@ -223,10 +223,10 @@ def test_a_program_that_guesses_ids_answers_nobody(bench: Bench) -> None:
             guesser.send(ip(17, body, source, target))
             bench.turn()
             bench.turn()
-    assert len(bench.relay._resolvers._of_host) == 1
+    assert len(bench.relay._resolvers._host_forwarder) == 1
     assert heard(victim) == []
     bench.upstream.sendto(answered(message, "192.0.2.1"), client)
-    until(bench, lambda: len(bench.relay._resolvers._of_host) == 0)
+    until(bench, lambda: len(bench.relay._resolvers._host_forwarder) == 0)
     assert heard(victim) == [(4000, 7, "bank.test.", ["192.0.2.1"])]
 
 
@@ -246,7 +246,7 @@ def test_what_was_kept_gives_way_to_the_table(bench: Bench, monkeypatch: pytest.
         bench.turn()
     message, client = bench.upstream.recvfrom(65535)
     bench.upstream.sendto(answered(message, "192.0.2.1", ttl=50), client)
-    until(bench, lambda: len(bench.relay._resolvers._of_host) == 0)
+    until(bench, lambda: len(bench.relay._resolvers._host_forwarder) == 0)
     program.send(asking("soon", 8))
     bench.turn()
     assert [answers for *_, answers in heard(program)] == [["192.0.2.1"]] * 3

@@ -10,7 +10,7 @@ import pytest
 
 from appswitch.linux import features
 from appswitch.linux.pidfd import copy_descriptor
-from appswitch.relay.loopback_rules import SHOWN
+from appswitch.relay.loopback_rules import ALIAS_PORTS
 from support import modes
 from support.program import wait_until
 from support.switch import Switch
@@ -84,7 +84,7 @@ def test_clients_are_shown_as_over_loopback(udp_actor: Start) -> None:
     two("u = udp(); u.sendto(b'?', ('10.41.2.1', 4200))")
     assert one("data, peer = s.recvfrom(100)") is None
     assert one("peer[0]") == "10.41.2.1"
-    assert one("peer[1]") in SHOWN
+    assert one("peer[1]") in ALIAS_PORTS
     one("s.sendto(b'from here', peer); t = udp(); t.sendto(b'from there', peer)")
     two("heard = dict(u.recvfrom(100)[::-1] for _ in range(2))")
     assert two("heard['10.41.2.1', 4200].decode()") == "from here"
@@ -93,8 +93,8 @@ def test_clients_are_shown_as_over_loopback(udp_actor: Start) -> None:
     two("u.sendto(b'and back', other)")
     assert one("t.recv(100).decode()") == "and back"
     # Who binds such a port is reached by all, itself too.
-    one(f"high = server({SHOWN.stop - 1})")
-    assert [each(f"ask('127.0.0.1', {SHOWN.stop - 1})") for each in (one, two)] == ["?!", "?!"]
+    one(f"high = server({ALIAS_PORTS.stop - 1})")
+    assert [each(f"ask('127.0.0.1', {ALIAS_PORTS.stop - 1})") for each in (one, two)] == ["?!", "?!"]
 
 
 def test_its_own_come_first(udp_actor: Start) -> None:

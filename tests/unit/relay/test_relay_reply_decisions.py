@@ -4,7 +4,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from appswitch.relay import packets
-from appswitch.relay.dns_replies import MAX_ENTRIES, DnsReplies
+from appswitch.relay.dns_replies import MAX_ENTRIES, DnsReplyCache
 
 CLIENT, SERVER = bytes([100, 64, 1, 1]), bytes([100, 64, 0, 53])
 WORD = st.integers(0, 0xFFFF)
@@ -18,7 +18,7 @@ def exchange(port, number, question=b"question", answer=b"answer", client=CLIENT
 @given(WORD, WORD, WORD, WORD, st.binary(min_size=10, max_size=40))
 @example(0, 0, 0xFFFF, 0xFFFF, b"\xff" * 11)
 def test_port_id_and_checksum_are_the_new_querys(port, number, new_port, new_number, answer):
-    replies = DnsReplies(lambda: 1)
+    replies = DnsReplyCache(lambda: 1)
     first, (query, expected) = exchange(port, number, answer=answer), exchange(new_port, new_number, answer=answer)
     assert replies.get("asker", first[0]) is None
     replies.put("asker", *first)
@@ -27,7 +27,7 @@ def test_port_id_and_checksum_are_the_new_querys(port, number, new_port, new_num
 
 def test_a_reply_is_only_for_its_asker_source_question_and_version():
     version = 1
-    replies = DnsReplies(lambda: version)
+    replies = DnsReplyCache(lambda: version)
     query, reply = exchange(1, 1)
     replies.get("asker", query)
     replies.put("asker", query, reply)

@@ -27,7 +27,7 @@ from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.device import LINK, MTU
 from appswitch.linux.event_loop import EventLoop
 from appswitch.relay.offload import bytecode
-from appswitch.relay.program import Program
+from appswitch.relay.program import RelayProgram
 
 _DEVICE, _VETH = "as0", "as1"
 _CLONE_NEWNET = 0x40000000
@@ -45,18 +45,20 @@ class Veth(NamedTuple):
 class Hub:
     """Creates and deletes veths in a thread. `on_created` gets each program and its veth, or None on failure."""
 
-    def __init__(self, loop: EventLoop, bpf_map: BpfMap, on_created: Callable[[Program, Veth | None], None]) -> None:
+    def __init__(
+        self, loop: EventLoop, bpf_map: BpfMap, on_created: Callable[[RelayProgram, Veth | None], None]
+    ) -> None:
         """Raises OSError if this process cannot load eBPF programs or create an eventfd."""
         self._loop, self._map, self._on_created = loop, bpf_map, on_created
         self._hub_program = loader.load("crosses", bytecode.hub_program(bpf_map.fd), tcx.PROGRAM_TYPE)
         self._jobs: SimpleQueue[Callable[[], None]] = SimpleQueue()
-        self._results: SimpleQueue[tuple[Program, Veth | None]] = SimpleQueue()
+        self._results: SimpleQueue[tuple[RelayProgram, Veth | None]] = SimpleQueue()
         self._wake_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._hub_netns = -1
         self._thread: threading.Thread | None = None
         loop.watch(self._wake_fd, select.EPOLLIN, self._on_results)
 
-    def add_veth(self, program: Program) -> None:
+    def add_veth(self, program: RelayProgram) -> None:
         """Start creating a veth pair between the hub and the program's namespace."""
         try:
             assert program.diag is not None
@@ -97,7 +99,7 @@ class Hub:
         while True:
             self._jobs.get()()
 
-    def _create(self, program: Program, ethernet: bool, netns_fd: int) -> None:
+    def _create(self, program: RelayProgram, ethernet: bool, netns_fd: int) -> None:
         """Create a program's veth, close `netns_fd`, and report the result to the event loop."""
         veth = None
         try:

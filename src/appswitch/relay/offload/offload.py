@@ -15,11 +15,11 @@ from appswitch.dns.forward import Stats
 from appswitch.linux import features
 from appswitch.linux.bpf.maps import HASH, NO_PREALLOC, BpfMap, MapSpec
 from appswitch.linux.event_loop import EventLoop
-from appswitch.relay.conntrack import Flow, Owner
+from appswitch.relay.conntrack import Owner, UdpFlow
 from appswitch.relay.offload.bytecode import KEY, VALUE
 from appswitch.relay.offload.hub import Hub, Veth
 from appswitch.relay.offload.shortcuts import MapEntry, Shortcuts
-from appswitch.relay.program import Program
+from appswitch.relay.program import RelayProgram
 
 #: Datagrams after which a conversation is offloaded. A single request and reply is not worth creating a veth.
 OFFLOAD_AFTER = 8
@@ -36,13 +36,13 @@ log = logging.getLogger("appswitch.relay")
 class Offload:
     """Maintains the BPF map and the programs' veths.
 
-    The relay reports each conversation whose countdown `Flow.due` reaches zero, and each one that ends.
+    The relay reports each conversation whose `offload_countdown` reaches zero, and each one that ends.
     """
 
     def __init__(self, loop: EventLoop, stats: Stats) -> None:
         self._stats = stats
         self._shortcuts = Shortcuts()
-        self._programs: dict[Owner, Program] = {}
+        self._programs: dict[Owner, RelayProgram] = {}
         self._veths: dict[Owner, Veth] = {}
         self._hub: Hub | None = None
         if os.geteuid() != 0 or features.left_out(features.UDP_OFFLOAD):
@@ -53,7 +53,7 @@ class Offload:
         except OSError as error:
             log.info("all datagrams go through the relay: %s", error)
 
-    def is_eligible(self, program: Program) -> bool:
+    def is_eligible(self, program: RelayProgram) -> bool:
         """Return whether the program can be offloaded. It must be root's: a user could pass off another's namespace."""
         return (
             self._hub is not None
@@ -62,11 +62,11 @@ class Offload:
             and program.diag is not None
         )
 
-    def attach(self, program: Program) -> None:
+    def attach(self, program: RelayProgram) -> None:
         """Register a new program."""
         self._programs[program.id] = program
 
-    def detach(self, program: Program) -> None:
+    def detach(self, program: RelayProgram) -> None:
         """Unregister a program that has ended. Its conversations must have been forgotten first."""
         if self._programs.pop(program.id, None) is not None:
             self._shortcuts.remove_program(program.id)
@@ -81,13 +81,13 @@ class Offload:
 
     # ---- Conversations ----
 
-    def consider(self, flow: Flow, client: Program, server: Program) -> None:
+    def consider(self, flow: UdpFlow, client: RelayProgram, server: RelayProgram) -> None:
         """Offload their conversation once it is established, if both programs qualify and pass their health checks."""
         if self.is_eligible(client) and self.is_eligible(server) and not (client.failing or server.failing):
-            flow.due = OFFLOAD_AFTER
+            flow.offload_countdown = OFFLOAD_AFTER
 
-    def on_packet(self, flow: Flow, length: int) -> None:
-        """Handle the packet at which `Flow.due` reached zero: start offloading its conversation, if possible.
+    def on_packet(self, flow: UdpFlow, length: int) -> None:
+        """Handle the packet at which `offload_countdown` reached zero: start offloading its conversation, if possible.
 
         `length` is the packet's size in bytes, or 0 for a batch, whose datagrams are all small enough.
         """
@@ -95,35 +95,35 @@ class Offload:
             # Smaller, offloaded packets would overtake this one, so the whole conversation stays with the relay.
             self.forget(flow)
         elif self._shortcuts.entries(flow):
-            flow.due = 1  # only the other direction is offloaded so far
+            flow.offload_countdown = 1  # only the other direction is offloaded so far
         elif self._hub is not None and len(flow.keys) == 2:
             for owner in self._shortcuts.request(flow):
                 self._hub.add_veth(self._programs[owner])
             for owner, _ in flow.keys:
                 self._schedule_settle(owner)
 
-    def settle(self, program: Program) -> None:
+    def settle(self, program: RelayProgram) -> None:
         """Offload a program's waiting conversations, now that none of its datagrams is queued at the relay."""
-        program.settling = 0.0
+        program.settle_deadline = 0.0
         for flow, entry in self._shortcuts.take_ready(program.id):
             if not self._shortcuts.entries(flow)[1:]:
                 self._stats.add("offloaded")
             self._write_entry(flow, entry)
 
-    def last_seen(self, flow: Flow) -> float:
+    def last_seen(self, flow: UdpFlow) -> float:
         """Return the monotonic time at which the kernel last forwarded a datagram of the conversation, or 0."""
         values = [self._map.get(entry.key) for entry in self._shortcuts.entries(flow)]
         return max((VALUE.unpack(value)[1] / 1e9 for value in values if value is not None), default=0.0)
 
-    def forget(self, flow: Flow) -> None:
+    def forget(self, flow: UdpFlow) -> None:
         """Remove a conversation from the map, because it has ended or must return to the relay."""
-        flow.due = 0
+        flow.offload_countdown = 0
         for entry in self._shortcuts.remove_flow(flow):
             value = self._map.take(entry.key)
             if value is not None:
                 self._stats.add("datagrams_offloaded", VALUE.unpack(value)[2])
 
-    def _write_entry(self, flow: Flow, entry: MapEntry) -> None:
+    def _write_entry(self, flow: UdpFlow, entry: MapEntry) -> None:
         """Write one direction of a conversation into the map, keeping the entry's count if it exists."""
         if entry not in self._shortcuts.entries(flow):
             return  # the conversation was forgotten, because another of its entries did not fit
@@ -131,13 +131,13 @@ class Offload:
         count = 0 if old is None else VALUE.unpack(old)[2]
         try:
             self._map.put(entry.key, VALUE.pack(entry.hub_ifindex, time.monotonic_ns(), count))
-            flow.due = 1
+            flow.offload_countdown = 1
         except OSError:  # the map is full
             self.forget(flow)
 
     # ---- Veths ----
 
-    def _on_veth_created(self, program: Program, veth: Veth | None) -> None:
+    def _on_veth_created(self, program: RelayProgram, veth: Veth | None) -> None:
         """Record a program's new veth, or its failure if `veth` is None. Delete it if the program has ended."""
         if self._programs.get(program.id) is not program:
             if veth is not None and self._hub is not None:
@@ -152,5 +152,5 @@ class Offload:
     def _schedule_settle(self, owner: Owner) -> None:
         """If the program has conversations ready to offload, set the deadline for the relay to call `settle`."""
         program = self._programs[owner]
-        if not program.settling and self._shortcuts.has_ready(owner):
-            program.settling = time.monotonic() + _SETTLE_TIMEOUT
+        if not program.settle_deadline and self._shortcuts.has_ready(owner):
+            program.settle_deadline = time.monotonic() + _SETTLE_TIMEOUT

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import NamedTuple
 
-from appswitch.relay.conntrack import Flow, Key, Owner
+from appswitch.relay.conntrack import Key, Owner, UdpFlow
 from appswitch.relay.offload.bytecode import KEY
 
 
@@ -36,10 +36,10 @@ class Shortcuts:
         self._creating: set[Owner] = set()
         self._failed: set[Owner] = set()
         #: The directions that wait to be offloaded, by sender.
-        self._waiting: defaultdict[Owner, dict[Flow, list[_Direction]]] = defaultdict(dict)
-        self._written: dict[Flow, list[MapEntry]] = {}
+        self._waiting: defaultdict[Owner, dict[UdpFlow, list[_Direction]]] = defaultdict(dict)
+        self._written: dict[UdpFlow, list[MapEntry]] = {}
 
-    def request(self, flow: Flow) -> list[Owner]:
+    def request(self, flow: UdpFlow) -> list[Owner]:
         """Queue both directions of a conversation for offloading. Return the programs that need a new veth."""
         (client, forward_key), (server, reply_key) = flow.keys
         if self._failed.intersection((client, server)):
@@ -70,7 +70,7 @@ class Shortcuts:
             for direction in directions
         )
 
-    def take_ready(self, owner: Owner) -> list[tuple[Flow, MapEntry]]:
+    def take_ready(self, owner: Owner) -> list[tuple[UdpFlow, MapEntry]]:
         """Return the sender's entries that can be written now, and mark them as written.
 
         Call this only when none of the sender's datagrams is queued at the relay.
@@ -91,11 +91,11 @@ class Shortcuts:
                 del waiting[flow]
         return entries
 
-    def entries(self, flow: Flow) -> list[MapEntry]:
+    def entries(self, flow: UdpFlow) -> list[MapEntry]:
         """Return the entries that have been written for the conversation."""
         return self._written.get(flow, [])
 
-    def remove_flow(self, flow: Flow) -> list[MapEntry]:
+    def remove_flow(self, flow: UdpFlow) -> list[MapEntry]:
         """Forget a conversation that has ended or returns to the relay. Return the entries to delete from the map."""
         for owner, _ in flow.keys:
             if owner in self._waiting:

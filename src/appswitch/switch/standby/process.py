@@ -112,7 +112,11 @@ class Standby(WorkerLoop):
         except OSError:  # the program has removed its device
             self._events.unwatch(fd, watch)
             return
-        if packet and not packets.is_group(packet.destination) and (refusal := packets.refusal(packet)):
+        if (
+            packet
+            and not packets.is_multicast_or_broadcast(packet.destination)
+            and (refusal := packets.refusal(packet))
+        ):
             with suppress(OSError):
                 device.write_packet(fd, entry.device, refusal)
 

@@ -30,7 +30,7 @@ def create_files(context: Context) -> None:
         Counters(f"{run_dir.stats}/{role}")
     for index in range(len(roles.workers)):
         trap_loop.reserve_files(roles.worker_settings(index))
-    ResolverFile(run_dir.path, DOMAIN, str(context.registry.network)).follow()
+    ResolverFile(run_dir.path, DOMAIN, str(context.registry.network)).refresh()
 
 
 def write_pid(context: Context) -> None:

@@ -1,0 +1,293 @@
+"""Serves DNS over TCP (RFC 7766), on streams that workers give to programs in place of a connection to port 53.
+
+A worker connects to a Unix SOCK_SEQPACKET socket in the run directory. It sends one message, {"program": id, "server":
+the address that the program connected to}, with one descriptor: the relay's end of the stream. That stream then carries
+DNS messages, each preceded by its length in two bytes.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import select
+import socket
+import struct
+from collections import Counter
+from collections.abc import Callable
+
+from appswitch.linux.acceptor import Acceptor
+from appswitch.linux.event_loop import EventLoop
+from appswitch.linux.timers import Timer
+from appswitch.model.address import pack
+
+SOCKET_NAME = "dns.sock"
+MAX_CONNECTIONS = 256  # including workers' handovers in progress
+MAX_PER_PROGRAM = 64
+IDLE_TIMEOUT = 30.0  # seconds without progress after which a connection is closed
+MAX_PIPELINED = 32  # unanswered queries per connection; also how many are read per iteration of the loop
+MAX_UNSENT = 65536  # bytes of unsent answers, above which no more queries are read from the client
+_READ_SIZE = 16384
+
+log = logging.getLogger("appswitch.relay")
+
+Resolve = Callable[[bytes, int, bytes | None, Callable[[bytes | None], None]], None]
+"""Takes (query, program, server, deliver). It calls `deliver` once, with None if the query is dropped."""
+
+
+class DnsStreams:
+    """Listens for workers' handovers, and serves the DNS streams that they pass."""
+
+    def __init__(
+        self,
+        loop: EventLoop,
+        path: str,
+        resolve: Resolve,
+        *,
+        idle_timeout: float = IDLE_TIMEOUT,
+        limit: int = MAX_CONNECTIONS,
+        max_per_program: int = MAX_PER_PROGRAM,
+    ) -> None:
+        """Listen at `path`, for this user only, replacing any earlier listener. Raises OSError on failure."""
+        self.loop, self.resolve = loop, resolve
+        self._path, self.idle_timeout, self._limit, self._max_per_program = path, idle_timeout, limit, max_per_program
+        self._open: set[_Connection] = set()
+        self._programs: Counter[int] = Counter()
+        self._listener = _listen(path)
+        self._inode = os.stat(path).st_ino
+        self._acceptor = Acceptor(loop, self._listener.fileno(), self._on_accept)
+        self._acceptor.start()
+
+    def __len__(self) -> int:
+        """Return the number of open connections."""
+        return len(self._open)
+
+    def close(self) -> None:
+        """Close all connections and the listener. Remove the socket file, unless a newer relay has replaced it."""
+        for connection in list(self._open):
+            connection.close()
+        self._acceptor.stop()
+        self._listener.close()
+        try:
+            if os.stat(self._path).st_ino == self._inode:
+                os.unlink(self._path)
+        except OSError:
+            pass
+
+    def on_closed(self, connection: _Connection) -> None:
+        """Forget a connection that has closed."""
+        self._open.discard(connection)
+        if isinstance(connection, _Stream):
+            self._programs[connection.program] -= 1
+            if not self._programs[connection.program]:
+                del self._programs[connection.program]
+
+    def serve(self, sock: socket.socket, program: int, server: bytes | None) -> None:
+        """Serve DNS on `sock` for `program`, unless that program has too many streams."""
+        if self._programs[program] >= self._max_per_program:
+            log.info("connection of %s to DNS closed: it has %d already", program, self._max_per_program)
+            sock.close()
+            return
+        self._programs[program] += 1
+        self._open.add(_Stream(self, sock, program, server))
+
+    def _on_accept(self, fd: int, _address: object) -> None:
+        sock = socket.socket(fileno=fd)
+        credentials = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
+        if len(self._open) >= self._limit:
+            sock.close()
+        elif struct.unpack("3i", credentials)[1] != os.geteuid():
+            log.warning("connection to %s closed: it is another user's", self._path)
+            sock.close()
+        else:
+            sock.setblocking(False)
+            self._open.add(_Handover(self, sock))
+
+
+def _listen(path: str) -> socket.socket:
+    """Return a listener at `path` with mode 0600. It is renamed into place, so that workers always find one."""
+    temporary = f"{path}.new"
+    flags = socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC
+    listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | flags)
+    mask = os.umask(0o177)
+    try:
+        if os.path.exists(temporary):
+            os.unlink(temporary)  # left by a relay that was killed at this point
+        listener.bind(temporary)
+        listener.listen(128)
+        os.rename(temporary, path)
+    except OSError:
+        listener.close()
+        raise
+    finally:
+        os.umask(mask)
+    return listener
+
+
+class _Connection:
+    """The base class of a watched socket that is closed when it makes no progress."""
+
+    def __init__(self, streams: DnsStreams, sock: socket.socket) -> None:
+        self.streams, self.sock = streams, sock
+        self.events = select.EPOLLIN
+        self.closed = False
+        streams.loop.watch(sock.fileno(), self.events, self.on_events)
+        self._idle_timer = Timer(streams.loop, self.close)
+        self._idle_timer.start(streams.idle_timeout)
+
+    def on_events(self, events: int) -> None:
+        """Handle the socket's epoll events."""
+        raise NotImplementedError
+
+    def close(self) -> None:
+        """Close the connection. Closing it again does nothing."""
+        if not self.closed:
+            self.closed = True
+            self._idle_timer.cancel()
+            self.streams.loop.forget(self.sock.fileno())
+            self.sock.close()
+            self.streams.on_closed(self)
+
+
+class _Handover(_Connection):
+    """A worker's connection, on which it is about to pass a stream."""
+
+    def on_events(self, events: int) -> None:
+        try:
+            data, fds, _, _ = socket.recv_fds(self.sock, 4096, 4, socket.MSG_CMSG_CLOEXEC)
+        except BlockingIOError:
+            return
+        except OSError:
+            self.close()
+            return
+        self.close()
+        stream = _stream_socket(fds)
+        sender = _parse_handover(data)
+        if stream is not None and sender is not None:
+            self.streams.serve(stream, *sender)
+            return
+        if data:
+            log.error("a stream for DNS was closed, its handover is malformed: %.200r", data)
+        if stream is not None:
+            stream.close()
+
+
+def _stream_socket(fds: list[int]) -> socket.socket | None:
+    """Return the received descriptor as a socket if it is a single stream socket. Otherwise close all of them."""
+    if len(fds) == 1:
+        try:
+            sock = socket.socket(fileno=fds[0])
+        except OSError:
+            os.close(fds[0])
+            return None
+        if sock.type == socket.SOCK_STREAM:
+            return sock
+        sock.close()
+        return None
+    for fd in fds:
+        os.close(fd)
+    return None
+
+
+def _parse_handover(data: bytes) -> tuple[int, bytes | None] | None:
+    """Return the program's id and the server that it connected to, or None if the message is malformed."""
+    try:
+        match json.loads(data):
+            case {"program": int(program), "server": str(server)}:
+                return program, pack(server)
+            case {"program": int(program)}:
+                return program, None
+    except ValueError:
+        pass
+    return None
+
+
+class _Stream(_Connection):
+    """A program's DNS connection. Answers are sent as they become ready, in any order (RFC 7766, 7)."""
+
+    def __init__(self, streams: DnsStreams, sock: socket.socket, program: int, server: bytes | None) -> None:
+        self.program, self._server = program, server
+        self._in, self._out = bytearray(), bytearray()
+        self._unanswered = 0  # queries that have no answer yet
+        self._eof = False  # the client has finished sending
+        self._busy = False
+        super().__init__(streams, sock)
+
+    def on_events(self, events: int) -> None:
+        if events & (select.EPOLLHUP | select.EPOLLERR):
+            self.close()  # the client can no longer read answers
+            return
+        try:
+            if events & select.EPOLLIN:
+                # MSG_DONTWAIT instead of O_NONBLOCK, because other processes may share the open file and its flags.
+                data = self.sock.recv(_READ_SIZE, socket.MSG_DONTWAIT)
+                self._in += data
+                self._eof = not data
+                self._idle_timer.start(self.streams.idle_timeout)
+        except BlockingIOError:
+            pass
+        except OSError:
+            self.close()
+            return
+        self._process()
+
+    def _process(self) -> None:
+        """Resolve the buffered queries, send the available answers, and update the epoll events."""
+        self._busy = True  # an immediate answer is only buffered, to avoid recursion
+        for _ in range(MAX_PIPELINED):
+            query = None if self._is_full() else self._take_query()
+            if query is None:
+                break
+            self._unanswered += 1
+            self.streams.resolve(query, self.program, self._server, self._on_answer)
+        self._busy = False
+        self._send()
+
+    def _is_full(self) -> bool:
+        return self._unanswered >= MAX_PIPELINED or len(self._out) >= MAX_UNSENT
+
+    def _take_query(self) -> bytes | None:
+        """Remove and return the next complete query from the buffer, or None."""
+        if not self._has_query():
+            return None
+        end = 2 + int.from_bytes(self._in[:2], "big")
+        query = bytes(self._in[2:end])
+        del self._in[:end]
+        return query
+
+    def _has_query(self) -> bool:
+        return len(self._in) >= 2 and len(self._in) >= 2 + int.from_bytes(self._in[:2], "big")
+
+    def _on_answer(self, answer: bytes | None) -> None:
+        if self.closed:
+            return
+        self._unanswered -= 1
+        if answer is not None:
+            self._out += len(answer).to_bytes(2, "big") + answer
+        if not self._busy:
+            self._process()
+
+    def _send(self) -> None:
+        """Send buffered answers. Then close a finished connection, or update its epoll events."""
+        try:
+            if self._out:
+                sent = self.sock.send(self._out, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
+                del self._out[:sent]
+                self._idle_timer.start(self.streams.idle_timeout)
+        except BlockingIOError:
+            pass
+        except OSError:
+            self.close()
+            return
+        has_work = self._has_query() and not self._is_full()
+        if self._eof and not (self._unanswered or self._out or has_work):
+            self.close()
+            return
+        events = 0
+        if self._out or has_work:
+            events |= select.EPOLLOUT  # also resumes buffered queries in the next iteration, after other clients
+        if not self._eof and not self._is_full() and not self._has_query():
+            events |= select.EPOLLIN
+        if events != self.events:
+            self.events = events
+            self.streams.loop.change(self.sock.fileno(), events)

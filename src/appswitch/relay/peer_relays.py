@@ -1,0 +1,214 @@
+"""The UDP socket through which this process exchanges authenticated datagrams with the relays of other hosts.
+
+The relay and the gateway each have one. A process has a random epoch, which others put into each datagram for it, so
+that datagrams from before its restart cannot be replayed. `header.datagram` defines the format.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import select
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+from appswitch.dns.forward import Stats
+from appswitch.header import datagram
+from appswitch.header.datagram import Datagram, Sender
+from appswitch.header.keys import KeyRing
+from appswitch.header.parts import Parts, cut, goes_whole
+from appswitch.header.refused import Refused, Unauthenticated
+from appswitch.header.window import Windows
+from appswitch.linux.event_loop import EventLoop
+from appswitch.linux.ports import bind_in
+from appswitch.linux.sockopt import IP_MTU_DISCOVER, IPV6_MTU_DISCOVER, PMTUDISC_DONT, SO_RCVBUFFORCE
+from appswitch.model import tunnel
+from appswitch.model.identity import Tags
+from appswitch.model.node import LocalNode
+from appswitch.model.policy.party import Party
+from appswitch.model.service import PeerEndpoint
+from appswitch.peer.source_check import check_source
+from appswitch.table.store import Table
+
+#: How many datagrams are read before the event loop serves this host's programs again.
+_READS_PER_EVENT = 64
+_RECEIVE_BUFFER = 4 << 20
+
+log = logging.getLogger("appswitch.relay")
+
+
+@dataclass(slots=True)
+class RemotePeer:
+    """The other side of a conversation on another host, and the header fields of the datagrams sent to it.
+
+    `address` and `epoch` are those of that host's relay. `kind` is DATA towards a server and ANSWER towards a client.
+    `row` is the key of the instance's row in the service table; if it has no row, `host` names its host. `version` is
+    the table version at which the instance was last confirmed.
+    """
+
+    address: tuple[str, int]
+    epoch: bytes
+    kind: int
+    instance: int
+    source: bytes
+    source_port: int
+    destination: bytes
+    port: int
+    tags: Tags
+    row: bytes = b""
+    host: str = ""
+    version: int = 0
+    #: The client's identity. It is never sent to an older host that knows only groups (`Access.groups_only`).
+    party: Party | None = None
+    #: The client's tags have changed since the other host admitted the conversation.
+    retagged: bool = False
+    #: The instance's health check was failing at `version`.
+    failing: bool = False
+    #: The server sent first after a restart. The client's next datagram reopens the conversation as the client's.
+    provisional: bool = False
+
+
+class PeerRelays:
+    """Sends datagrams to other hosts' relays, and passes each verified one to `on_datagram` with its source address."""
+
+    def __init__(
+        self, loop: EventLoop, table: Table, stats: Stats, on_datagram: Callable[[Datagram, tuple[str, int]], None]
+    ) -> None:
+        self._loop, self._table, self._stats, self._on_datagram = loop, table, stats, on_datagram
+        self._node = LocalNode()
+        self._ring: KeyRing | None = None
+        self._socket: socket.socket | None = None
+        self._sender = Sender(os.urandom)
+        self._windows = Windows()
+        self._parts = Parts(loop, lambda: stats.add("udp_incomplete"))
+        #: Called when this process has started a new epoch by itself, which must then be published.
+        self.on_new_epoch: Callable[[], None] = lambda: None
+
+    @property
+    def epoch(self) -> bytes:
+        """This process's epoch, or b"" without an address. Each UDP row of the table carries it and `address`."""
+        return self._sender.life if self.address[0] else b""
+
+    @property
+    def address(self) -> tuple[str, int]:
+        """The address and port at which other hosts reach this socket, or ("", 0) if they cannot."""
+        if self._socket is None or not self._node.address:
+            return "", 0
+        return self._node.address, self._socket.getsockname()[1]
+
+    @property
+    def endpoint(self) -> PeerEndpoint | None:
+        """The address and the epoch together, or None if other hosts cannot reach this socket."""
+        return PeerEndpoint(self.address, self.epoch) if self.address[0] else None
+
+    def join(self, node: LocalNode) -> None:
+        """Apply this host's cluster address and keys. Call this at the start and whenever they change."""
+        previous, self._node = self._node, node
+        moved = (node.bind, node.port_range, bool(node.host)) != (
+            previous.bind,
+            previous.port_range,
+            bool(previous.host),
+        )
+        self._ring = KeyRing(node.keys) if node.host and node.keys else None
+        if not self._sender.life.startswith(tunnel.host_bytes(node.address)):
+            self._new_epoch()
+        if moved or (self._socket is None and node.address):
+            self.close()
+            if self._ring is not None and node.local:
+                self._open()
+
+    def _new_epoch(self) -> None:
+        """Start a new epoch with empty anti-replay windows. The epoch begins with a mark of the tunnel address."""
+        mark = tunnel.host_bytes(self._node.address)
+        self._sender, self._windows = Sender(lambda size: mark + os.urandom(size - len(mark))), Windows()
+
+    def _open(self) -> None:
+        local_address = self._node.local
+        family = socket.AF_INET6 if ":" in local_address else socket.AF_INET
+        sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
+        try:
+            bind_in(sock, local_address, self._node.port_range)
+        except OSError as error:
+            sock.close()
+            log.error("no port on %s for incoming datagrams from other hosts: %s", local_address, error.strerror)
+            return
+        try:
+            sock.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, _RECEIVE_BUFFER)
+        except OSError:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER)  # capped by net.core.rmem_max
+        # Let the kernel fragment datagrams that exceed the path MTU.
+        if family == socket.AF_INET:
+            sock.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, PMTUDISC_DONT)
+        else:
+            sock.setsockopt(socket.IPPROTO_IPV6, IPV6_MTU_DISCOVER, PMTUDISC_DONT)
+        self._socket = sock
+        self._loop.watch(sock.fileno(), select.EPOLLIN, self._on_readable)
+
+    def close(self) -> None:
+        """Close the socket. Datagrams in flight are lost."""
+        if self._socket is not None:
+            self._loop.forget(self._socket.fileno())
+            self._socket.close()
+            self._socket = None
+
+    def send(self, peer: RemotePeer, payload: bytes, traffic_class: int = 0, kind: int | None = None) -> None:
+        """Send a datagram to a remote peer, in two parts if it is too large together with its header."""
+        if self._socket is None or self._ring is None:
+            return  # dropped, as on a network that is down
+        whole = Datagram(
+            peer.kind if kind is None else kind,
+            traffic_class,
+            peer.epoch,
+            self._sender.life,
+            self._sender.next(peer.epoch),
+            peer.instance,
+            peer.source,
+            peer.destination,
+            peer.source_port,
+            peer.port,
+            peer.tags,
+            payload,
+            peer.party,
+        )
+        parts = (whole,) if goes_whole(whole) else cut(whole, self._sender.next(peer.epoch))
+        with suppress(OSError):  # dropped: the queue is full, or the network is down
+            for part in parts:
+                self._socket.sendto(datagram.encode(part, self._ring), socket.MSG_DONTWAIT, peer.address)
+        self._stats.add("udp_sent")
+
+    def _check_source(self, received: Datagram, source: str) -> None:
+        """Raise Unauthenticated if a host uses another's epoch, by which conversations are found, or identity."""
+        if not received.sender.startswith(tunnel.host_bytes(source)):
+            raise Unauthenticated("it has the epoch of another host's relay")
+        check_source(self._table, source, received.party, opens=received.kind & ~datagram.FIRST == datagram.DATA)
+
+    def _on_readable(self, _events: int) -> None:
+        for _ in range(_READS_PER_EVENT):
+            if self._socket is None:
+                return
+            try:
+                data, address = self._socket.recvfrom(1 << 16)
+            except BlockingIOError:
+                return
+            except OSError:
+                continue
+            if self._ring is None:
+                continue
+            try:
+                received = datagram.verify(data, self._ring, self._sender.life, self._windows)
+                self._check_source(received, address[0])
+            except Refused as refused:
+                self._stats.add(f"udp_{refused.reason}")
+                continue
+            if self._windows.full:  # no sender's window may be evicted, so start a new epoch and publish it
+                self._new_epoch()
+                self.on_new_epoch()
+            whole: Datagram | None = received
+            if received.kind & (datagram.FIRST | datagram.REST):
+                whole = self._parts.join(received)
+            if whole is None:
+                continue
+            self._stats.add("udp_arrived")
+            self._on_datagram(whole, (address[0], address[1]))
