@@ -156,7 +156,7 @@ def _serve_with_care(server: int, client: int) -> None:
         name = int.from_bytes(ours.getsockopt(level, _COOKIE, 8), "little")
         record(shared, 4096, name, 1, 1, 2, 0, turn, a2, host, host)
         ioctl(listener, _ADD, addition(call, _SET, ours.fileno(), number, 0))
-        last.close_and_tell(copy)
+        last.close_and_check(copy)
         if parked is not None:
             waiter, thread, place, size = parked
             if place:

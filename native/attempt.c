@@ -65,6 +65,6 @@ bool attempt_close_last(struct attempt *attempt)
     attempt->sock = -1;
     if (!checked(epoll_wait(epoll, &event, 1, 0)))
         return true;
-    METHOD(last_reference, _begin);
+    METHOD(last_reference, _open_epoll);
     return false;
 }

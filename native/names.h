@@ -71,7 +71,7 @@
     CLASS(Recorder) X(allowed) X(ended) X(entry_of) X(generation) X(totals) \
     CLASS(Entry) X(reference) X(total) \
     CLASS(Writer) X(_records) X(words) \
-    CLASS(LastReference) X(_begin) X(fd) \
+    CLASS(LastReference) X(_open_epoll) X(fd) \
     CLASS(socket) X(fileno) \
     CLASS(frozenset) X(isdisjoint) \
     CLASS(core_support) X(AUTO_TCP) X(COUNTERS) X(DELAYING) X(EPOLL_LARGE) X(MAX_EPOLLS_SEARCHED) X(RECEIVE_BUFFER) \

@@ -56,7 +56,7 @@ def launch(command: Sequence[str], run_dir: str, timeout: float) -> tuple[subpro
 
 
 def _run(
-    command: Sequence[str], timeout: float, group: control_groups.Group | None = None, run_dir: str = ""
+    command: Sequence[str], timeout: float, group: control_groups.ControlGroup | None = None, run_dir: str = ""
 ) -> subprocess.CompletedProcess[bytes]:
     """Run the command without the caller's limits. If permitted, move it from `group` to the switch's own cgroup."""
 

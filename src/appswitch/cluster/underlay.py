@@ -6,7 +6,7 @@ import ipaddress
 import socket
 from collections.abc import Iterable, Sequence
 
-from appswitch.linux.addresses import Assigned
+from appswitch.linux.addresses import InterfaceAddress
 
 _ANY_PORT = 9  # nothing is sent
 
@@ -29,7 +29,7 @@ def can_be_reached(text: str) -> bool:
     return not (address.is_unspecified or address.is_multicast or "%" in text or text == "255.255.255.255")
 
 
-def choose(wanted: str, there: Sequence[Assigned], now: str = "") -> str:
+def choose(wanted: str, there: Sequence[InterfaceAddress], now: str = "") -> str:
     """The address for an interface's name, or an address itself, among those that are there. NoAddress.
 
     An interface's IPv4 address comes before IPv6 ones. `now`, the one used last, is kept as long as it is there, and

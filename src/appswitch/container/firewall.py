@@ -21,7 +21,7 @@ _NETLINK_NETFILTER, _NFT_GETRULE = 12, 10 << 8 | 7
 
 def mark(pid: int) -> None:
     """Mark this process's namespace as one in which a container may set rules at any time. Raises OSError."""
-    with other_namespace.of_process(pid), netlink.Route() as route:
+    with other_namespace.of_process(pid), netlink.RouteSocket() as route:
         route.ask((_RTM_NEWLINK, frames.ACK, _LOOPBACK_IFINFOMSG + frames.attribute(_IFLA_IFALIAS, _MARKER_ALIAS)))
 
 

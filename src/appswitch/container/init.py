@@ -67,7 +67,7 @@ def confine(sock: socket.socket, capabilities: list[int], runtime: socket.socket
     Raises Refusal if it fails or times out, or if the connection to the runtime wrapper closes first.
     """
     bpf_filter = seccomp_filter()
-    use_landlock = not features.left_out(features.LANDLOCK) and landlock.abi() >= landlock.NETWORK
+    use_landlock = not features.left_out(features.LANDLOCK) and landlock.abi() >= landlock.NETWORK_ABI
     poll = select.poll()
     poll.register(sock, select.POLLIN)
     poll.register(runtime, 0)

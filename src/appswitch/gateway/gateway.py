@@ -74,7 +74,7 @@ class GatewayProcess:
             self._loop.watch(fd, select.EPOLLIN, self._on_change)
         self._loop.watch(self._services.fd, select.EPOLLIN, self._on_services)
         self._loop.watch(self._cuts.fd, select.EPOLLIN, self._on_cut)
-        priority.be_ordinary()  # outside clients control its load, so it gets no raised priority
+        priority.reset_priority()  # outside clients control its load, so it gets no raised priority
         gc.freeze()
         ingress, egress, gauges = self._context.ingress, self._context.egress, Gauges("state")
         while not (self._draining and ingress.is_idle and egress.is_idle):

@@ -11,7 +11,7 @@ from appswitch.gateway.context import GatewayContext
 from appswitch.gateway.ingress_port import Admit, IngressPort
 from appswitch.gateway.stored_sockets import StoredSockets
 from appswitch.gateway.target import Target
-from appswitch.linux.addresses import Assigned
+from appswitch.linux.addresses import InterfaceAddress
 from appswitch.linux.timers import Timer
 from appswitch.model.exposure import ANY4, ANY6
 from appswitch.model.publication import GatewayPort, Publication
@@ -23,7 +23,7 @@ log = logging.getLogger("appswitch.gateway")
 _RECHECK_INTERVAL = 30.0
 
 
-def select_addresses(selectors: Sequence[str], assigned: Sequence[Assigned]) -> list[str]:
+def select_addresses(selectors: Sequence[str], assigned: Sequence[InterfaceAddress]) -> list[str]:
     """Return the assigned addresses that match the interfaces, addresses and wildcards given to `--gateway`.
 
     A wildcard expands to each address of its family, so that UDP replies come from the address that the client used.

@@ -64,7 +64,7 @@ class Compiler:
         self._requests: list[tuple[int, float]] = []
 
     def run(self) -> NoReturn:
-        priority.favour_own()  # listen() waits for it
+        priority.raise_priority()  # listen() waits for it
         self._watch(signalfd.block_all(signal.SIGTERM), self._exit)
         self._watch(self._control.fileno(), self._on_message)
         self._watch(self._bell.fd, self._on_bell)

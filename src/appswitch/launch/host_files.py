@@ -57,7 +57,7 @@ def begin(resolv_conf: str, aside: str, hostname: str, address: str) -> None:
     """
     found = beneath()
     try:
-        namespace.hold_files(aside)
+        namespace.mount_tmpfs(aside)
         _write(aside + _OWN_HOSTS, hosts(read_hosts(), hostname, address))
     except OSError:  # no room: its name leads where it leads on the host
         found[HOSTS] = None
@@ -95,7 +95,7 @@ def _identity(path: str) -> tuple[int, int] | None:
 def _lay(resolv_conf: str, aside: str, found: Beneath) -> None:
     for target, source in ((RESOLV_CONF, resolv_conf), (HOSTS, aside + _OWN_HOSTS)):
         if found[target] is not None and _identity(target) == found[target]:
-            namespace.cover(target, source)
+            namespace.mount_over(target, source)
 
 
 def read_hosts() -> bytes:

@@ -43,7 +43,7 @@ def confined(plan: Plan, uid: int) -> Iterator[Handover]:
                 host_files.give(plan.aside, uid)
             for directory in _RESOLVERS:
                 with suppress(FileNotFoundError):
-                    namespace.hold_files(directory)
+                    namespace.mount_tmpfs(directory)
         except namespace_setup.SetupError as error:
             raise LaunchError(str(error)) from None
         except OSError as error:
@@ -71,7 +71,7 @@ def confined(plan: Plan, uid: int) -> Iterator[Handover]:
 def _pin_namespace(aside: str) -> None:
     """Make it last as long as the program, even without a switch: its number must not pass to another program."""
     os.close(os.open(f"{aside}/net", os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
-    namespace.cover(f"{aside}/net", "/proc/self/ns/net")
+    namespace.mount_over(f"{aside}/net", "/proc/self/ns/net")
 
 
 def build_filter() -> bytes:

@@ -116,7 +116,7 @@ def build(plan: Plan) -> ProgramNamespace:
     made = furnish(plan)
     if plan.hostname:
         with _Step(f"set the hostname to {plan.hostname}", "leave --hostname out"):
-            namespace.name(plan.hostname)
+            namespace.set_hostname(plan.hostname)
     with _Step(f"mount {plan.resolv_conf} over /etc/resolv.conf", "check that this user can read that file"):
         host_files.begin(plan.resolv_conf, plan.aside, os.uname().nodename, plan.addresses[0])
     return made
@@ -132,7 +132,7 @@ def furnish(plan: Plan) -> ProgramNamespace:
     with _Step("create a network device", "check that this kernel has the tun or veth module"):
         name = ENGINE_DEVICE if plan.as_engine else DEVICE
         end = device.open_device(name)
-    with netlink.Route() as route:
+    with netlink.RouteSocket() as route:
         with _Step("bring up loopback", _NO_REMEDY):
             loopback = socket.if_nametoindex("lo")
             _bring_up_loopback(route, loopback)
@@ -255,7 +255,7 @@ def _connect_device(route: netlink.Requests, index: int, plan: Plan, *, ipv6: bo
             route.ask(netlink.no_multicast_message(index))
 
 
-def _let_out(route: netlink.Route, index: int, addresses: list[str]) -> list[int]:
+def _let_out(route: netlink.RouteSocket, index: int, addresses: list[str]) -> list[int]:
     """Prepare the way by which datagrams to the program's own addresses can leave, and come from outside."""
     try:
         route.ask(*_let_out_messages(index, addresses))
@@ -263,7 +263,7 @@ def _let_out(route: netlink.Route, index: int, addresses: list[str]) -> list[int
         _write_sysctl(_RP_FILTER, "0", needed=_read_sysctl(_RP_FILTER).strip() == "1")
     except OSError:
         return []
-    return [netlink.Route().detach()]
+    return [netlink.RouteSocket().detach()]
 
 
 def _let_out_messages(index: int, addresses: list[str]) -> list[netlink.Message]:

@@ -1,10 +1,11 @@
-"""The kernel's interfaces, a file for each. Any package may call them; they import no other and decide nothing.
+"""Thin wrappers for the kernel's interfaces, one in each file. They import no other package and make no decisions.
 
-Other processes: `seccomp`, `procmem`, `pidfd`, `procfs`, `ptrace`, `epoll`, `signals`, `capabilities`.
-A program's network: `namespace`, `device`, `netlink`, `rules`, `landlock`. The host's: `addresses`, `routes`, `links`.
-Sockets: `sockaddr`, `sockopt`, `sock_diag`, `udp_diag`, `ports`. Waiting: `event_loop`, `acceptor`, `timers`,
-`timerfd`, `signalfd`.
-What this system lacks or refuses: `features`, `probe`, `access`.
+- Inspecting other processes: `seccomp`, `procmem`, `pidfd`, `procfs`, `ptrace`, `epoll`, `signals`, `capabilities`.
+- A program's network: `namespace`, `device`, `netlink`, `rules`, `landlock`. The host's: `addresses`, `routes`,
+  `links`.
+- Sockets: `sockaddr`, `sockopt`, `sock_diag`, `udp_diag`, `ports`.
+- Event loops: `event_loop`, `acceptor`, `timers`, `timerfd`, `signalfd`.
+- Detecting what this system lacks or forbids: `features`, `probe`, `access`.
 """
 
 import os

@@ -1,11 +1,11 @@
-"""What differs from one processor to the next: system call numbers and the audit architecture."""
+"""Constants that depend on the processor architecture: system call numbers and the audit architecture."""
 
 from __future__ import annotations
 
 import os
 from types import SimpleNamespace
 
-# asm-generic numbers (since Linux 5.1 new calls have one number everywhere)
+# Calls added since Linux 5.1 have the same number on all architectures.
 COMMON = {
     "pidfd_send_signal": 424,
     "io_uring_setup": 425,

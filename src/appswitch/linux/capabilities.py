@@ -1,4 +1,4 @@
-"""What a thread may do in the network namespace of a socket (capabilities(7), user_namespaces(7))."""
+"""Checks another thread's privileges in the network namespace of a socket (capabilities(7), user_namespaces(7))."""
 
 from __future__ import annotations
 
@@ -8,57 +8,60 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 NET_BIND_SERVICE, NET_ADMIN = 10, 12
-SIOCGSKNS = 0x894C  # a descriptor of the socket's network namespace
+SIOCGSKNS = 0x894C  # returns a descriptor for the socket's network namespace
 _NS_GET_USERNS, _NS_GET_PARENT, _NS_GET_OWNER_UID = 0xB701, 0xB702, 0xB704
 
 
 def has(tid: int, capability: int, sock: int) -> bool:
-    """Has the thread this capability there? It has those of its own user namespace, and all in those it made."""
+    """Return whether the thread has this capability in the socket's network namespace.
+
+    Its effective capabilities apply in its user namespace and below. It has all of them in a child that its user owns.
+    """
     try:
         with open(f"/proc/{tid}/status", "rb") as file:
             status = dict(line.split(b":", 1) for line in file if b":" in line)
-        own = os.stat(f"/proc/{tid}/ns/user")
-        place = _related(fcntl.ioctl(sock, SIOCGSKNS), _NS_GET_USERNS)
+        thread_ns = os.stat(f"/proc/{tid}/ns/user")
+        user_ns = _step_to(fcntl.ioctl(sock, SIOCGSKNS), _NS_GET_USERNS)
     except OSError:
         return False
-    uid, made_by = int(status[b"Uid"].split()[1]), -1
+    uid, creator_uid = int(status[b"Uid"].split()[1]), -1
     try:
-        while not os.path.samestat(os.fstat(place), own):
-            made_by = _owner(place)
-            place = _related(place, _NS_GET_PARENT)
+        while not os.path.samestat(os.fstat(user_ns), thread_ns):
+            creator_uid = _owner_uid(user_ns)
+            user_ns = _step_to(user_ns, _NS_GET_PARENT)
     except OSError:
-        return False  # the thread's is none of those around the socket's
-    os.close(place)
-    return made_by == uid or bool(int(status[b"CapEff"], 16) >> capability & 1)
+        return False  # the thread's user namespace is not an ancestor of the socket's
+    os.close(user_ns)
+    return creator_uid == uid or bool(int(status[b"CapEff"], 16) >> capability & 1)
 
 
 def is_inside(pid: int, sockets: Iterable[int]) -> bool:
-    """Is the process in or below the user namespace that owns one of these sockets' networks? Raises OSError."""
+    """Return whether the process is in or below the user namespace of one of these sockets. Raises OSError."""
     owners = set()
     for sock in sockets:
-        with suppress(PermissionError):  # a network that is not ours to look at
-            place = _related(fcntl.ioctl(sock, SIOCGSKNS), _NS_GET_USERNS)
-            owners.add(os.fstat(place).st_ino)
-            os.close(place)
-    place = os.open(f"/proc/{pid}/ns/user", os.O_RDONLY | os.O_CLOEXEC)
+        with suppress(PermissionError):  # we may not inspect this network namespace
+            user_ns = _step_to(fcntl.ioctl(sock, SIOCGSKNS), _NS_GET_USERNS)
+            owners.add(os.fstat(user_ns).st_ino)
+            os.close(user_ns)
+    user_ns = os.open(f"/proc/{pid}/ns/user", os.O_RDONLY | os.O_CLOEXEC)
     try:
-        while os.fstat(place).st_ino not in owners:
-            place = _related(place, _NS_GET_PARENT)
-    except PermissionError:  # it has no parent
+        while os.fstat(user_ns).st_ino not in owners:
+            user_ns = _step_to(user_ns, _NS_GET_PARENT)
+    except PermissionError:  # there is no further parent
         return False
-    os.close(place)
+    os.close(user_ns)
     return True
 
 
-def _related(namespace: int, request: int) -> int:
-    """The namespace that belongs to this one, which is closed."""
+def _step_to(namespace: int, request: int) -> int:
+    """Close this namespace descriptor, and return one for the related namespace that the ioctl `request` gives."""
     try:
         return fcntl.ioctl(namespace, request)
     finally:
         os.close(namespace)
 
 
-def _owner(namespace: int) -> int:
+def _owner_uid(namespace: int) -> int:
     uid = bytearray(4)
     fcntl.ioctl(namespace, _NS_GET_OWNER_UID, uid)
     return int.from_bytes(uid, "little")

@@ -1,15 +1,17 @@
-"""The time since boot. All processes share it, nobody sets it, and it goes on while the machine sleeps."""
+"""The boot-time clock. All processes share it, it cannot be set, and it keeps running while the machine is
+suspended.
+"""
 
 from __future__ import annotations
 
 import time
 from functools import partial
 
-#: In nanoseconds.
+#: Returns the nanoseconds since boot.
 now = partial(time.clock_gettime_ns, time.CLOCK_BOOTTIME)
 
 
 def boot() -> float:
-    """When the machine booted, by the wall clock as it is set now."""
-    # A pause between the two readings makes the result too early.
+    """Return the Unix time of the boot, according to the current setting of the wall clock."""
+    # A delay between the two readings makes the result too early, so take the latest of three.
     return round(max(time.time() - now() / 1e9 for _ in range(3)), 3)

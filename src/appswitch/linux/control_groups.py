@@ -1,6 +1,7 @@
-"""Control groups of version 2 (cgroups(7)): in whose a switch would be, and one of its own.
+"""Finds this process's cgroup v2 (cgroups(7)), and moves the switch into a control group of its own.
 
-What ends a service or a session ends all processes of its group; a switch is there for others, too.
+Stopping a service or a login session kills all processes in its group. The switch serves other programs too, so it must
+leave the group in which it was started.
 """
 
 from __future__ import annotations
@@ -10,20 +11,20 @@ import time
 from typing import NamedTuple
 
 _NAME = "appswitch"
-#: Seconds that the other processes of a group may take to end before it is removed.
-_PATIENCE = 2.0
-_POLL = 0.02
+#: Seconds to wait for the other processes of a group to exit, so that it can be removed.
+_EXIT_TIMEOUT = 2.0
+_POLL_INTERVAL = 0.02
 
 
-class Group(NamedTuple):
-    """`path`: from the top of what can be seen; `mount`: the directory of that top."""
+class ControlGroup(NamedTuple):
+    """A control group. `mount` is the mount point of the visible hierarchy, and `path` is relative to it."""
 
     mount: str
     path: str
 
     @property
     def unit(self) -> str | None:
-        """The service, session or other unit of systemd's that this group is, or is in."""
+        """The systemd service or scope (such as a session) that contains this group, or None."""
         for name in reversed(self.path.split("/")):
             if name.endswith((".service", ".scope")) and not name.startswith(("user@", "init.scope", _NAME)):
                 return name
@@ -31,18 +32,18 @@ class Group(NamedTuple):
 
     @property
     def is_session(self) -> bool:
-        """Is it that of a log-in?"""
+        """Whether the group belongs to a login session."""
         return (self.unit or "").startswith("session-")
 
-    def outside(self) -> list[str]:
-        """Directories of the groups around the unit, or around the group if it is none, the outermost first."""
+    def ancestors(self) -> list[str]:
+        """Return the directories of the groups above the unit, or above this group if it has none, outermost first."""
         names = self.path.strip("/").split("/")
         inner = names.index(self.unit) if self.unit else len(names) - 1
         return [os.path.join(self.mount, *names[:count]) for count in range(inner + 1)]
 
 
-def own() -> Group | None:
-    """That of this process; None where there are none to be seen."""
+def own() -> ControlGroup | None:
+    """Return this process's control group, or None if no cgroup v2 hierarchy is visible."""
     try:
         with open("/proc/self/cgroup", encoding="utf-8", errors="surrogateescape") as groups:
             path = next((line[3:].rstrip("\n") for line in groups if line.startswith("0::")), None)
@@ -52,35 +53,35 @@ def own() -> Group | None:
                 if path is not None and fields[fields.index("-") + 1] == "cgroup2":
                     top, mount = fields[3].rstrip("/"), fields[4]
                     if path.startswith(f"{top}/"):
-                        return Group(mount, path[len(top) :])
+                        return ControlGroup(mount, path[len(top) :])
     except OSError:
         pass
     return None
 
 
-def enter_own(group: Group, run_dir: str) -> None:
-    """Move this process into a group for the switch of `run_dir`, outside of this one, if that may be done."""
+def enter_own(group: ControlGroup, run_dir: str) -> None:
+    """Move this process out of `group` into a new group for the switch of `run_dir`, if that is permitted."""
     name = directory_name(run_dir)
-    for around in group.outside():
-        made = f"{around}/{name}"
+    for ancestor in group.ancestors():
+        directory = f"{ancestor}/{name}"
         try:
-            os.makedirs(made, exist_ok=True)
-            move_into(made)
+            os.makedirs(directory, exist_ok=True)
+            move_into(directory)
             return
         except OSError:
-            _remove(made)
+            _remove(directory)
 
 
 def directory_name(run_dir: str) -> str:
-    """Of the group for a switch."""
+    """Return the name of the group for the switch of `run_dir`."""
     return f"{_NAME}{run_dir.replace('/', '-')}"[-200:]
 
 
-def has_own(group: Group, run_dir: str) -> bool:
-    """Has the switch of `run_dir` a group outside of this one, with its processes in it?"""
-    for around in group.outside():
+def has_own(group: ControlGroup, run_dir: str) -> bool:
+    """Return whether the switch of `run_dir` has a populated group of its own outside `group`."""
+    for ancestor in group.ancestors():
         try:
-            with open(f"{around}/{directory_name(run_dir)}/cgroup.procs", "rb") as processes:
+            with open(f"{ancestor}/{directory_name(run_dir)}/cgroup.procs", "rb") as processes:
                 if processes.read(1):
                     return True
         except OSError:
@@ -88,32 +89,32 @@ def has_own(group: Group, run_dir: str) -> bool:
     return False
 
 
-def dissolve(run_dir: str) -> None:
-    """Leave the group of the switch of `run_dir`, if this process is in it, and remove it when all have left."""
+def leave_and_remove(run_dir: str) -> None:
+    """Leave the group of the switch of `run_dir` if this process is in it, and remove the group once it is empty."""
     group = own()
     if group is None:
         return
     if os.path.basename(group.path) != directory_name(run_dir):
-        for around in group.outside():  # an earlier switch's, in which the tracers of adopted programs have stayed
-            _remove(f"{around}/{directory_name(run_dir)}")
+        for ancestor in group.ancestors():  # an earlier switch's group, in which its tracers stayed
+            _remove(f"{ancestor}/{directory_name(run_dir)}")
         return
-    made = group.mount + group.path
+    directory = group.mount + group.path
     try:
-        move_into(os.path.dirname(made))
+        move_into(os.path.dirname(directory))
     except OSError:
         return
-    until = time.monotonic() + _PATIENCE
-    while not _remove(made) and time.monotonic() < until:
-        time.sleep(_POLL)
+    deadline = time.monotonic() + _EXIT_TIMEOUT
+    while not _remove(directory) and time.monotonic() < deadline:
+        time.sleep(_POLL_INTERVAL)
 
 
 def move_into(directory: str) -> None:
     with open(f"{directory}/cgroup.procs", "wb", buffering=0) as processes:
-        processes.write(b"0")  # whoever writes
+        processes.write(b"0")  # 0 means the writing process
 
 
 def _remove(directory: str) -> bool:
-    """False while a process is in it."""
+    """Remove a group. Return False if it still contains a process."""
     try:
         os.rmdir(directory)
     except FileNotFoundError:

@@ -1,4 +1,4 @@
-"""How many processors this process can use: by its affinity, and by the quotas of its control groups."""
+"""Counts the CPUs that this process can use, given its affinity and the quotas of its control groups."""
 
 from __future__ import annotations
 
@@ -9,22 +9,22 @@ from contextlib import suppress
 from pathlib import Path
 
 
-def usable(own: str = "/proc/self/cgroup", top: str = "/sys/fs/cgroup") -> int:
-    """A quota of 1.5 processors counts as two."""
-    return min([len(os.sched_getaffinity(0)), *map(math.ceil, _quotas(Path(own), Path(top)))])
+def usable(cgroup_file: str = "/proc/self/cgroup", cgroup_root: str = "/sys/fs/cgroup") -> int:
+    """Return the number of usable CPUs. Quotas are rounded up, so 1.5 counts as 2."""
+    return min([len(os.sched_getaffinity(0)), *map(math.ceil, _quotas(Path(cgroup_file), Path(cgroup_root)))])
 
 
-def _quotas(own: Path, top: Path) -> Iterator[float]:
-    """In processors, of the process's groups and all groups above them."""
+def _quotas(cgroup_file: Path, cgroup_root: Path) -> Iterator[float]:
+    """Yield the quotas, in CPUs, of the process's control groups and their ancestors."""
     try:
-        lines = own.read_text(encoding="utf-8", errors="surrogateescape").splitlines()
+        lines = cgroup_file.read_text(encoding="utf-8", errors="surrogateescape").splitlines()
     except OSError:
         return
     for _, controllers, path in (line.split(":", 2) for line in lines if line.count(":") >= 2):
         if not controllers:
-            root, files = top, ["cpu.max"]
-        elif "cpu" in controllers.split(","):  # version 1
-            root, files = top / controllers, ["cpu.cfs_quota_us", "cpu.cfs_period_us"]
+            root, files = cgroup_root, ["cpu.max"]
+        elif "cpu" in controllers.split(","):  # cgroup v1
+            root, files = cgroup_root / controllers, ["cpu.cfs_quota_us", "cpu.cfs_period_us"]
         else:
             continue
         group = Path(path.lstrip("/"))

@@ -1,4 +1,4 @@
-"""Making a call with another thread's effective user and groups (credentials(7))."""
+"""Calls a function with another thread's effective user and groups (credentials(7))."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from typing import NamedTuple
 from appswitch.linux import libc
 from appswitch.linux.arch import MACHINE
 
-#: setgroups, setresgid and setresuid. The C library's wrappers would change all threads.
-_CALLS = {"x86_64": (116, 119, 117), "aarch64": (159, 149, 147)}
+#: The numbers of setgroups, setresgid and setresuid. The C library's wrappers would change all threads.
+_SYSCALL_NUMBERS = {"x86_64": (116, 119, 117), "aarch64": (159, 149, 147)}
 _PR_GET_DUMPABLE, _PR_SET_DUMPABLE = 3, 4
 _UNCHANGED = -1
 
@@ -25,26 +25,28 @@ class Credentials(NamedTuple):
 
 
 def of_thread(tid: int) -> Credentials:
-    """As this process's user namespace sees them. Raises OSError."""
+    """Return a thread's effective credentials, as this process's user namespace sees them. Raises OSError."""
     with open(f"/proc/{tid}/status", "rb") as file:
         fields = {key: value.split() for key, _, value in (line.partition(b":") for line in file)}
     return Credentials(int(fields[b"Uid"][1]), int(fields[b"Gid"][1]), [int(word) for word in fields[b"Groups"]])
 
 
-def call_as(who: Credentials, function: Callable[[], object]) -> None:
-    """Call `function` in a thread that has these credentials. Needs root. Raises OSError, or what `function` raises.
+def call_as(credentials: Credentials, function: Callable[[], object]) -> None:
+    """Call `function` in a new thread with these credentials. Needs root. Raises OSError, or what `function` raises.
 
-    The thread keeps its real and saved user, so that `who` can neither signal nor trace it.
+    The thread keeps its real and saved user ID, so that the other user can neither signal nor trace it.
     """
-    setgroups, setresgid, setresuid = _CALLS[MACHINE]
+    setgroups, setresgid, setresuid = _SYSCALL_NUMBERS[MACHINE]
     errors: list[Exception] = []
 
     def run() -> None:
         try:
-            if sorted(who.groups) != sorted(os.getgroups()):  # a user namespace may forbid even an idle setgroups()
-                libc.syscall(setgroups, len(who.groups), struct.pack(f"{len(who.groups)}I", *who.groups))
-            libc.syscall(setresgid, _UNCHANGED, who.gid, _UNCHANGED)
-            libc.syscall(setresuid, _UNCHANGED, who.uid, _UNCHANGED)
+            if sorted(credentials.groups) != sorted(os.getgroups()):  # a user namespace may forbid even a no-op
+                libc.syscall(
+                    setgroups, len(credentials.groups), struct.pack(f"{len(credentials.groups)}I", *credentials.groups)
+                )
+            libc.syscall(setresgid, _UNCHANGED, credentials.gid, _UNCHANGED)
+            libc.syscall(setresuid, _UNCHANGED, credentials.uid, _UNCHANGED)
             function()
         except Exception as error:
             errors.append(error)
@@ -56,7 +58,7 @@ def call_as(who: Credentials, function: Callable[[], object]) -> None:
     except RuntimeError:
         raise OSError(errno.ENOBUFS, "cannot start a thread") from None
     thread.join()
-    if dumpable == 1:  # the kernel has reset it for the whole process
+    if dumpable == 1:  # the kernel has cleared the flag for the whole process
         libc.call("prctl", _PR_SET_DUMPABLE, 1, 0, 0, 0)
     if errors:
         raise errors[0]

@@ -12,7 +12,7 @@ _NUMBERS = {"rp_filter": 8, "accept_local": 23, "route_localnet": 26}
 
 
 def ipv4_message(index: int, **settings: int) -> netlink.Message:
-    """The request that gives a device these settings."""
+    """Return the request that applies these settings to the device with this index."""
     values = b"".join(attribute(_NUMBERS[name], struct.pack("=I", value)) for name, value in settings.items())
     spec = attribute(_IFLA_AF_SPEC, attribute(socket.AF_INET, attribute(_IFLA_INET_CONF, values)))
     return _RTM_NEWLINK, ACK, struct.pack("=BxHiII", 0, 0, index, 0, 0) + spec

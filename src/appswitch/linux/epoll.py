@@ -1,4 +1,8 @@
-"""epoll(7) from outside: is a file registered in another process's epoll, and is anybody else holding a file?"""
+"""Inspects and edits another process's epoll(7) registrations, and tests whether a file has other references.
+
+The worker needs this when it replaces a program's socket: the registrations must move to the new socket. In this file,
+`number` is a descriptor number in the program, and `epoll` is our own copy of its epoll descriptor.
+"""
 
 from __future__ import annotations
 
@@ -18,37 +22,40 @@ EVENTPOLL = "anon_inode:[eventpoll]"
 _CTL_ADD, _CTL_DEL, _CTL_MOD = 1, 2, 3
 _epoll_ctl = libc.epoll_ctl
 _epoll_ctl.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_char_p)
-_EVENT = struct.Struct("=IQ" if os.uname().machine == "x86_64" else "I4xQ")  # packed on x86-64 alone
-_me = os.getpid
+_EVENT = struct.Struct("=IQ" if os.uname().machine == "x86_64" else "I4xQ")  # packed only on x86-64
+_getpid = os.getpid
 
-#: Our numbers of files with record locks, all of which are lost when any of their descriptors is closed (fcntl(2)).
+#: Our descriptor numbers that must never be borrowed, because their files have record locks. Closing any descriptor of
+#: a file releases all of those (fcntl(2)).
 never_lent: set[int] = set()
-_ALWAYS = select.EPOLLOUT | select.EPOLLHUP
-#: Reported whether asked for or not, unless EPOLLONESHOT has fired.
-_UNASKED = select.EPOLLERR | select.EPOLLHUP
+_ALWAYS_READY = select.EPOLLOUT | select.EPOLLHUP
+#: epoll always reports these events, unless EPOLLONESHOT has fired.
+_IMPLICIT_EVENTS = select.EPOLLERR | select.EPOLLHUP
 
 
-class _Slot(ctypes.Structure):
+class _KcmpEpollSlot(ctypes.Structure):
+    """struct kcmp_epoll_slot."""
+
     _fields_ = (("efd", ctypes.c_uint32), ("tfd", ctypes.c_uint32), ("toff", ctypes.c_uint32))
 
 
 def registered(tid: int, epoll_number: int, number: int, ours: int) -> bool | None:
-    """Is the file of our descriptor `ours` registered under `number` in the thread's epoll descriptor (kcmp(2))?
+    """Return whether the file of our descriptor `ours` is registered under `number` in the thread's epoll (kcmp(2)).
 
-    None when that descriptor is no epoll (any more).
+    Return None if `epoll_number` is not, or no longer, an epoll.
     """
-    slot = _Slot(epoll_number, number, 0)
+    slot = _KcmpEpollSlot(epoll_number, number, 0)
     while True:
-        result = libc.syscall(NR.kcmp, _me(), tid, _KCMP_EPOLL_TFD, ours, ctypes.byref(slot))
+        result = libc.syscall(NR.kcmp, _getpid(), tid, _KCMP_EPOLL_TFD, ours, ctypes.byref(slot))
         if result == 0:
             return True
         if result < 0:
             return False if ctypes.get_errno() == 2 else None
-        slot.toff += 1  # another file was registered under the same number before
+        slot.toff += 1  # another file was registered under the same number; try the next one
 
 
 def add(epoll: int, fd: int, events: int, data: int) -> None:
-    """EPOLL_CTL_ADD with data of our choice (select.epoll always gives the descriptor's number)."""
+    """Register a descriptor with arbitrary user data. select.epoll always uses the descriptor's number."""
     _control(epoll, _CTL_ADD, fd, events, data)
 
 
@@ -63,46 +70,48 @@ def _control(epoll: int, operation: int, fd: int, events: int, data: int) -> Non
 
 
 class LastReference:
-    """Tells whether a descriptor of ours is the last reference to its open file.
+    """Detects whether a descriptor of ours is the last reference to its open file.
 
-    An epoll item lives as long as the file does: add it, close our descriptor, and see whether it still reports.
+    An epoll registration lives as long as the file. So we register it, close it, and check whether it still reports.
     """
 
     __slots__ = ("_epoll", "fd")
 
     def __init__(self) -> None:
-        self._begin()
+        self._open_epoll()
 
-    def _begin(self) -> None:
+    def _open_epoll(self) -> None:
         self._epoll = select.epoll()
         self.fd = self._epoll.fileno()
 
-    def close_and_tell(self, fd: int) -> bool:
-        """Close `fd` (of a socket that is always ready, as an unconnected TCP one is); True if nobody else has it."""
+    def close_and_check(self, fd: int) -> bool:
+        """Close `fd`, and return True if it was the last reference. It must be always ready, like an unconnected
+        socket.
+        """
         try:
-            self._epoll.register(fd, _ALWAYS)
+            self._epoll.register(fd, _ALWAYS_READY)
         finally:
             os.close(fd)
         if not self._epoll.poll(0, 1):
             return True
-        self._epoll.close()  # the item cannot be named any more: begin anew
-        self._begin()
+        self._epoll.close()  # the registration can no longer be removed, so start a new epoll
+        self._open_epoll()
         return False
 
 
 def registration(tid: int, epoll_number: int, number: int) -> tuple[int, int] | None:
-    """(events, data) under which `number` is registered in the thread's epoll (proc_pid_fdinfo(5), "tfd:")."""
+    """Return the events and data of `number` in the thread's epoll, or None (proc_pid_fdinfo(5), "tfd:")."""
     with open(f"/proc/{tid}/fdinfo/{epoll_number}", "rb") as file:
         for line in file:
             if line.startswith(b"tfd:"):
-                words = line.split()
-                if int(words[1]) == number:
-                    return int(words[3], 16), int(words[5], 16)
+                fields = line.split()
+                if int(fields[1]) == number:
+                    return int(fields[3], 16), int(fields[5], 16)
     return None
 
 
-class Item(NamedTuple):
-    """One registration: the number under which it was made, its events and data (epoll_ctl(2))."""
+class EpollItem(NamedTuple):
+    """One epoll registration: the descriptor number under which it was made, its events and its data (epoll_ctl(2))."""
 
     number: int
     events: int
@@ -110,66 +119,69 @@ class Item(NamedTuple):
 
     @property
     def armed(self) -> bool:
-        """False when EPOLLONESHOT has switched it off: such a one cannot be made anew from outside."""
-        return bool(self.events & _UNASKED)
+        """False if EPOLLONESHOT has disabled it. Another process cannot recreate such a registration."""
+        return bool(self.events & _IMPLICIT_EVENTS)
 
 
-def items(tid: int, epoll_number: int, inode: int) -> tuple[list[Item], int]:
-    """All registrations of a file in the thread's epoll, also under numbers that are closed by now; and the length
-    of the list that the kernel makes for that, all of it while it holds the epoll's lock.
+def items(tid: int, epoll_number: int, inode: int) -> tuple[list[EpollItem], int]:
+    """Return all registrations of a file in the thread's epoll, even under numbers that have since been closed.
+
+    Also return the size of the whole listing, which the kernel generates while it holds the epoll's lock.
     """
     with open(f"/proc/{tid}/fdinfo/{epoll_number}", "rb") as file:
         data = file.read()
-    found = []
+    registrations = []
     for line in data.splitlines() if b" ino:%x " % inode in data else ():
         if line.startswith(b"tfd:") and b" ino:%x " % inode in line:
-            words = line.split()
-            found.append(Item(int(words[1]), int(words[3], 16), int(words[5], 16)))
-    return found, len(data)
+            fields = line.split()
+            registrations.append(EpollItem(int(fields[1]), int(fields[3], 16), int(fields[5], 16)))
+    return registrations, len(data)
 
 
 def data_of(fdinfo: str) -> set[int]:
-    """The data of all registrations in an epoll, given the path of its fdinfo file."""
+    """Return the user data of all registrations in an epoll, given the path of its fdinfo file."""
     with open(fdinfo, "rb") as file:
         return {int(line.split()[5], 16) for line in file if line.startswith(b"tfd:")}
 
 
-def put(epoll: int, item: Item, new: int) -> None:
-    """Register our `new` in a program's epoll, of which `epoll` is our copy, as if the program had it at its number."""
-    _as_if_at(epoll, item.number, (new, _CTL_ADD, item.events, item.data))
+def put(epoll: int, item: EpollItem, new: int) -> None:
+    """Register our descriptor `new` in a program's epoll, as if the program had registered it at `item.number`."""
+    _change_at_number(epoll, item.number, (new, _CTL_ADD, item.events, item.data))
 
 
 def take(epoll: int, number: int, fd: int) -> None:
-    """Remove the registration of our `fd` under a number of the program's; none is there: nothing happens."""
+    """Remove the registration of our `fd` under the program's `number`, if there is one."""
     try:
-        _as_if_at(epoll, number, (fd, _CTL_DEL, 0, 0))
+        _change_at_number(epoll, number, (fd, _CTL_DEL, 0, 0))
     except FileNotFoundError:
         pass
 
 
 def move(epoll: int, number: int, old: int, new: int, events: int, data: int) -> None:
-    """In a program's epoll let `new` take the place of `old` under `number`."""
-    _as_if_at(epoll, number, (new, _CTL_ADD, events, data), (old, _CTL_DEL, 0, 0))
+    """Replace the registration of `old` under `number` in a program's epoll with one of `new`."""
+    _change_at_number(epoll, number, (new, _CTL_ADD, events, data), (old, _CTL_DEL, 0, 0))
 
 
 _Change = tuple[int, int, int, int]
-"""Our descriptor, operation, events, data."""
+"""One call of epoll_ctl: our descriptor, the operation, the events and the user data."""
 
 
-def _as_if_at(epoll: int, number: int, *changes: _Change) -> None:
-    """An item is known by file and number, so for a moment our own table has these files at that number; a child's,
-    if it is one of `never_lent`.
+def _change_at_number(epoll: int, number: int, *changes: _Change) -> None:
+    """Apply changes to the registrations under the program's descriptor `number`.
+
+    epoll identifies a registration by file and number, so we must briefly have each file at that number ourselves. If
+    the number is in `never_lent`, a child process does this instead.
     """
     if epoll == number:
         raise ValueError("the epoll itself is at that number")
     if number not in never_lent:
-        _change(epoll, number, changes)
+        _borrow_number(epoll, number, changes)
         return
     child = os.fork()
     if child == 0:
         code = errno.EIO
         try:
-            _change(epoll, number, changes)
+            _borrow_number(epoll, number, changes)
             code = 0
         except OSError as error:
             code = error.errno or code
@@ -180,19 +192,20 @@ def _as_if_at(epoll: int, number: int, *changes: _Change) -> None:
         raise OSError(code, os.strerror(code))
 
 
-def _change(epoll: int, number: int, changes: tuple[_Change, ...]) -> None:
-    above = number + 1  # a copy must not come to lie at that very number
-    kept = [fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, above) for fd, _, _, _ in changes]
+def _borrow_number(epoll: int, number: int, changes: tuple[_Change, ...]) -> None:
+    """Put each file at `number` in turn and call epoll_ctl, then restore our own descriptor at that number."""
+    above = number + 1  # the copies must not land on `number` itself
+    copies = [fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, above) for fd, _, _, _ in changes]
     try:
         saved = fcntl.fcntl(number, fcntl.F_DUPFD_CLOEXEC, above)
     except OSError:
         saved = -1
     try:
-        for fd, (_, operation, events, data) in zip(kept, changes, strict=True):
+        for fd, (_, operation, events, data) in zip(copies, changes, strict=True):
             os.dup2(fd, number, inheritable=False)
             _control(epoll, operation, number, events, data)
     finally:
-        for fd in kept:
+        for fd in copies:
             os.close(fd)
         if saved >= 0:
             os.dup2(saved, number, inheritable=False)

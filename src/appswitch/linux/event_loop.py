@@ -8,25 +8,24 @@ from collections.abc import Callable
 
 from appswitch.linux.timers import Callback, Timers
 
-Ready = Callable[[int], object]
+EventCallback = Callable[[int], object]
 
 
 class EventLoop(Timers):
-    """Calls back who watches a descriptor when it is ready.
+    """Calls a callback when its descriptor is ready.
 
-    A call may come although there is nothing to do (the descriptor's number passed to another in the same
-    turn): who watches must not block.
+    Callbacks must not block, because a call can be spurious if a descriptor's number is reused within one turn.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         super().__init__(clock)
         self._epoll = select.epoll()
-        self._ready: dict[int, Ready] = {}
+        self._callbacks: dict[int, EventCallback] = {}
 
-    def watch(self, fd: int, events: int, ready: Ready) -> None:
-        """Call `ready` with the events whenever `fd` has some of `events`, an error or a hang-up."""
+    def watch(self, fd: int, events: int, callback: EventCallback) -> None:
+        """Call `callback` with the events whenever `fd` has any of `events`, an error or a hang-up."""
         self._epoll.register(fd, events)
-        self._ready[fd] = ready
+        self._callbacks[fd] = callback
 
     def on_readable(self, fd: int, callback: Callback) -> Callback:
         """Call `callback` whenever `fd` is readable. Returns the function that ends the watch."""
@@ -34,34 +33,38 @@ class EventLoop(Timers):
         return lambda: self.forget(fd)
 
     def change(self, fd: int, events: int) -> None:
-        """Watch for other events."""
+        """Change the events that `fd` is watched for."""
         self._epoll.modify(fd, events)
 
     def forget(self, fd: int) -> None:
-        """Stop watching; must come before the close, for others may hold copies of the open file."""
-        if self._ready.pop(fd, None) is not None:
+        """Stop watching `fd`. Call this before closing it, because other descriptors may keep the file registered."""
+        if self._callbacks.pop(fd, None) is not None:
             self._epoll.unregister(fd)
 
     def turn(self, timeout: float | None = None) -> int:
-        """Wait for events or a timer, at most `timeout` seconds, and make the calls. Returns the number of events."""
-        if self._timers and (left := self.next_timeout()) is not None and (timeout is None or left < timeout):
-            timeout = left
-        found = self._epoll.poll(timeout, 256)
-        for fd, events in found:
-            ready = self._ready.get(fd)
-            if ready is not None:
-                self.call(ready, events)
+        """Wait up to `timeout` seconds for events or a timer, and run the callbacks. Return the number of events."""
+        if (
+            self._timers
+            and (next_timer := self.next_timeout()) is not None
+            and (timeout is None or next_timer < timeout)
+        ):
+            timeout = next_timer
+        ready_fds = self._epoll.poll(timeout, 256)
+        for fd, events in ready_fds:
+            callback = self._callbacks.get(fd)
+            if callback is not None:
+                self.call(callback, events)
         if self._timers:
             self.run_timers(self.now())
-        return len(found)
+        return len(ready_fds)
 
     def _fire(self, callback: Callback) -> None:
         self.call(callback)
 
     def call(self, function: Callable[..., object], *args: int) -> None:
-        """How each call is made. Here an error ends the turn."""
+        """Run one callback. Here an exception ends the turn; a subclass can handle it instead."""
         function(*args)
 
     def close(self) -> None:
-        """Give the epoll descriptor back."""
+        """Close the epoll descriptor."""
         self._epoll.close()

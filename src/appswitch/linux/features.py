@@ -1,7 +1,8 @@
-"""What AppSwitch uses of the kernel and a kernel may lack: since when it is there, and what goes without it.
+"""The kernel features that AppSwitch uses and a system may lack, with their requirements and the effect of their
+absence.
 
-Each can be left out, for tests: the environment variable APPSWITCH_WITHOUT, read once at the start of `appswitch up`
-and `appswitch run`, names them with commas between. The bindings ask `left_out` where they would first use one.
+Tests can disable features by listing them, separated by commas, in APPSWITCH_WITHOUT. `appswitch up` and `appswitch
+run` read that variable once at startup. Each wrapper checks `left_out` before it first uses its feature.
 """
 
 from collections.abc import Sequence
@@ -14,23 +15,26 @@ LANDLOCK, PASS_RIGHTS, PIDFD_THREAD = "landlock", "pass-rights", "pidfd-thread"
 USER_NAMESPACES, TUN, VETH, VNET, PTRACE = "user-namespaces", "tun", "veth", "vnet", "ptrace"
 UDP_OFFLOAD = "udp-offload"
 ACCESS = "process-access"
-#: Not the kernel's: the compiled core (trap/core.py) and the compiled launcher (launch/launcher.py).
+#: These are not kernel features: the compiled core (trap/core.py) and the compiled launcher (launch/launcher.py).
 CORE, LAUNCHER = "core", "launcher"
 
 
 class Feature(NamedTuple):
-    """`without`: what follows from its absence. `needed`: nothing works then. `guard`: it holds hostile programs."""
+    """A kernel feature. `since` says what provides it, and `without` what happens in its absence.
+
+    `needed` means that nothing works without it. `guard` means that it serves to contain hostile programs.
+    """
 
     since: str
     without: str
     needed: bool = False
     guard: bool = False
-    #: What to do about it, if a newer kernel is not the answer.
+    #: The remedy, if it is not a newer kernel.
     fix: str = ""
 
 
 def refusal(calls: Sequence[str]) -> str:
-    """The sentence for calls of `linux.access` that are refused."""
+    """Return the error message for calls that `linux.access` has found to be forbidden."""
     named = f"{', '.join(calls[:-1])} and {calls[-1]}" if calls[1:] else calls[0]
     return (
         f"the switch cannot see what programs ask for, since this system refuses {named}: give the container around "
@@ -38,7 +42,7 @@ def refusal(calls: Sequence[str]) -> str:
     )
 
 
-ENDED = (
+PROBE_KILLED = (
     "what the switch needs of the kernel cannot be tested, because the testing process is killed: make the "
     "seccomp profile around it return errors instead, or start it outside"
 )
@@ -85,21 +89,21 @@ FEATURES = {
         fix="run the switch and its programs as root, on Linux 6.6 or later",
     ),
 }
-#: What there is no use in telling of, but can be left out.
-_UNTOLD = frozenset({VETH, VNET, CORE, LAUNCHER})
+#: Features that can be disabled, but are not worth reporting to users.
+_UNREPORTED = frozenset({VETH, VNET, CORE, LAUNCHER})
 _left_out: frozenset[str] = frozenset()
 
 
 def leave_out(text: str) -> None:
-    """Do from now on as if this kernel had none of these features, named with commas; ValueError at an unknown one."""
+    """Treat the features in this comma-separated list as missing from now on. Raises ValueError for an unknown one."""
     global _left_out
     names = frozenset(name.strip() for name in text.split(",") if name.strip())
-    if unknown := sorted(names - FEATURES.keys() - _UNTOLD):
-        known = ", ".join(sorted(_UNTOLD | FEATURES.keys()))
+    if unknown := sorted(names - FEATURES.keys() - _UNREPORTED):
+        known = ", ".join(sorted(_UNREPORTED | FEATURES.keys()))
         raise ValueError(f"{ENVIRONMENT} names {unknown[0]!r}, which is none of {known}")
     _left_out = names
 
 
 def left_out(name: str) -> bool:
-    """Is this process to do without it?"""
+    """Return whether this feature has been disabled in this process."""
     return name in _left_out

@@ -1,4 +1,4 @@
-"""systemd's journal, by its native protocol (systemd.io/JOURNAL_NATIVE_PROTOCOL)."""
+"""Logs to systemd's journal with its native protocol (systemd.io/JOURNAL_NATIVE_PROTOCOL)."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ import os
 import socket
 
 SOCKET = "/run/systemd/journal/socket"
-#: syslog(3)'s, for the tens of `logging`'s levels.
+#: The syslog(3) priorities, indexed by the `logging` level divided by ten.
 _PRIORITIES = 7, 7, 6, 4, 3, 2
 
 
 def is_standard_error() -> bool:
-    """See $JOURNAL_STREAM in systemd.exec(5)."""
-    found = os.fstat(2)
-    return os.environ.get("JOURNAL_STREAM") == f"{found.st_dev}:{found.st_ino}"
+    """Return whether standard error is connected to the journal. See $JOURNAL_STREAM in systemd.exec(5)."""
+    status = os.fstat(2)
+    return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
 
 
 def priority(level: int) -> int:
@@ -21,7 +21,7 @@ def priority(level: int) -> int:
 
 
 def send(address: str, level: int, text: str) -> None:
-    """It never waits. OSError."""
+    """Send one message to the journal's socket at `address`, without blocking. Raises OSError."""
     data = text.encode(errors="backslashreplace")
     head = b"SYSLOG_IDENTIFIER=appswitch\nPRIORITY=%d\nMESSAGE\n" % priority(level)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as sock:

@@ -1,4 +1,4 @@
-"""Landlock (landlock(7)): TCP connect() denied to this process for good."""
+"""Uses Landlock (landlock(7)) to deny TCP connect() to a program permanently, so that it cannot bypass the switch."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ _CREATE_RULESET, _RESTRICT_SELF = 444, 446
 _CREATE_RULESET_VERSION = 1
 _ACCESS_NET_CONNECT_TCP = 1 << 1
 _PR_SET_NO_NEW_PRIVS = 38
-#: The ABI that has rules for TCP.
-NETWORK = 4
+#: The first ABI version that has rules for TCP.
+NETWORK_ABI = 4
 
 
 def abi() -> int:
-    """The version of Landlock that this kernel runs; 0 when it has none or has it switched off."""
+    """Return the kernel's Landlock ABI version, or 0 if Landlock is missing or disabled."""
     try:
         return libc.syscall(_CREATE_RULESET, None, 0, _CREATE_RULESET_VERSION)
     except OSError as error:
@@ -27,13 +27,13 @@ def abi() -> int:
 
 
 def deny_tcp_connect() -> bool:
-    """Deny TCP connect() to this thread and all that it will start: EACCES, on whatever socket.
+    """Make TCP connect() fail with EACCES on every socket, for this thread and all its descendants.
 
-    bind() and listen() stay allowed, and so does connect() by other processes on copies of its sockets. A
-    process without CAP_SYS_ADMIN in its user namespace gets NO_NEW_PRIVS (prctl(2)) for it. False, and
-    nothing is changed, when the kernel cannot do it (ABI < 4, that is Linux < 6.7, or Landlock switched off).
+    bind() and listen() stay allowed, and so does connect() by other processes on copies of its sockets. A process
+    without CAP_SYS_ADMIN in its user namespace also gets NO_NEW_PRIVS (prctl(2)). Return False, and change nothing, if
+    Landlock is disabled or too old (ABI 4 came with Linux 6.7).
     """
-    if features.left_out(features.LANDLOCK) or abi() < NETWORK:
+    if features.left_out(features.LANDLOCK) or abi() < NETWORK_ABI:
         return False
     # struct landlock_ruleset_attr as of ABI 4: handled_access_fs, handled_access_net.
     attributes = struct.pack("=QQ", 0, _ACCESS_NET_CONNECT_TCP)

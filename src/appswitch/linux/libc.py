@@ -1,6 +1,6 @@
-"""The C library, once: calls that Python's standard library has no name for.
+"""Calls C library functions and system calls that Python's standard library does not expose.
 
-Every call returns the C return value and raises OSError with the call's errno when that is -1.
+`call` and `syscall` return the C return value. If that is -1, they raise OSError with the call's errno.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ import ctypes
 import os
 
 libc = ctypes.CDLL(None, use_errno=True)
-"""The handle itself, for calls whose arguments need declaring."""
+"""The library's handle, for calls whose argument types must be declared."""
 
 _syscall = libc.syscall
 _syscall.restype = ctypes.c_long
@@ -19,7 +19,7 @@ Argument = int | bytes | None | ctypes.Array[ctypes.c_char]
 
 def call(name: str, *args: Argument) -> int:
     """Call the C function `name`; its result is taken as a C int."""
-    result: int = getattr(libc, name)(*_wide(args))
+    result: int = getattr(libc, name)(*_as_longs(args))
     if result == -1:
         raise _error(name)
     return result
@@ -27,17 +27,17 @@ def call(name: str, *args: Argument) -> int:
 
 def syscall(number: int, *args: Argument) -> int:
     """Make the system call `number` of this machine's table (syscall(2)); its result is a C long."""
-    result: int = _syscall(ctypes.c_long(number), *_wide(args))
+    result: int = _syscall(ctypes.c_long(number), *_as_longs(args))
     if result == -1:
         raise _error(f"system call {number}")
     return result
 
 
-def _wide(args: tuple[Argument, ...]) -> list[object]:
+def _as_longs(args: tuple[Argument, ...]) -> list[object]:
     # ctypes would pass a Python int as a 32-bit int: flags and addresses need the whole register.
     return [ctypes.c_long(arg) if isinstance(arg, int) else arg for arg in args]
 
 
-def _error(what: str) -> OSError:
+def _error(function_name: str) -> OSError:
     errno = ctypes.get_errno()
-    return OSError(errno, f"{what}: {os.strerror(errno)}")
+    return OSError(errno, f"{function_name}: {os.strerror(errno)}")

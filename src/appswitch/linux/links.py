@@ -1,4 +1,4 @@
-"""The interface by which link-local IPv6 addresses are reached from this network namespace (ipv6(7), sin6_scope_id)."""
+"""Chooses the interface through which link-local IPv6 addresses are reached (sin6_scope_id in ipv6(7))."""
 
 from __future__ import annotations
 
@@ -10,22 +10,22 @@ _ROUTES = "/proc/net/ipv6_route"
 
 
 def scope(address: bytes) -> int:
-    """The interface's index for a packed address; 0 for one that needs none. OSError ENETUNREACH when there is none."""
+    """Return the scope ID for a packed address, or 0 if it needs none. Raises OSError if no interface can reach it."""
     if address[0] != 0xFE or address[1] & 0xC0 != 0x80 or len(address) != 16:
         return 0
-    name = _outward()
+    name = _link_local_interface()
     if name is None:
         raise OSError(errno.ENETUNREACH, os.strerror(errno.ENETUNREACH))
     return socket.if_nametoindex(name)
 
 
-def _outward() -> str | None:
-    """The default route's as a rule, else the first that has such addresses."""
+def _link_local_interface() -> str | None:
+    """Return an interface with a link-local route, preferably that of the default route, or None."""
     try:
         with open(_ROUTES) as file:
             routes = [line.split() for line in file]
     except FileNotFoundError:
         return None  # a kernel without IPv6
-    names = [words[9] for words in routes if words[0].startswith("fe80") and words[1] == "40"]
-    default = [words[9] for words in routes if words[1] == "00" and words[9] in names]
+    names = [fields[9] for fields in routes if fields[0].startswith("fe80") and fields[1] == "40"]
+    default = [fields[9] for fields in routes if fields[1] == "00" and fields[9] in names]
     return next(iter(default + names), None)

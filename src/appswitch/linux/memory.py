@@ -1,4 +1,4 @@
-"""How much memory is left: of the machine's, and of what the control groups of this process may use."""
+"""Measures the available memory, of the machine and within the limits of this process's control groups."""
 
 from __future__ import annotations
 
@@ -7,36 +7,36 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-_GROUPS = "/sys/fs/cgroup"
+_CGROUP_ROOT = "/sys/fs/cgroup"
 
 
-class Room(NamedTuple):
-    """Bytes."""
+class Headroom(NamedTuple):
+    """A memory limit and the part of it that is still available, in bytes."""
 
     limit: int
-    left: int
+    available: int
 
 
-def groups(own: str = "/proc/self/cgroup", top: str = _GROUPS) -> list[str]:
-    """The directories of this process's control groups (version 2) that have a limit of memory, or may get one."""
+def groups(cgroup_file: str = "/proc/self/cgroup", cgroup_root: str = _CGROUP_ROOT) -> list[str]:
+    """Return the directories of this process's cgroup (v2) and its ancestors that have, or may get, a memory limit."""
     try:
-        lines = Path(own).read_text(encoding="utf-8", errors="surrogateescape").splitlines()
+        lines = Path(cgroup_file).read_text(encoding="utf-8", errors="surrogateescape").splitlines()
     except OSError:
         return []
     path = next((line[3:] for line in lines if line.startswith("0::")), "/")
-    found = [Path(top, path.lstrip("/"))]
-    while found[-1] != Path(top) and found[-1] != found[-1].parent:
-        found.append(found[-1].parent)
-    return [str(group) for group in found if (group / "memory.max").exists()]
+    chain = [Path(cgroup_root, path.lstrip("/"))]
+    while chain[-1] != Path(cgroup_root) and chain[-1] != chain[-1].parent:
+        chain.append(chain[-1].parent)
+    return [str(group) for group in chain if (group / "memory.max").exists()]
 
 
-def rooms(directories: list[str], machine: str = "/proc/meminfo") -> Iterator[Room]:
-    """What is left of each limit, the machine's first. What the kernel can take back at once counts as left."""
+def headrooms(directories: list[str], meminfo_file: str = "/proc/meminfo") -> Iterator[Headroom]:
+    """Yield the headroom of the machine, then of each limited group. Reclaimable memory counts as available."""
     try:
-        found = _numbers(machine, ":")
-        yield Room(1024 * found["MemTotal"], 1024 * found["MemAvailable"])
+        meminfo = _read_counters(meminfo_file, ":")
+        yield Headroom(1024 * meminfo["MemTotal"], 1024 * meminfo["MemAvailable"])
     except (OSError, KeyError):
-        pass  # no /proc/meminfo: the groups alone
+        pass  # without /proc/meminfo, report only the groups
     for directory in directories:
         try:
             limit = _read(f"{directory}/memory.max")
@@ -44,11 +44,11 @@ def rooms(directories: list[str], machine: str = "/proc/meminfo") -> Iterator[Ro
                 continue
             used = int(_read(f"{directory}/memory.current"))
             if used > int(limit) // 2:
-                stat = _numbers(f"{directory}/memory.stat", " ")
+                stat = _read_counters(f"{directory}/memory.stat", " ")
                 used -= sum(stat.get(name, 0) for name in ("active_file", "inactive_file", "slab_reclaimable"))
-            yield Room(int(limit), max(0, int(limit) - used))
+            yield Headroom(int(limit), max(0, int(limit) - used))
         except (OSError, ValueError):
-            continue  # the group has gone, or moved
+            continue  # the group was removed or moved
 
 
 def _read(path: str) -> str:
@@ -59,7 +59,7 @@ def _read(path: str) -> str:
         os.close(fd)
 
 
-def _numbers(path: str, after: str) -> dict[str, int]:
-    """The first number of each line, by what stands before it."""
-    split = (line.partition(after) for line in _read(path).splitlines())
+def _read_counters(path: str, separator: str) -> dict[str, int]:
+    """Parse lines of a name, a separator and a number into a dict."""
+    split = (line.partition(separator) for line in _read(path).splitlines())
     return {name: int(rest.split()[0]) for name, _, rest in split if rest.strip()}

@@ -1,6 +1,6 @@
-"""Namespaces of a process's own: network, mounts and, if wanted, hostname; for an ordinary user, within one of users.
+"""Moves a process into private network, mount and hostname namespaces, and mounts files in them.
 
-namespaces(7), user_namespaces(7), mount_namespaces(7).
+An ordinary user needs a user namespace around them. See namespaces(7), user_namespaces(7) and mount_namespaces(7).
 """
 
 from __future__ import annotations
@@ -18,55 +18,56 @@ from appswitch.linux.capabilities import NET_BIND_SERVICE, SIOCGSKNS
 
 _CLONE_NEWNS, _CLONE_NEWUTS, _CLONE_NEWUSER, _CLONE_NEWNET = 0x00020000, 0x04000000, 0x10000000, 0x40000000
 _MS_NOSUID, _MS_NODEV, _MS_REC, _MS_SLAVE = 0x2, 0x4, 0x4000, 0x80000
-# The new calls for mounts, with one number each on all machines; glibc has had names for them since 2.36 only.
+# The new mount API. Its numbers are the same on all architectures; glibc has wrappers only since 2.36.
 _OPEN_TREE, _MOVE_MOUNT, _MOUNT_SETATTR = 428, 429, 442
 _OPEN_TREE_CLONE, _MOVE_MOUNT_F_EMPTY_PATH, _MOUNT_ATTR_RDONLY = 0x1, 0x4, 0x1
 _AT_FDCWD, _AT_EMPTY_PATH = -100, 0x1000
 _CAPABILITY_VERSION_3, _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE = 0x20080522, 47, 2
 
 APPARMOR_RESTRICTION = "kernel.apparmor_restrict_unprivileged_userns"
-# What each switches off, with the value that does, and what to do about it.
-_USER_SWITCHES = (
+# Sysctls that can disable user namespaces: the name, the value that disables them, and the value to recommend.
+_USERNS_SYSCTLS = (
     ("kernel.unprivileged_userns_clone", "0", "1"),
     ("user.max_user_namespaces", "0", "10000"),
 )
-_LIMITS = ("user.max_user_namespaces", "user.max_net_namespaces", "user.max_mnt_namespaces")
+_LIMIT_SYSCTLS = ("user.max_user_namespaces", "user.max_net_namespaces", "user.max_mnt_namespaces")
 
 
 class NamespaceError(OSError):
-    """No namespaces could be made; `str` of it is one sentence that says why and what to do."""
+    """The namespaces could not be created. The message gives the cause and the remedy in one sentence."""
 
     def __str__(self) -> str:
         return str(self.args[-1])
 
 
 def enter(*, user: bool) -> None:
-    """Move this process, which must have one thread only, into a network and a mount namespace of its own.
+    """Move this process, which must be single-threaded, into new network and mount namespaces.
 
-    There is no network in it. What it mounts nobody else sees, though it sees what the host mounts and
-    unmounts. With `user`, a user namespace is made around them: there the process keeps its user and group
-    id, no others exist, and it has every capability until it executes a program.
-    NamespaceError when the system refuses.
+    The network namespace is empty. The process's mounts stay private, but it still sees the host's mounts and unmounts.
+    With `user`, both are inside a new user namespace, which maps only the process's own user and group ID and gives it
+    every capability until it executes a program. Raises NamespaceError if the system refuses.
     """
     uid, gid = os.geteuid(), os.getegid()
     try:
         if user and features.left_out(features.USER_NAMESPACES):
-            raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))  # as a kernel without CONFIG_USER_NS says
+            raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))  # like a kernel without CONFIG_USER_NS
         libc.call("unshare", _CLONE_NEWNET | _CLONE_NEWNS | (_CLONE_NEWUSER if user else 0))
         if user:
             # setgroups(2) must be given up before an ordinary user may map a group: user_namespaces(7).
             _write("/proc/self/setgroups", "deny")
             _write("/proc/self/gid_map", f"{gid} {gid} 1")
             _write("/proc/self/uid_map", f"{uid} {uid} 1")
-        _follow_the_host()
+        _make_mounts_slave()
     except OSError as error:
-        names = [name for name, _, _ in _USER_SWITCHES] + [*_LIMITS, APPARMOR_RESTRICTION]
-        number = error.errno or 0
-        raise NamespaceError(number, explain(number, user, {name: sysctl(name) for name in names})) from None
+        names = [name for name, _, _ in _USERNS_SYSCTLS] + [*_LIMIT_SYSCTLS, APPARMOR_RESTRICTION]
+        error_number = error.errno or 0
+        raise NamespaceError(
+            error_number, explain(error_number, user, {name: sysctl(name) for name in names})
+        ) from None
 
 
 def keep_bind_capability() -> None:
-    """After `enter(user=True)`: keep CAP_NET_BIND_SERVICE across execve(2). It counts only in the new namespaces."""
+    """Keep CAP_NET_BIND_SERVICE across execve(2), after `enter(user=True)`. It applies only in the new namespaces."""
     header = ctypes.create_string_buffer(struct.pack("=Ii", _CAPABILITY_VERSION_3, 0))
     sets = ctypes.create_string_buffer(24)  # effective, permitted, inheritable: the low words, then the high ones
     libc.call("capget", header, sets)
@@ -76,22 +77,22 @@ def keep_bind_capability() -> None:
 
 
 def of_socket(sock: int) -> int:
-    """The inode of a socket's network namespace. OSError when it may not be looked at."""
-    place = fcntl.ioctl(sock, SIOCGSKNS)
+    """Return the inode of a socket's network namespace. Raises OSError if we may not inspect it."""
+    namespace_fd = fcntl.ioctl(sock, SIOCGSKNS)
     try:
-        return os.fstat(place).st_ino
+        return os.fstat(namespace_fd).st_ino
     finally:
-        os.close(place)
+        os.close(namespace_fd)
 
 
-def name(hostname: str) -> None:
-    """Give this process a hostname of its own (uts_namespaces(7)), after `enter`."""
+def set_hostname(hostname: str) -> None:
+    """Give this process a hostname of its own (uts_namespaces(7)). Call this after `enter`."""
     libc.call("unshare", _CLONE_NEWUTS)
     socket.sethostname(hostname)
 
 
-def _follow_the_host() -> None:
-    """See what the host mounts, and show it nothing."""
+def _make_mounts_slave() -> None:
+    """Let mounts propagate from the host to this namespace, but not back."""
     # Not MS_PRIVATE: that would keep alive whatever the host unmounts later.
     slave: tuple[libc.Argument, ...] = (b"none", b"/", None, _MS_REC | _MS_SLAVE, None)
     try:
@@ -99,22 +100,23 @@ def _follow_the_host() -> None:
     except OSError as error:
         if error.errno != errno.EINVAL:
             raise
-        # A chroot whose root is no mount point: setns(2) leads to that of the namespace, from where we come back.
-        root, here = (os.open(path, os.O_PATH | os.O_CLOEXEC) for path in ("/", "."))
-        own = os.open("/proc/self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
-        libc.call("setns", own, _CLONE_NEWNS)
+        # We are in a chroot whose root is not a mount point. setns(2) takes us to the namespace's root; then we return.
+        root, cwd = (os.open(path, os.O_PATH | os.O_CLOEXEC) for path in ("/", "."))
+        mount_ns = os.open("/proc/self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
+        libc.call("setns", mount_ns, _CLONE_NEWNS)
         libc.call("mount", *slave)
         os.fchdir(root)
         os.chroot(".")
-        os.fchdir(here)
-        for fd in (root, here, own):
+        os.fchdir(cwd)
+        for fd in (root, cwd, mount_ns):
             os.close(fd)
 
 
-def cover(target: str, source: str) -> None:
-    """Lay the file `source`, read-only, over `target` in this mount namespace.
+def mount_over(target: str, source: str) -> None:
+    """Bind-mount the file `source` read-only over `target` in this mount namespace.
 
-    Over a symbolic link, not over what it leads to: the mount goes when the host replaces what is beneath it.
+    A symbolic link is covered itself, not followed, because the mount disappears when the host replaces the file
+    beneath.
     """
     attributes = _MOUNT_ATTR_RDONLY.to_bytes(8, sys.byteorder) + bytes(24)  # struct mount_attr
     tree = libc.syscall(_OPEN_TREE, _AT_FDCWD, os.fsencode(source), _OPEN_TREE_CLONE | os.O_CLOEXEC)
@@ -125,56 +127,57 @@ def cover(target: str, source: str) -> None:
         os.close(tree)
 
 
-def hold_files(directory: str) -> None:
-    """Let `directory` hold files of this mount namespace alone, in memory; it is empty then.
+def mount_tmpfs(directory: str) -> None:
+    """Mount an empty tmpfs over `directory` in this mount namespace.
 
-    It stays: to take a mount away costs a millisecond. Without a size, df(1) does not show it.
+    It is never unmounted, which would cost a millisecond. It has no size, so that df(1) does not list it.
     """
     libc.call("mount", b"none", os.fsencode(directory), b"tmpfs", _MS_NOSUID | _MS_NODEV, b"mode=755,size=0")
 
 
-def explain(number: int, user: bool, sysctls: dict[str, str]) -> str:
-    """One sentence for the errno of a refused namespace, from the sysctls that can be the reason for it."""
+def explain(error_number: int, user: bool, sysctls: dict[str, str]) -> str:
+    """Return the error message for a namespace that failed with this errno, given the relevant sysctls."""
     if not user:
-        if number == errno.EPERM:
+        if error_number == errno.EPERM:
             return (
                 "cannot create a network namespace: root lacks CAP_SYS_ADMIN here (a container?); give the "
                 "container that capability or run as an ordinary user"
             )
-        return f"cannot create a network namespace: {os.strerror(number)}{_limit(number, sysctls)}"
-    if number in (errno.EPERM, errno.EACCES, errno.ENOSPC, errno.EUSERS):
-        for name, off, on in _USER_SWITCHES:
+        return f"cannot create a network namespace: {os.strerror(error_number)}{_limit_advice(error_number, sysctls)}"
+    if error_number in (errno.EPERM, errno.EACCES, errno.ENOSPC, errno.EUSERS):
+        for name, off, on in _USERNS_SYSCTLS:
             if sysctls.get(name) == off:
                 return (
                     f"cannot create a user namespace: {name} is {off} on this system; as root, run `sysctl -w "
                     f"{name}={on}`, or run appswitch as root"
                 )
-    if number == errno.EINVAL:
+    if error_number == errno.EINVAL:
         return "cannot create a user namespace: this kernel has none (CONFIG_USER_NS); run appswitch as root"
-    if number in (errno.EPERM, errno.EACCES) and sysctls.get(APPARMOR_RESTRICTION) == "1":
-        from appswitch.linux import apparmor  # here, because a successful start should not wait for it
+    if error_number in (errno.EPERM, errno.EACCES) and sysctls.get(APPARMOR_RESTRICTION) == "1":
+        from appswitch.linux import apparmor  # imported late, so that a successful start does not wait for it
 
         return (
             f"cannot create a user namespace, because {APPARMOR_RESTRICTION} is 1 on this system: run "
             f"`{apparmor.install_command()}` to allow it for the `appswitch` command alone, or run appswitch as root"
         )
-    if number in (errno.EPERM, errno.EACCES):
+    if error_number in (errno.EPERM, errno.EACCES):
         return (
             "cannot create a user namespace: this system refuses it (a chroot, a container's seccomp profile or a "
             "security module); allow unshare(CLONE_NEWUSER) there, or run appswitch as root"
         )
-    return f"cannot create a user namespace: {os.strerror(number)}{_limit(number, sysctls)}"
+    return f"cannot create a user namespace: {os.strerror(error_number)}{_limit_advice(error_number, sysctls)}"
 
 
-def _limit(number: int, sysctls: dict[str, str]) -> str:
-    if number not in (errno.ENOSPC, errno.EUSERS):
+def _limit_advice(error_number: int, sysctls: dict[str, str]) -> str:
+    """Return advice to append to the message if the errno means that a limit on namespaces was reached."""
+    if error_number not in (errno.ENOSPC, errno.EUSERS):
         return ""
-    values = ", ".join(f"{name} = {sysctls[name]}" for name in _LIMITS if sysctls.get(name))
+    values = ", ".join(f"{name} = {sysctls[name]}" for name in _LIMIT_SYSCTLS if sysctls.get(name))
     return f"; a limit on namespaces is reached ({values}): raise it as root, or stop some programs"
 
 
 def sysctl(name: str) -> str:
-    """Its value, empty when this kernel does not have it."""
+    """Return a sysctl's value, or "" if this kernel does not have it."""
     try:
         with open("/proc/sys/" + name.replace(".", "/")) as file:
             return file.read().strip()

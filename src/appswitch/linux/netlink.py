@@ -1,7 +1,7 @@
-"""Network devices, addresses and routes by rtnetlink (rtnetlink(7), RFC 3549): no more than AppSwitch needs.
+"""Configures network devices, addresses and routes with rtnetlink (rtnetlink(7), RFC 3549).
 
-The functions named `…_message` are pure: they give one request. `Route.ask` sends requests, several in one
-datagram, and waits for the kernel's answer to each.
+Each function named `…_message` is pure and builds one request. `RouteSocket.ask` sends several requests in one
+datagram, and waits for the kernel to acknowledge each.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _RTM_NEWLINK, _RTM_DELLINK, _RTM_NEWADDR, _RTM_DELADDR, _RTM_NEWROUTE, _RTM_DELR
 _RTM_NEWLINKPROP, _IFLA_PROP_LIST, _IFLA_ALT_IFNAME, _NESTED = 108, 52, 53, 0x8000
 
 _IFLA_ADDRESS, _IFLA_IFNAME, _IFLA_MTU, _IFLA_LINKINFO, _IFLA_AF_SPEC, _IFLA_NET_NS_FD = 1, 3, 4, 18, 26, 28
-# Bytes of one packet that the kernel puts together: of IPv6 (and IPv4 before Linux 6.3), of IPv4.
+# The size limits of a coalesced packet: first for IPv6 (and IPv4 before Linux 6.3), then for IPv4.
 _IFLA_GSO_MAX_SIZE, _IFLA_GRO_MAX_SIZE, _IFLA_GSO_IPV4_MAX_SIZE, _IFLA_GRO_IPV4_MAX_SIZE = 41, 58, 63, 64
 _IFLA_INFO_KIND, _IFLA_INFO_DATA, _VETH_INFO_PEER = 1, 2, 1
 _IFLA_INET6_ADDR_GEN_MODE, _ADDR_GEN_NONE = 8, 1
@@ -31,26 +31,26 @@ _RUNNING = 0x40 | 0x10000  # IFF_RUNNING | IFF_LOWER_UP
 
 _SOL_NETLINK, _NETLINK_CAP_ACK = 270, 10
 _RTMGRP_LINK = 1
-_PATIENCE = 20.0  # seconds for what the kernel does within milliseconds
+_TIMEOUT = 20.0  # seconds; the kernel normally answers within milliseconds
 
 Message = tuple[int, int, bytes]
-"""A request: its type, its flags, what follows its header."""
+"""A request as its message type, its flags and its body."""
 
 
 def family_of(address: str) -> int:
-    """AF_INET or AF_INET6 by the text of an address."""
+    """Return AF_INET or AF_INET6 for an address in text form."""
     return socket.AF_INET6 if ":" in address else socket.AF_INET
 
 
-def _link(flags: int, index: int, state: int, change: int, attributes: bytes) -> Message:
+def _new_link_message(flags: int, index: int, state: int, change: int, attributes: bytes) -> Message:
     return _RTM_NEWLINK, flags, struct.pack("=BxHiII", 0, 0, index, state, change) + attributes
 
 
 def link_message(index: int, *, up: bool = False, arp: bool = True, multicast: bool = True, mtu: int = 0) -> Message:
-    """Bring a device up, take ARP (IPv6's likewise) or multicast from it, set its MTU in bytes."""
+    """Build a request that brings a device up, disables its ARP (and NDP) or multicast, or sets its MTU."""
     state = _IFF_UP * up | _IFF_NOARP * (not arp)
     change = state | _IFF_MULTICAST * (not multicast)
-    return _link(ACK, index, state, change, attribute(_IFLA_MTU, struct.pack("=I", mtu)) if mtu else b"")
+    return _new_link_message(ACK, index, state, change, attribute(_IFLA_MTU, struct.pack("=I", mtu)) if mtu else b"")
 
 
 def by_name(message: Message, name: str) -> Message:
@@ -60,61 +60,61 @@ def by_name(message: Message, name: str) -> Message:
 
 
 def large_packets_message(index: int, size: int) -> Message:
-    """Have the kernel put together as many bytes of a TCP connection for one packet on a device."""
+    """Build a request that lets the kernel coalesce up to `size` bytes of TCP into one packet on a device."""
     kinds = (_IFLA_GSO_MAX_SIZE, _IFLA_GRO_MAX_SIZE, _IFLA_GSO_IPV4_MAX_SIZE, _IFLA_GRO_IPV4_MAX_SIZE)
-    return _link(ACK, index, 0, 0, b"".join(attribute(kind, struct.pack("=I", size)) for kind in kinds))
+    return _new_link_message(ACK, index, 0, 0, b"".join(attribute(kind, struct.pack("=I", size)) for kind in kinds))
 
 
 def alternative_name_message(index: int, name: str) -> Message:
-    """Give a device a second name, by which it is found but not listed."""
+    """Build a request that gives a device an alternative name, which works in lookups but is not listed."""
     names = attribute(_IFLA_PROP_LIST | _NESTED, attribute(_IFLA_ALT_IFNAME, name.encode() + b"\0"))
     return _RTM_NEWLINKPROP, CREATE, struct.pack("=BxHiII", 0, 0, index, 0, 0) + names
 
 
 def delete_link_message(index: int) -> Message:
-    """Remove a device, and with it the other end of a pair."""
+    """Build a request that deletes a device, including the other end of a veth pair."""
     return _RTM_DELLINK, ACK, struct.pack("=BxHiII", 0, 0, index, 0, 0)
 
 
 def no_link_local_message(index: int) -> Message:
-    """Have IPv6 make no link-local address of its own on a device that is still down."""
+    """Build a request that stops IPv6 from generating a link-local address on a device that is still down."""
     mode = attribute(_IFLA_INET6_ADDR_GEN_MODE, bytes([_ADDR_GEN_NONE]))
-    return _link(ACK, index, 0, 0, attribute(_IFLA_AF_SPEC, attribute(socket.AF_INET6, mode)))
+    return _new_link_message(ACK, index, 0, 0, attribute(_IFLA_AF_SPEC, attribute(socket.AF_INET6, mode)))
 
 
 def veth_message(name: str, address: bytes, peer: str, peer_address: bytes, peer_namespace: int, mtu: int) -> Message:
-    """A veth pair (veth(4)), down: `name` here, `peer` in the network namespace of a descriptor.
+    """Build a request for a veth pair (veth(4)): `name` here, and `peer` in the namespace `peer_namespace`.
 
-    Both get the 6-byte Ethernet address given; `mtu` is in bytes without the Ethernet header.
+    Both ends start down. The addresses are 6-byte Ethernet addresses, and `mtu` excludes the Ethernet header.
     """
-    other = (
+    peer_attributes = (
         bytes(16)  # the peer's own ifinfomsg
         + attribute(_IFLA_IFNAME, peer.encode() + b"\0")
         + attribute(_IFLA_ADDRESS, peer_address)
         + attribute(_IFLA_MTU, struct.pack("=I", mtu))
         + attribute(_IFLA_NET_NS_FD, struct.pack("=I", peer_namespace))
     )
-    info = attribute(_IFLA_INFO_KIND, b"veth") + attribute(_IFLA_INFO_DATA, attribute(_VETH_INFO_PEER, other))
-    this = (
+    info = attribute(_IFLA_INFO_KIND, b"veth") + attribute(_IFLA_INFO_DATA, attribute(_VETH_INFO_PEER, peer_attributes))
+    own_attributes = (
         attribute(_IFLA_IFNAME, name.encode() + b"\0")
         + attribute(_IFLA_ADDRESS, address)
         + attribute(_IFLA_MTU, struct.pack("=I", mtu))
         + attribute(_IFLA_LINKINFO, info)
     )
-    return _link(CREATE, 0, 0, 0, this)
+    return _new_link_message(CREATE, 0, 0, 0, own_attributes)
 
 
 def address_message(index: int, address: str, *, deprecated: bool = False, prefix: int = 0) -> Message:
-    """Put one address (by default its whole length as prefix, usable at once: IFA_F_NODAD) on a device.
+    """Build a request that adds an address to a device, without DAD. By default its prefix has the full length.
 
-    `deprecated` is for IPv6: not preferred as a source by the kernel, nor what it reaches by getaddrinfo(3).
+    The kernel avoids a `deprecated` IPv6 address as a source, and getaddrinfo(3) ranks its destinations lower.
     """
     family = family_of(address)
     packed = socket.inet_pton(family, address)
     body = struct.pack("=BBBBI", family, prefix or len(packed) * 8, _IFA_F_NODAD, 0, index)
     body += attribute(_IFA_LOCAL, packed) + attribute(_IFA_ADDRESS, packed)
     if deprecated:
-        body += attribute(_IFA_CACHEINFO, struct.pack("=IIII", 0, _FOREVER, 0, 0))  # preferred, valid
+        body += attribute(_IFA_CACHEINFO, struct.pack("=IIII", 0, _FOREVER, 0, 0))  # the preferred and valid lifetimes
     return _RTM_NEWADDR, CREATE, body
 
 
@@ -123,9 +123,9 @@ def delete_address_message(index: int, address: str, prefix: int) -> Message:
 
 
 def local_route_message(index: int, address: str) -> Message:
-    """Have the namespace take packets for an address as its own, whether a device lists it or not.
+    """Build a request for a local route, so that the namespace accepts an address even if no device has it.
 
-    For a device's address the kernel adds such a route by itself, but IPv6's only after the answer to address_message.
+    The kernel adds such a route for a device's address, but for IPv6 only after it has acknowledged `address_message`.
     """
     family = family_of(address)
     packed, scope = socket.inet_pton(family, address), _RT_SCOPE_HOST if family == socket.AF_INET else 0
@@ -135,7 +135,7 @@ def local_route_message(index: int, address: str) -> Message:
 
 
 def default_route_message(index: int, family: int, source: str = "") -> Message:
-    """A default route through a device that needs no gateway; `source` is the preferred source address."""
+    """Build a request for a default route through a device, without a gateway. `source` is the preferred source."""
     scope = _RT_SCOPE_LINK if family == socket.AF_INET else 0  # IPv6 routes have no scope
     body = struct.pack("=BBBBBBBBI", family, 0, 0, 0, _RT_TABLE_MAIN, _RTPROT_BOOT, scope, _RTN_UNICAST, 0)
     body += attribute(_RTA_OIF, struct.pack("=I", index))
@@ -145,7 +145,7 @@ def default_route_message(index: int, family: int, source: str = "") -> Message:
 
 
 def gateway_message(index: int, gateway: str) -> Message:
-    """Replace the default route of IPv4 by one through this gateway; "": through none."""
+    """Build a request that replaces the IPv4 default route with one through this gateway, or through none if ""."""
     if not gateway:
         return _RTM_NEWROUTE, frames.REPLACE, default_route_message(index, socket.AF_INET)[2]
     fields = socket.AF_INET, 0, 0, 0, _RT_TABLE_MAIN, _RTPROT_BOOT, 0, _RTN_UNICAST, _RTNH_F_ONLINK
@@ -153,14 +153,14 @@ def gateway_message(index: int, gateway: str) -> Message:
     return _RTM_NEWROUTE, frames.REPLACE, body + attribute(_RTA_GATEWAY, socket.inet_aton(gateway))
 
 
-def no_route_message(family: int, network: str, bits: int) -> Message:
-    """Have a network lead nowhere: what is sent there fails with ENETUNREACH, as without any route."""
-    body = struct.pack("=BBBBBBBBI", family, bits, 0, 0, _RT_TABLE_MAIN, _RTPROT_BOOT, 0, _RTN_THROW, 0)
+def no_route_message(family: int, network: str, prefix_length: int) -> Message:
+    """Build a request that makes a network unreachable. Sending to it fails with ENETUNREACH, as without a route."""
+    body = struct.pack("=BBBBBBBBI", family, prefix_length, 0, 0, _RT_TABLE_MAIN, _RTPROT_BOOT, 0, _RTN_THROW, 0)
     return _RTM_NEWROUTE, CREATE, body + attribute(_RTA_DST, socket.inet_pton(family, network))
 
 
 def no_multicast_message(index: int) -> Message:
-    """Take away the route for multicast of IPv6 that the kernel gave a device."""
+    """Build a request that deletes the IPv6 multicast route that the kernel has added for a device."""
     body = struct.pack("=BBBBBBBBI", socket.AF_INET6, 8, 0, 0, _RT_TABLE_LOCAL, 0, 0, _RTN_MULTICAST, 0)
     body += attribute(_RTA_DST, b"\xff" + bytes(15)) + attribute(_RTA_OIF, struct.pack("=I", index))
     return _RTM_DELROUTE, ACK, body
@@ -182,7 +182,7 @@ def query(kind: int, flags: int, request: bytes) -> Iterator[bytes]:
 
 
 class Requests:
-    """Where requests go: to the kernel, or into a batch."""
+    """A destination for requests: either the kernel or a batch."""
 
     def ask(self, *messages: Message) -> None:
         raise NotImplementedError
@@ -199,60 +199,61 @@ class Batch(Requests):
 
 
 def datagram(messages: Iterable[Message]) -> bytes:
+    """Pack requests into one datagram. Their sequence numbers are their positions."""
     return b"".join(frames.pack(*message, number) for number, message in enumerate(messages))
 
 
-class Route(Requests):
-    """A NETLINK_ROUTE socket. It belongs to the network namespace in which it was opened.
+class RouteSocket(Requests):
+    """A NETLINK_ROUTE socket. It acts on the network namespace in which it was opened.
 
-    With `watch` it also notes what becomes of the devices there, for wait_until_running.
+    With `watch`, it also receives link notifications, which `wait_until_running` needs.
     """
 
     def __init__(self, *, watch: bool = False) -> None:
         kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC
         self._socket = socket.socket(socket.AF_NETLINK, kind, socket.NETLINK_ROUTE)
-        self._socket.setsockopt(_SOL_NETLINK, _NETLINK_CAP_ACK, 1)  # answers without a copy of the request
-        self._socket.settimeout(_PATIENCE)
+        self._socket.setsockopt(_SOL_NETLINK, _NETLINK_CAP_ACK, 1)  # acknowledgements do not repeat the request
+        self._socket.settimeout(_TIMEOUT)
         self._running: set[int] = set()
         if watch:
             self._socket.bind((0, _RTMGRP_LINK))
 
-    def __enter__(self) -> Route:
+    def __enter__(self) -> RouteSocket:
         return self
 
     def __exit__(self, *_: object) -> None:
         self._socket.close()
 
     def detach(self) -> int:
-        """The descriptor, for another process; this is of no use then."""
+        """Give up the descriptor, for use by another process, and return it."""
         return self._socket.detach()
 
     def ask(self, *messages: Message) -> None:
-        """Send requests in order. OSError with the errno of the first refused; the others are still tried."""
+        """Send the requests in order. All are tried. Raises OSError with the errno of the first that fails."""
         self._socket.send(datagram(messages))
-        left = set(range(len(messages)))
-        failed = 0
-        while left:
+        pending = set(range(len(messages)))
+        first_errno = 0
+        while pending:
             for number, errno in self._receive():
-                left.discard(number)
-                failed = failed or errno
-        if failed:
-            raise OSError(failed, os.strerror(failed))
+                pending.discard(number)
+                first_errno = first_errno or errno
+        if first_errno:
+            raise OSError(first_errno, os.strerror(first_errno))
 
     def wait_until_running(self, index: int) -> None:
-        """Return when the device is up and its other end too, and it sends. TimeoutError after seconds."""
+        """Wait until the device and its peer are up and it can transmit. Raises TimeoutError."""
         while index not in self._running:
             self._receive()
 
     def _receive(self) -> list[tuple[int, int]]:
-        """Take in one datagram: the answers in it, each the request's number and its errno or 0."""
+        """Receive one datagram. Return the sequence number and the errno (or 0) of each acknowledgement in it."""
         answers = []
         for kind, number, body in frames.messages(self._socket.recv(65536)):
             if kind == frames.ERROR:
                 answers.append((number, frames.error_number(body)))
             elif kind == _RTM_NEWLINK:
                 index, flags = struct.unpack_from("=4xiI", body)
-                # RUNNING alone is also said of a device whose state the kernel has not looked at yet.
+                # IFF_RUNNING alone is also set while the kernel has not yet determined the device's state.
                 if flags & _RUNNING == _RUNNING:
                     self._running.add(index)
         return answers

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 ERROR, DONE = 2, 3
 #: Request flags. Each includes NLM_F_REQUEST; CREATE also includes NLM_F_ACK and NLM_F_EXCL.
 REQUEST, ACK, DUMP, CREATE = 0x001, 0x005, 0x301, 0x605
-#: As CREATE, but what exists is replaced.
+#: Like CREATE, but replaces an existing object.
 REPLACE = 0x505
 
 _HEADER = struct.Struct("=IHHII")  # nlmsghdr: length, type, flags, sequence, port
@@ -22,7 +22,7 @@ def pack(kind: int, flags: int, body: bytes, sequence: int) -> bytes:
 
 
 def messages(data: bytes) -> Iterator[tuple[int, int, bytes]]:
-    """The type, sequence number and body of each message in a datagram, up to the first malformed one."""
+    """Yield the type, sequence number and body of each message in a datagram, up to the first malformed one."""
     start = 0
     while start + _HEADER.size <= len(data):
         length, kind, _, sequence, _ = _HEADER.unpack_from(data, start)
@@ -34,7 +34,7 @@ def messages(data: bytes) -> Iterator[tuple[int, int, bytes]]:
 
 
 def error_number(body: bytes) -> int:
-    """The errno in the body of an ERROR message; 0 for an acknowledgement."""
+    """Return the errno in the body of an ERROR message, which is 0 for an acknowledgement."""
     return -int(_ERRNO.unpack_from(body)[0])
 
 
@@ -43,10 +43,10 @@ def attribute(kind: int, value: bytes) -> bytes:
 
 
 def attributes(body: bytes, start: int) -> dict[int, bytes]:
-    """The attributes that follow the fixed part of a body, by type."""
-    found = {}
+    """Return a body's attributes by type. They begin at the offset `start`, after its fixed part."""
+    by_type = {}
     while start + _ATTRIBUTE.size <= len(body):
         length, kind = _ATTRIBUTE.unpack_from(body, start)
-        found[kind] = body[start + _ATTRIBUTE.size : start + length]
+        by_type[kind] = body[start + _ATTRIBUTE.size : start + length]
         start += max((length + 3) & ~3, _ATTRIBUTE.size)
-    return found
+    return by_type

@@ -1,4 +1,7 @@
-"""A stay in another namespace (setns(2)), for root. Sockets that are made there remain there."""
+"""Context managers that move this thread into another namespace temporarily (setns(2)). They need root.
+
+Sockets that are opened inside the block stay in that namespace.
+"""
 
 from __future__ import annotations
 
@@ -24,11 +27,12 @@ def of_socket(fd: int) -> AbstractContextManager[None]:
 
 
 @contextmanager
-def _inside(other: int, kind: str) -> Iterator[None]:
+def _inside(other_fd: int, kind: str) -> Iterator[None]:
+    """Run the block in the namespace of the descriptor `other_fd`, which is closed afterwards."""
     with ExitStack() as stack:
-        stack.callback(os.close, other)
-        own = os.open(f"/proc/thread-self/ns/{kind}", os.O_RDONLY)
-        stack.callback(os.close, own)
-        libc.call("setns", other, 0)
-        stack.callback(libc.call, "setns", own, 0)
+        stack.callback(os.close, other_fd)
+        own_fd = os.open(f"/proc/thread-self/ns/{kind}", os.O_RDONLY)
+        stack.callback(os.close, own_fd)
+        libc.call("setns", other_fd, 0)
+        stack.callback(libc.call, "setns", own_fd, 0)
         yield

@@ -1,4 +1,4 @@
-"""Changing the command line that ps(1) shows for this process. Python's `sys.argv` is a copy, and stays."""
+"""Changes the command line that ps(1) shows for this process. `sys.argv` is a copy and is not affected."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ import ctypes
 import os
 from collections.abc import Iterable
 
-#: Of `arg_start` among the fields after the name in /proc/PID/stat (proc_pid_stat(5)).
+#: The index of `arg_start` among the fields after the command name in /proc/PID/stat (proc_pid_stat(5)).
 _START_FIELD = 45
 
 
 def hide(secrets: Iterable[str]) -> None:
     """Overwrite these strings with asterisks."""
-    start, size = _area()
+    start, size = _argv_area()
     text = ctypes.string_at(start, size)
     for secret in map(os.fsencode, secrets):
         text = text.replace(secret, b"*" * len(secret))
@@ -20,12 +20,13 @@ def hide(secrets: Iterable[str]) -> None:
 
 
 def replace(title: str) -> None:
-    """Show `title` instead, as far as it fits."""
-    start, size = _area()
+    """Replace the command line with `title`, truncated to fit."""
+    start, size = _argv_area()
     ctypes.memmove(start, title.encode()[: size - 1].ljust(size, b"\0"), size)
 
 
-def _area() -> tuple[int, int]:
+def _argv_area() -> tuple[int, int]:
+    """Return the address and size of the memory that holds the arguments."""
     with open("/proc/self/stat", "rb") as file:
         start, end = map(int, file.read().rpartition(b")")[2].split()[_START_FIELD : _START_FIELD + 2])
     return start, end - start

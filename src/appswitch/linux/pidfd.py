@@ -1,4 +1,4 @@
-"""pidfd_open(2) of a thread, and pidfd_getfd(2): a copy of another process's descriptor."""
+"""Opens pidfds for threads (pidfd_open(2)), and duplicates other processes' descriptors (pidfd_getfd(2))."""
 
 from __future__ import annotations
 
@@ -13,24 +13,24 @@ from appswitch.linux.libc import libc
 
 _THREAD = os.O_EXCL  # PIDFD_THREAD, Linux 6.9
 _syscall = libc.syscall
-#: What `threads_can_be_named` has found out.
-_by_thread: bool | None = None
+#: The cached result of `supports_thread_pidfds`.
+_has_thread_pidfds: bool | None = None
 
 
 def open_thread(tid: int) -> int:
-    """A descriptor for the thread; on kernels before 6.9, where only leaders can be named, for its process."""
-    global _by_thread
-    if _by_thread is None:
-        _by_thread = threads_can_be_named()
-    fd = _syscall(NR.pidfd_open, tid, _THREAD) if _by_thread else _syscall(NR.pidfd_open, thread_group(tid), 0)
+    """Return a pidfd for the thread, or for its process before Linux 6.9, which has no pidfds for threads."""
+    global _has_thread_pidfds
+    if _has_thread_pidfds is None:
+        _has_thread_pidfds = supports_thread_pidfds()
+    fd = _syscall(NR.pidfd_open, tid, _THREAD) if _has_thread_pidfds else _syscall(NR.pidfd_open, thread_group(tid), 0)
     if fd < 0:
         code = ctypes.get_errno()
         raise OSError(code, os.strerror(code))
     return int(fd)
 
 
-def threads_can_be_named() -> bool:
-    """Does this kernel know PIDFD_THREAD?"""
+def supports_thread_pidfds() -> bool:
+    """Return whether this kernel supports PIDFD_THREAD."""
     if features.left_out(features.PIDFD_THREAD):
         return False
     fd = _syscall(NR.pidfd_open, threading.get_native_id(), _THREAD)
@@ -41,7 +41,7 @@ def threads_can_be_named() -> bool:
 
 
 def copy_descriptor(pidfd: int, number: int) -> int:
-    """Our own descriptor (close-on-exec) for the open file behind the other's `number`; OSError EBADF, ESRCH, EPERM."""
+    """Return a close-on-exec duplicate of the process's descriptor `number`. Raises OSError (EBADF, ESRCH, EPERM)."""
     fd = _syscall(NR.pidfd_getfd, pidfd, number, 0)
     if fd < 0:
         code = ctypes.get_errno()
@@ -50,7 +50,7 @@ def copy_descriptor(pidfd: int, number: int) -> int:
 
 
 def thread_group(tid: int) -> int:
-    """The process that a thread belongs to (Tgid in proc_pid_status(5))."""
+    """Return the ID of the process that a thread belongs to (Tgid in proc_pid_status(5))."""
     with open(f"/proc/{tid}/status", "rb") as file:
         for line in file:
             if line.startswith(b"Tgid:"):
@@ -59,7 +59,7 @@ def thread_group(tid: int) -> int:
 
 
 def copy_of(pid: int, number: int) -> int:
-    """Our own descriptor for another process's `number`; -1 when it cannot be had."""
+    """Return a duplicate of another process's descriptor `number`, or -1 on failure."""
     try:
         handle = open_thread(pid)
         try:

@@ -1,10 +1,9 @@
-"""A TCP socket that stays in SYN_SENT until it is told to connect or to fail.
+"""A placeholder is a TCP socket that stays in SYN_SENT until we make it connect or fail.
 
-It connects to a loopback port that its *peer* socket has bound, and ignores the reset that comes back, because that
-lacks the highest TTL (IP_MINTTL, ip(7)). To poll(), send() and recv() it is any socket whose connect() is in progress.
-Later a SYN from the peer completes a simultaneous open (RFC 9293, 3.5).
-
-A socket filter would do the same, but recent kernels let only root attach one to a TCP socket.
+A program holds one while the worker makes the real connection. To poll(), send() and recv() it looks like any socket
+with a connect() in progress. It connects to a loopback port that its *peer* socket has bound, and ignores the resulting
+reset, whose TTL is below the required maximum (IP_MINTTL, ip(7)). Later, a SYN from the peer completes a simultaneous
+open (RFC 9293, 3.5). A socket filter would work too, but recent kernels let only root attach one to TCP.
 """
 
 from __future__ import annotations
@@ -24,12 +23,12 @@ _IP_MINTTL, _MAX_TTL = 21, 255
 
 
 def new_peer(port: int = 0) -> _socket.socket:
-    """Raises OSError."""
+    """Return a new peer socket that is bound to this loopback port, or to any. Raises OSError."""
     with ExitStack() as on_failure:
         peer = on_failure.enter_context(closing(_socket.socket(AF_INET, _STREAM)))
         peer.bind((LOOPBACK, port))
         if peer.getsockopt(IPPROTO_IP, IP_TTL) == _MAX_TTL:
-            # With this ip_default_ttl a reset would get through. So the peer listens, and ignores the SYN instead.
+            # With this ip_default_ttl, the reset would be accepted. So the peer listens, and ignores the SYN instead.
             peer.setsockopt(IPPROTO_IP, _IP_MINTTL, _MAX_TTL)
             peer.listen(1)
         on_failure.pop_all()
@@ -37,7 +36,7 @@ def new_peer(port: int = 0) -> _socket.socket:
 
 
 def begin(sock: _socket.socket, peer: _socket.socket) -> None:
-    """Make a new, non-blocking socket a placeholder. Raises OSError."""
+    """Turn a new, non-blocking socket into a placeholder. Raises OSError."""
     sock.setsockopt(IPPROTO_IP, _IP_MINTTL, _MAX_TTL)
     if _listens(peer):
         sock.setsockopt(IPPROTO_IP, IP_TTL, _MAX_TTL - 1)
@@ -50,12 +49,12 @@ def begin(sock: _socket.socket, peer: _socket.socket) -> None:
 
 
 def peer_port(sock: _socket.socket) -> int:
-    """Raises OSError unless the socket is connecting or connected."""
+    """Return the port of the placeholder's peer. Raises OSError unless it is connecting or connected."""
     return int.from_bytes(sock.getsockopt(SOL_SOCKET, SO_PEERNAME, 16 if sock.family == AF_INET else 28)[2:4])
 
 
 def connect(sock: _socket.socket, peer: _socket.socket) -> None:
-    """Connect the two. The peer becomes writable when that is complete, usually at once. Raises OSError."""
+    """Connect the placeholder to its peer, which becomes writable when done, usually immediately. Raises OSError."""
     if _listens(peer):
         name = peer.getsockname()
         with closing(_socket.socket(AF_INET, _STREAM)) as new:
@@ -67,7 +66,7 @@ def connect(sock: _socket.socket, peer: _socket.socket) -> None:
 
 
 def fail(sock: _socket.socket) -> None:
-    """End its connect() with ECONNRESET, and with the poll events of a refusal."""
+    """Fail the placeholder's connect() with ECONNRESET, and with the poll events of a refused connection."""
     for _ in range(2):  # the first aborts the connect, the second marks both directions as closed
         with suppress(OSError):
             sock.shutdown(socket.SHUT_RDWR)
@@ -78,7 +77,7 @@ def _listens(peer: _socket.socket) -> bool:
 
 
 def is_port_in_use(port: int) -> bool:
-    """False proves that the placeholder with this local port has been closed."""
+    """Return whether a loopback port is in use. False proves that the placeholder on that port has been closed."""
     try:
         new_peer(port).close()
     except OSError:

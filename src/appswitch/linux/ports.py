@@ -1,4 +1,4 @@
-"""Binding to a port of a range, and which ports need a privilege."""
+"""Binds a socket to a port within a range, and finds which ports are privileged."""
 
 from __future__ import annotations
 
@@ -6,20 +6,20 @@ import errno
 import random
 import socket
 
-#: Errors that another port may not have: it is taken, or for root alone.
-_THIS_PORT = (errno.EADDRINUSE, errno.EACCES)
-#: Shows the network namespace of whoever opens it.
+#: Errors after which another port may work: this one is in use, or privileged.
+_PORT_SPECIFIC_ERRORS = (errno.EADDRINUSE, errno.EACCES)
+#: This file shows the value for the network namespace of the process that opens it.
 FIRST_UNPRIVILEGED = "/proc/sys/net/ipv4/ip_unprivileged_port_start"
 
 
 def first_unprivileged() -> int:
-    """Ports below it take CAP_NET_BIND_SERVICE."""
+    """Return the lowest port that can be bound without CAP_NET_BIND_SERVICE."""
     with open(FIRST_UNPRIVILEGED, encoding="ascii") as file:
         return int(file.read())
 
 
 def bind_in(sock: socket.socket, address: str, port_range: tuple[int, int] | None) -> None:
-    """To the first free port at or after a random one of the range, both ends included; None: to any. OSError."""
+    """Bind to a free port of the inclusive range, starting at a random one. None means any port. Raises OSError."""
     if port_range is None:
         sock.bind((address, 0))
         return
@@ -31,5 +31,5 @@ def bind_in(sock: socket.socket, address: str, port_range: tuple[int, int] | Non
             sock.bind((address, low + (start + step) % count))
             return
         except OSError as error:
-            if error.errno not in _THIS_PORT or step == count - 1:
+            if error.errno not in _PORT_SPECIFIC_ERRORS or step == count - 1:
                 raise

@@ -1,4 +1,4 @@
-"""The share of processor time that a process gets beside others (sched(7))."""
+"""Raises or resets the scheduling priority of a switch process (sched(7))."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from contextlib import suppress
 from appswitch.linux.arch import MACHINE
 from appswitch.linux.libc import syscall
 
-#: Some ten times the share of others: enough for one process that many wait for, and theirs is not taken away.
+#: About ten times the normal CPU share: enough for a process that many others wait for, without starving them.
 _NICE = -10
-#: Nanoseconds that it may run at a time. With the usual millisecond or so it is interrupted in the midst of a call
-#: when others never sleep, and waits for all of them again. A user's own wish; before Linux 6.12 it is not heard.
-_AT_A_TIME = 10_000_000
+#: The time slice. With the default of about a millisecond, busy processes preempt us in the middle of a call, and we
+#: wait for all of them again. Setting it needs no privilege; kernels before 6.12 ignore it.
+_TIME_SLICE_NS = 10_000_000
 _SCHED_SETATTR = {"x86_64": 314, "aarch64": 274}
 #: struct sched_attr: size, policy, flags, nice, priority, runtime, deadline, period.
-_ATTRIBUTES = struct.Struct("=IIQiIQQQ")
+_SCHED_ATTR = struct.Struct("=IIQiIQQQ")
 
 
-def favour_own() -> None:
-    """Give this process a larger share, as far as its user may: one of its own at least, where sessions share."""
+def raise_priority() -> None:
+    """Give this process a larger CPU share, as far as permitted. A new session at least gives it its own autogroup."""
     with suppress(OSError):
         os.setsid()
     with suppress(OSError):
@@ -29,13 +29,13 @@ def favour_own() -> None:
         file.write(str(_NICE))
     if MACHINE in _SCHED_SETATTR and os.sched_getscheduler(0) == os.SCHED_OTHER:
         nice = os.getpriority(os.PRIO_PROCESS, 0)
-        wanted = _ATTRIBUTES.pack(_ATTRIBUTES.size, os.SCHED_OTHER, 0, nice, 0, _AT_A_TIME, 0, 0)
+        attributes = _SCHED_ATTR.pack(_SCHED_ATTR.size, os.SCHED_OTHER, 0, nice, 0, _TIME_SLICE_NS, 0, 0)
         with suppress(OSError):
-            syscall(_SCHED_SETATTR[MACHINE], 0, wanted, 0)
+            syscall(_SCHED_SETATTR[MACHINE], 0, attributes, 0)
 
 
-def be_ordinary() -> None:
-    """A share like anybody's, for a process that was forked from a favoured one."""
+def reset_priority() -> None:
+    """Restore the normal CPU share in a process that was forked from one with a raised priority."""
     with suppress(OSError):
         os.setsid()
         os.setpriority(os.PRIO_PROCESS, 0, max(0, os.getpriority(os.PRIO_PROCESS, 0)))

@@ -1,4 +1,4 @@
-"""Lists everything that a container withholds from AppSwitch, so that one error can give the whole fix."""
+"""Finds every privilege that a container withholds from AppSwitch, so that one error message can give the whole fix."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from appswitch.linux import namespace
 
-#: What root needs, with the numbers of capabilities(7). NET_RAW is for the veth pair that replaces a TUN device.
+#: The capabilities that root needs, with their numbers. NET_RAW is for the veth pair that replaces a TUN device.
 _CAPABILITIES = {"SYS_ADMIN": 21, "NET_ADMIN": 12, "SYS_PTRACE": 19, "NET_RAW": 13}
 _CONTAINER_MARKERS = ("/.dockerenv", "/run/.containerenv")
 #: The engines' default AppArmor profiles, which deny mount(2).
@@ -16,6 +16,8 @@ _AS_ROOT = "--user 0 --cap-add SYS_ADMIN --cap-add NET_ADMIN --cap-add SYS_PTRAC
 
 
 class Privileges(NamedTuple):
+    """A process's privileges and the restrictions around it. `capabilities` is the effective set, as a bit mask."""
+
     root: bool
     capabilities: int
     container: bool = False
@@ -26,7 +28,7 @@ class Privileges(NamedTuple):
 
 
 def current() -> Privileges:
-    """Those of this process."""
+    """Return the privileges of this process."""
     status = dict(line.split(":", 1) for line in _read("/proc/self/status").splitlines() if ":" in line)
     return Privileges(
         root=os.geteuid() == 0,
@@ -39,30 +41,32 @@ def current() -> Privileges:
     )
 
 
-def remedy(have: Privileges) -> str:
-    """All that must change, as one clause; empty if nothing is known to be missing."""
-    apparmor = ["--security-opt apparmor=unconfined"] if have.apparmor_profile.startswith(_ENGINE_PROFILES) else []
+def remedy(privileges: Privileges) -> str:
+    """Return advice that covers everything that is missing, as one clause, or "" if nothing is known to be missing."""
+    apparmor = (
+        ["--security-opt apparmor=unconfined"] if privileges.apparmor_profile.startswith(_ENGINE_PROFILES) else []
+    )
     options = []
-    if have.root:
+    if privileges.root:
         missing = [
             name
             for name, bit in _CAPABILITIES.items()
-            if not have.capabilities >> bit & 1 and not (name == "NET_RAW" and have.has_tun)
+            if not privileges.capabilities >> bit & 1 and not (name == "NET_RAW" and privileges.has_tun)
         ]
         options = [*(f"--cap-add {name}" for name in missing), *apparmor]
-        if missing and not have.container:
+        if missing and not privileges.container:
             names = ", ".join(f"CAP_{name}" for name in missing)
             return f"give root {names} (in Docker, `{' '.join(options)}`), or run appswitch as an ordinary user"
-    elif have.container and have.userns_restricted:  # a container cannot load the AppArmor profile that lifts it
+    elif privileges.container and privileges.userns_restricted:  # a container cannot load our AppArmor profile
         options = [_AS_ROOT, "--security-opt apparmor=unconfined"]
-    elif have.container:
-        options = [*(["--security-opt seccomp=unconfined"] if have.seccomp else []), *apparmor]
+    elif privileges.container:
+        options = [*(["--security-opt seccomp=unconfined"] if privileges.seccomp else []), *apparmor]
     return f"start this container with `{' '.join(options)}`, or run appswitch outside it" if options else ""
 
 
-def with_remedy(error: str, have: Privileges) -> str:
+def with_remedy(error: str, privileges: Privileges) -> str:
     """Replace the advice after the last colon of a permission error with the whole remedy, if there is one."""
-    fix = remedy(have)
+    fix = remedy(privileges)
     return f"{error.rpartition(': ')[0] or error}: {fix}" if fix else error
 
 

@@ -1,4 +1,6 @@
-"""Which of the features this kernel lacks, found out by trying them, for who brings a switch up and for `status`."""
+"""Finds the kernel features (see `features`) that this system lacks, by trying each one. `up` and `status` report
+them.
+"""
 
 from __future__ import annotations
 
@@ -17,65 +19,65 @@ from appswitch.linux.sockopt import SO_PASSRIGHTS
 
 _NOBODY = 65534
 _PR_SET_DUMPABLE = 4
-_NO_ATTACH = "3"
-#: Taken to be there: it cannot be told by trying, such as under another seccomp supervisor.
+_YAMA_NO_ATTACH = "3"
+#: A feature that cannot be probed, for example under another seccomp supervisor, is assumed to be present.
 _UNKNOWN = True
 
 
 def missing() -> dict[str, str]:
-    """The missing features and what goes without each, a clause that ends a sentence.
+    """Return each missing feature with a clause that describes the consequence.
 
-    They are tried in a process of its own, which some of the trials change for good. OSError when none can be had.
+    The probes run in a child process, because some change it irreversibly. Raises OSError if it cannot be forked.
     """
-    read, write = os.pipe()
+    read_fd, write_fd = os.pipe()
     pid = os.fork()
     if pid == 0:
         try:
-            os.close(read)
-            os.write(write, json.dumps(_try_all()).encode())
+            os.close(read_fd)
+            os.write(write_fd, json.dumps(_probe_all()).encode())
         finally:
             os._exit(0)
-    os.close(write)
-    with open(read, "rb") as pipe:
-        found = pipe.read()
-    with suppress(ChildProcessError):  # the caller ignores SIGCHLD: it is gone by itself
+    os.close(write_fd)
+    with open(read_fd, "rb") as pipe:
+        report = pipe.read()
+    with suppress(ChildProcessError):  # if the caller ignores SIGCHLD, it is already reaped
         os.waitpid(pid, 0)
-    return dict(json.loads(found)) if found else {features.ACCESS: features.ENDED}
+    return dict(json.loads(report)) if report else {features.ACCESS: features.PROBE_KILLED}
 
 
-def _try_all() -> dict[str, str]:
-    have, calls = privileges.current(), access.refused()  # first, because what follows changes this process
-    notify, send, sync = _seccomp()
-    there: dict[str, bool] = {
+def _probe_all() -> dict[str, str]:
+    own_privileges, refused_calls = privileges.current(), access.refused()  # first: later probes change this process
+    notify, send, sync = _probe_seccomp()
+    present: dict[str, bool] = {
         features.NOTIFY: notify,
         features.ADDFD_SEND: send,
-        features.PTRACE: namespace.sysctl("kernel.yama.ptrace_scope") != _NO_ATTACH,
-        features.LANDLOCK: landlock.abi() >= landlock.NETWORK,
-        features.PASS_RIGHTS: _works(_pass_rights),
+        features.PTRACE: namespace.sysctl("kernel.yama.ptrace_scope") != _YAMA_NO_ATTACH,
+        features.LANDLOCK: landlock.abi() >= landlock.NETWORK_ABI,
+        features.PASS_RIGHTS: _works(_probe_pass_rights),
         features.SYNC_WAKE_UP: sync,
-        features.PIDFD_THREAD: pidfd.threads_can_be_named(),
+        features.PIDFD_THREAD: pidfd.supports_thread_pidfds(),
         features.TUN: _works(device.try_tun),
         features.UDP_OFFLOAD: _works(tcx.check_support),
     }
-    found = {name: FEATURES[name].without for name in FEATURES if left_out(name) or not there.get(name, True)}
-    if calls:
-        found[features.ACCESS] = privileges.with_remedy(features.refusal(calls), have)
-    refusal = _user_namespaces(have)
+    consequences = {name: FEATURES[name].without for name in FEATURES if left_out(name) or not present.get(name, True)}
+    if refused_calls:
+        consequences[features.ACCESS] = privileges.with_remedy(features.refusal(refused_calls), own_privileges)
+    refusal = _probe_user_namespaces(own_privileges)
     if refusal:
-        found[features.USER_NAMESPACES] = refusal
-    return found
+        consequences[features.USER_NAMESPACES] = refusal
+    return consequences
 
 
-def _works(trial: Callable[[], object]) -> bool:
+def _works(probe: Callable[[], object]) -> bool:
     try:
-        trial()
+        probe()
     except OSError:
         return False
     return True
 
 
-def _seccomp() -> tuple[bool, bool, bool]:
-    """Notification, handing over with an answer, and SYNC_WAKE_UP."""
+def _probe_seccomp() -> tuple[bool, bool, bool]:
+    """Return whether seccomp supports user notification, ADDFD with SEND, and SYNC_WAKE_UP."""
     asm = FilterAssembler()
     asm.ret(ALLOW)
     try:
@@ -88,28 +90,28 @@ def _seccomp() -> tuple[bool, bool, bool]:
         seccomp.hand_over(listener, 0, listener, True)
         send = True
     except OSError as error:
-        send = error.errno == errno.ENOENT  # there is no such call; EINVAL: nor such a flag
+        send = error.errno == errno.ENOENT  # no such call ID; EINVAL would mean no such flag
     return True, send, seccomp.prefer_sync_wake_up(listener)
 
 
-def _pass_rights() -> None:
+def _probe_pass_rights() -> None:
     with socket.socket(socket.AF_UNIX) as sock:
         sock.setsockopt(socket.SOL_SOCKET, SO_PASSRIGHTS, 0)
 
 
-def _user_namespaces(have: privileges.Privileges) -> str:
-    """Why an ordinary user, this one or any, cannot make them; "" when that works."""
+def _probe_user_namespaces(own_privileges: privileges.Privileges) -> str:
+    """Return why an ordinary user cannot create user namespaces, or "" if that works. Root probes as `nobody`."""
     try:
         if os.geteuid() == 0:
             os.setgroups([])
             os.setresgid(_NOBODY, _NOBODY, _NOBODY)
             os.setresuid(_NOBODY, _NOBODY, _NOBODY)
-            libc.call("prctl", _PR_SET_DUMPABLE, 1, 0, 0, 0)  # else /proc/self stays root's
+            libc.call("prctl", _PR_SET_DUMPABLE, 1, 0, 0, 0)  # otherwise root keeps owning /proc/self
     except OSError:
-        return ""  # it cannot be tried
+        return ""  # this cannot be probed
     try:
         namespace.enter(user=True)
     except namespace.NamespaceError as error:
-        denied = error.errno in (errno.EPERM, errno.EACCES) and not have.root
-        return privileges.with_remedy(str(error), have) if denied else str(error)
+        denied = error.errno in (errno.EPERM, errno.EACCES) and not own_privileges.root
+        return privileges.with_remedy(str(error), own_privileges) if denied else str(error)
     return ""

@@ -47,8 +47,8 @@ class FastPath:
     ) -> None:
         self._hops, self._remote, self._stats, self._record = hops, remote, stats, record
         self._kind = kind = program.kind
-        self._ip_offset = ip_offset = device.BEFORE[kind]
-        self._link = device.LINK[kind]
+        self._ip_offset = ip_offset = device.PREFIX_SIZE[kind]
+        self._link = device.LINK_HEADER_SIZE[kind]
         self._has_header = ip_offset > self._link
         self._min_frame = ip_offset + _V4 + _UDP_HEADER
         # Offsets of the fields in a frame, computed once for each IP version.

@@ -55,7 +55,7 @@ class RelayProgram:
         fds = [fd for fd in (*message.dns, message.diag, message.route, message.engine) if fd is not None]
         sockets: dict[int | None, socket.socket] = {}
         try:
-            if self.kind not in device.LINK:
+            if self.kind not in device.LINK_HEADER_SIZE:
                 raise ValueError(f"unknown kind of device {self.kind!r}")
             self.addresses = {_packed(text) for text in message.vips}
             for fd in fds:

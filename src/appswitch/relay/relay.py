@@ -342,7 +342,7 @@ class Relay:
 
     def _answer_from_cache(self, program: RelayProgram, frame: bytes) -> bool:
         """Answer a DNS query from the reply cache. Return False on a miss."""
-        query = frame[device.BEFORE[program.kind] :]
+        query = frame[device.PREFIX_SIZE[program.kind] :]
         if self._reply_cache is None or (reply := self._reply_cache.get(program.id, query)) is None:
             return False
         self._stats.add("dns_answered")
@@ -366,7 +366,7 @@ def _is_own_server(program: RelayProgram, packet: packets.Packet) -> bool:
 
 def _parse_frame(kind: str, frame: bytes) -> packets.Packet | None:
     """Parse a frame that was read from a device of this kind."""
-    raw = frame[device.BEFORE[kind] :]
+    raw = frame[device.PREFIX_SIZE[kind] :]
     if not device.has_header(kind):
         return packets.parse(raw)
-    return packets.parse(raw, vnet.unpack(frame, device.LINK[kind]) if len(frame) > vnet.SIZE else FINISHED)
+    return packets.parse(raw, vnet.unpack(frame, device.LINK_HEADER_SIZE[kind]) if len(frame) > vnet.SIZE else FINISHED)

@@ -90,7 +90,7 @@ def _set_up_process(run_dir: RunDir, level: int) -> None:
     """Set up logging. In the background, also take the workers' priority, so that they cannot starve this process."""
     logfile.configure(run_dir.log, level)
     if logfile.is_ours(run_dir.log):
-        priority.favour_own()
+        priority.raise_priority()
 
 
 def succeed(memory: int) -> None:

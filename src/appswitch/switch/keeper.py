@@ -91,7 +91,7 @@ class Keeper:
             else:
                 self._watch(self._link)
         if "settings" in self._store:
-            control_groups.dissolve(self._store["settings"].document["run_dir"])
+            control_groups.leave_and_remove(self._store["settings"].document["run_dir"])
         if self._has_failed:
             raise SystemExit(1)
 

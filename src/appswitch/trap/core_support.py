@@ -129,7 +129,7 @@ def remote_options(touched: Iterable[tuple[int, int]], old: int, new: int) -> No
 
 def swap_dups(program: TrappedProgram, call: Call, description: bytes, ours: int, holder: int) -> int:
     """Call `dups.swap`. `holder` is the epoll that has the socket under the caller's number, or -1."""
-    item = epoll.Item(as_int(call.a0), 0, 0)
+    item = epoll.EpollItem(as_int(call.a0), 0, 0)
     registered = [(fcntl.fcntl(holder, fcntl.F_DUPFD_CLOEXEC, item.number + 1), item)] if holder >= 0 else []
     try:
         return dups.swap(program, call, description, ours, registered)

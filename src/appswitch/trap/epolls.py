@@ -102,7 +102,7 @@ class Epolls:
                 matches.append((tid, n))
         return matches, gone
 
-    def movable(self, call: Call, number: int, ours: int) -> list[tuple[int, epoll.Item]] | None:
+    def movable(self, call: Call, number: int, ours: int) -> list[tuple[int, epoll.EpollItem]] | None:
         """Return each registration of the caller's socket, as (a copy of the epoll's descriptor, the item).
 
         Returns None if the socket may have a registration that cannot be moved: a fired EPOLLONESHOT, or one in a large
@@ -111,7 +111,7 @@ class Epolls:
         candidates = self.containing(call, number, ours, MAX_EPOLLS_SEARCHED)
         if not candidates:
             return None if candidates is None else []
-        matches: list[tuple[int, epoll.Item]] = []
+        matches: list[tuple[int, epoll.EpollItem]] = []
         inode = os.fstat(ours).st_ino
         for location in candidates:
             items = self._items(location, inode)
@@ -123,7 +123,7 @@ class Epolls:
             os.close(copy)
         return matches
 
-    def _items(self, location: tuple[int, int], inode: int) -> list[epoll.Item] | None:
+    def _items(self, location: tuple[int, int], inode: int) -> list[epoll.EpollItem] | None:
         """Return the socket's items in an epoll, or None if that epoll was large when it was last read."""
         key = self._group(location[0]), location[1]
         if self.should_skip(key):
@@ -168,7 +168,7 @@ class Epolls:
                 epoll.move(location, number, old, new, events, data)
 
 
-def release_items(matches: list[tuple[int, epoll.Item]]) -> None:
+def release_items(matches: list[tuple[int, epoll.EpollItem]]) -> None:
     """Close the epoll copies that `movable` returned."""
     for copy, _ in matches:
         os.close(copy)

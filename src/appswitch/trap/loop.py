@@ -346,7 +346,7 @@ def run(control: socket.socket, settings: WorkerSettings) -> NoReturn:
     """Serve traps until the supervisor closes `control`, or SIGTERM."""
     # SIGTERM is read between calls, because it must not interrupt the handover of a socket (docs/transparency.md).
     terminated = signalfd.block_all(signal.SIGTERM)
-    priority.favour_own()  # programs wait for the worker, which competes with busy processes
+    priority.raise_priority()  # programs wait for the worker, which competes with busy processes
     loop = WorkerLoop(SupervisorLink(control), settings)
     loop.exit_on(terminated)
     # The fast path creates no reference cycles, so collect rarely, and skip the objects that exist now.

@@ -13,7 +13,7 @@ from typing import Protocol
 
 from appswitch.channel import messages
 from appswitch.linux import memory
-from appswitch.linux.memory import Room
+from appswitch.linux.memory import Headroom
 from appswitch.trap.events import Events
 from appswitch.trap.supervisor_link import SupervisorLink
 
@@ -30,10 +30,11 @@ _LOG_INTERVAL = 60.0
 MANY_ENDS, FIRST_SWEEP_DELAY, _MAX_SWEEP_DELAY = 8192, 10.0, 600.0
 
 
-def first_low(limits: Iterable[Room]) -> Room | None:
+def first_low(limits: Iterable[Headroom]) -> Headroom | None:
     """Return the first memory limit that has too little free space, or None."""
     return next(
-        (headroom for headroom in limits if headroom.left < min(headroom.limit // _RESERVE_DIVISOR, _MAX_RESERVE)), None
+        (headroom for headroom in limits if headroom.available < min(headroom.limit // _RESERVE_DIVISOR, _MAX_RESERVE)),
+        None,
     )
 
 
@@ -58,13 +59,13 @@ class MemoryMonitor:
     def _check(self, now: float) -> None:
         if self._groups is None:
             self._groups = memory.groups()
-        headroom = first_low(memory.rooms(self._groups))
+        headroom = first_low(memory.headrooms(self._groups))
         self._low = headroom is not None
         if headroom is not None and now - self._logged_at >= _LOG_INTERVAL:
             self._logged_at = now
             log.error(
                 "memory is low (%d of %d MiB left): new connections are refused until some is freed",
-                headroom.left >> 20,
+                headroom.available >> 20,
                 headroom.limit >> 20,
             )
 

@@ -74,7 +74,7 @@ def test_the_switchs_files_cannot_be_written_and_it_writes_none_of_the_container
 def test_landlock_is_applied_where_the_kernel_has_it(docker: Machine) -> None:
     """It shows in that an exec, which has a domain of its own, cannot look into the first process."""
     code, _ = docker.attempt(f"docker exec $({RUN} -d {BOX}) readlink /proc/1/fd/1")
-    assert code == (landlock.abi() >= landlock.NETWORK)
+    assert code == (landlock.abi() >= landlock.NETWORK_ABI)
 
 
 def test_process_ids_of_another_namespace_are_not_trusted(docker: Machine) -> None:

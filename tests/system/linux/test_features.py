@@ -13,7 +13,7 @@ from appswitch.linux import features, landlock, pidfd, probe, seccomp
 def _afterwards_all_again() -> Iterator[None]:
     yield
     features.leave_out("")
-    pidfd._by_thread = None
+    pidfd._has_thread_pidfds = None
 
 
 def test_names_that_are_no_feature_are_refused() -> None:

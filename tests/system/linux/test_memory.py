@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from appswitch.linux.memory import Room, groups, rooms
+from appswitch.linux.memory import Headroom, groups, headrooms
 from appswitch.trap.memory import first_low
 
 MIB = 1 << 20
@@ -34,11 +34,13 @@ def test_what_the_kernel_can_take_back_is_left(tmp_path: Path) -> None:
         str(tmp_path / "gone"),
         group(tmp_path / "c", str(100 * MIB), 101 * MIB),
     ]
-    found = list(rooms(directories, str(machine)))
-    assert found == [Room(MIB, MIB // 2), Room(100 * MIB, 31 * MIB), Room(100 * MIB, 0)]
+    found = list(headrooms(directories, str(machine)))
+    assert found == [Headroom(MIB, MIB // 2), Headroom(100 * MIB, 31 * MIB), Headroom(100 * MIB, 0)]
 
 
 def test_a_tenth_is_to_be_left_but_not_of_much() -> None:
-    assert first_low([Room(100 * MIB, 10 * MIB), Room(1 << 40, 32 * MIB)]) is None
-    assert first_low([Room(1 << 40, 32 * MIB - 1)]) == Room(1 << 40, 32 * MIB - 1)
-    assert first_low([Room(1 << 40, 1 << 39), Room(100 * MIB, 10 * MIB - 1)]) == Room(100 * MIB, 10 * MIB - 1)
+    assert first_low([Headroom(100 * MIB, 10 * MIB), Headroom(1 << 40, 32 * MIB)]) is None
+    assert first_low([Headroom(1 << 40, 32 * MIB - 1)]) == Headroom(1 << 40, 32 * MIB - 1)
+    assert first_low([Headroom(1 << 40, 1 << 39), Headroom(100 * MIB, 10 * MIB - 1)]) == Headroom(
+        100 * MIB, 10 * MIB - 1
+    )

@@ -303,8 +303,8 @@ def next_frame(end: namespace_setup.ProgramNamespace) -> tuple[bytes, vnet.Unfin
     """The next packet, and what is left to be done for it."""
     assert select.select([end.device_fd], [], [], WAIT)[0], "nothing arrives"
     frame, kind = device.read_frame(end.device_fd), end.device_kind
-    left = vnet.unpack(frame, device.LINK[kind]) if device.has_header(kind) else vnet.FINISHED
-    return frame[device.BEFORE[kind] :], left
+    left = vnet.unpack(frame, device.LINK_HEADER_SIZE[kind]) if device.has_header(kind) else vnet.FINISHED
+    return frame[device.PREFIX_SIZE[kind] :], left
 
 
 def next_packet(end: namespace_setup.ProgramNamespace) -> bytes:
@@ -414,7 +414,7 @@ def test_ipv4_stays_the_first_choice_of_a_program_with_an_ipv4_address(own: str,
         child.call(_drop)
     Path(folder, "hosts").write_text("2001:db8::1 both\n8.8.8.8 both\n")
     child.build(plan_for(Case(True, ""), folder, [own]))
-    child.call(namespace.cover, "/etc/hosts", folder + "/hosts")
+    child.call(namespace.mount_over, "/etc/hosts", folder + "/hosts")
     assert child.call(_resolve, "both") == ["8.8.8.8", "2001:db8::1"]
 
 
@@ -707,7 +707,7 @@ def test_the_hostname_leads_to_the_program(user: bool, child: Inside, folder: st
     assert child.call(_overwrite, "/etc/hosts") == errno.EROFS
     assert _text("/etc/hosts") == before
     # A sandbox inside may cover it again.
-    child.call(namespace.cover, "/etc/hosts", folder + "/resolv.conf")
+    child.call(namespace.mount_over, "/etc/hosts", folder + "/resolv.conf")
     assert child.call(_text, "/etc/hosts") == f"nameserver {RESOLVER}\n"
 
 
@@ -723,7 +723,7 @@ def test_cover_stays_in_its_namespace(child: Inside, folder: str) -> None:
 
 def _enter_and_cover(target: str, source: str) -> None:
     namespace.enter(user=True)
-    namespace.cover(target, source)
+    namespace.mount_over(target, source)
 
 
 @pytest.mark.skipif(not AS_ROOT, reason="needs root to share mounts")
@@ -741,7 +741,7 @@ def _mounts_of_both(folder: str) -> tuple[str, bool, bool]:
     pid = os.fork()
     if pid == 0:
         namespace.enter(user=False)
-        namespace.cover(folder + "/target", folder + "/resolv.conf")
+        namespace.mount_over(folder + "/target", folder + "/resolv.conf")
         for _ in range(2):
             there.send(b"x")
             there.recv(1)
@@ -801,7 +801,7 @@ def _after_enter(path: str, *, read_only: bool = False) -> None:
     def then(*, user: bool) -> None:
         enter(user=user)
         if read_only:
-            namespace.cover(path, path)
+            namespace.mount_over(path, path)
         else:
             with open(path, "w") as file:
                 file.write("1")

@@ -65,7 +65,7 @@ def bind(address: str) -> None:
         sock.bind((address, 0))
 
 
-def make_pair(route: netlink.Route, name: str, peer: str, namespace_fd: int, mtu: int = 9000) -> None:
+def make_pair(route: netlink.RouteSocket, name: str, peer: str, namespace_fd: int, mtu: int = 9000) -> None:
     addresses = bytes([2, 0, 0, 0, 0, 1]), bytes([2, 0, 0, 0, 0, 2])
     route.ask(netlink.veth_message(name, addresses[0], peer, addresses[1], namespace_fd, mtu))
 
@@ -84,7 +84,7 @@ def test_family_by_text() -> None:
 def test_loopback_comes_up_only_when_asked(user: bool) -> None:
     def work() -> tuple[int | None, int | None, int]:
         before = errno_of(lambda: source_for("127.0.0.1"))
-        with netlink.Route() as route:
+        with netlink.RouteSocket() as route:
             route.ask(netlink.link_message(index_of("lo"), up=True))
         return before, errno_of(lambda: source_for("127.0.0.1")), interface(0x8913, "lo") & 1
 
@@ -95,7 +95,7 @@ def test_loopback_comes_up_only_when_asked(user: bool) -> None:
 @pytest.mark.parametrize("address", ["100.64.1.2", "2001:db8::7"])
 def test_an_address_is_usable_at_once(user: bool, address: str) -> None:
     def work() -> tuple[int | None, int | None]:
-        with netlink.Route() as route:
+        with netlink.RouteSocket() as route:
             route.ask(netlink.link_message(index_of("lo"), up=True))
             before = errno_of(lambda: bind(address))
             route.ask(netlink.address_message(index_of("lo"), address))
@@ -109,7 +109,7 @@ def test_veth_pair_across_two_namespaces(user: bool) -> None:
     def work() -> tuple[list[str], list[str], int, int]:
         here = os.open("/proc/self/ns/net", os.O_RDONLY)
         libc.call("unshare", CLONE_NEWNET)
-        with netlink.Route() as route:
+        with netlink.RouteSocket() as route:
             make_pair(route, "one", "two", here)
         there_names = sorted(name for _, name in socket.if_nameindex())
         mtu_there = interface(0x8921, "one")  # SIOCGIFMTU
@@ -123,7 +123,7 @@ def test_veth_pair_across_two_namespaces(user: bool) -> None:
 def test_flags_and_mtu_of_a_device() -> None:
     def work() -> tuple[int, int, int]:
         here = os.open("/proc/self/ns/net", os.O_RDONLY)
-        with netlink.Route() as route:
+        with netlink.RouteSocket() as route:
             make_pair(route, "one", "two", here)
             before = interface(0x8913, "one")
             route.ask(netlink.link_message(index_of("one"), up=True, arp=False, multicast=False, mtu=65535))
@@ -155,7 +155,7 @@ def test_large_packets_on_loopback(user: bool) -> None:
 
     def work() -> tuple[dict[int, int], dict[int, int]]:
         before = attributes(index_of("lo"))
-        with netlink.Route() as route:
+        with netlink.RouteSocket() as route:
             route.ask(netlink.large_packets_message(index_of("lo"), before.get(most, 65536)))
         return before, attributes(index_of("lo"))
 
@@ -167,7 +167,7 @@ def test_large_packets_on_loopback(user: bool) -> None:
 
 def test_no_link_local_address_on_a_device() -> None:
     def work() -> list[str]:
-        with netlink.Route() as route:
+        with netlink.RouteSocket() as route:
             make_pair(route, "one", "two", os.open("/proc/self/ns/net", os.O_RDONLY))
             route.ask(netlink.no_link_local_message(index_of("one")))
         return [text(f"/proc/sys/net/ipv6/conf/{name}/addr_gen_mode") for name in ("one", "two")]
@@ -182,7 +182,7 @@ def text(path: str) -> str:
 
 def test_waiting_until_a_device_runs_wants_both_ends_up() -> None:
     def work() -> tuple[bool, int]:
-        with netlink.Route(watch=True) as route:
+        with netlink.RouteSocket(watch=True) as route:
             make_pair(route, "one", "two", os.open("/proc/self/ns/net", os.O_RDONLY))
             route.ask(netlink.link_message(index_of("one"), up=True))
             route._socket.settimeout(0.3)
@@ -192,7 +192,7 @@ def test_waiting_until_a_device_runs_wants_both_ends_up() -> None:
             except TimeoutError:
                 alone = False
             route._socket.settimeout(90)
-            with netlink.Route() as other:
+            with netlink.RouteSocket() as other:
                 other.ask(netlink.link_message(index_of("two"), up=True))
             route.wait_until_running(index_of("one"))
         return alone, interface(0x8913, "one") & 0x40  # IFF_RUNNING
@@ -202,7 +202,7 @@ def test_waiting_until_a_device_runs_wants_both_ends_up() -> None:
 
 def test_a_local_route_makes_an_ipv6_address_work_before_the_kernel_does() -> None:
     def work() -> list[int | None]:
-        with netlink.Route() as route:
+        with netlink.RouteSocket() as route:
             route.ask(netlink.link_message(index_of("lo"), up=True))
             before = errno_of(lambda: source_for("2001:db8::7"))
             route.ask(netlink.local_route_message(index_of("lo"), "2001:db8::7"))
@@ -213,7 +213,7 @@ def test_a_local_route_makes_an_ipv6_address_work_before_the_kernel_does() -> No
 
 def test_default_routes_and_their_preferred_source() -> None:
     def work() -> list[object]:
-        with netlink.Route() as route:
+        with netlink.RouteSocket() as route:
             loopback = index_of("lo")
             make_pair(route, "one", "two", os.open("/proc/self/ns/net", os.O_RDONLY))
             route.ask(
@@ -234,7 +234,7 @@ def test_default_routes_and_their_preferred_source() -> None:
 
 def test_errors_carry_the_errno_and_later_requests_are_tried() -> None:
     def work() -> list[int | None]:
-        with netlink.Route() as route:
+        with netlink.RouteSocket() as route:
             up = netlink.link_message(index_of("lo"), up=True)
             again = netlink.address_message(index_of("lo"), "100.64.1.2")
             return [
@@ -252,7 +252,7 @@ def test_without_the_capability_it_is_refused() -> None:
         os.setgroups([])
         os.setgid(NOBODY)
         os.setuid(NOBODY)
-        with netlink.Route() as route:
+        with netlink.RouteSocket() as route:
             return errno_of(lambda: route.ask(netlink.link_message(index_of("lo"), up=True)))
 
     assert in_child(work, user=False) == errno.EPERM

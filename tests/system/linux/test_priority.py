@@ -28,7 +28,7 @@ def test_root_has_a_larger_share_and_others_are_not_refused() -> None:
     child = os.fork()
     if child == 0:
         try:
-            priority.favour_own()
+            priority.raise_priority()
             own = os.getsid(0) == os.getpid()
             os.write(write, f"{own} {os.getpriority(os.PRIO_PROCESS, 0)}".encode())
         finally:

@@ -22,7 +22,7 @@ def no_tun(name: str) -> tuple[str, int]:
 
 def remove(name: str) -> None:
     """Remove a network device: rtnetlink(7), RTM_DELLINK, with an acknowledgement."""
-    with netlink.Route() as route:
+    with netlink.RouteSocket() as route:
         route.ask((17, 0x0001 | 0x0004, struct.pack("=BxHiII", 0, 0, socket.if_nametoindex(name), 0, 0)))
 
 

@@ -58,12 +58,12 @@ class Place:
         self.kind, self.addresses = kind, {4: address4, 6: address6}
         self.namespace = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         self.diag = Diag()
-        missing = [features.TUN] * bool(device.LINK[kind]) + [features.VNET] * (not device.has_header(kind))
+        missing = [features.TUN] * bool(device.LINK_HEADER_SIZE[kind]) + [features.VNET] * (not device.has_header(kind))
         features.leave_out(",".join(missing))
         made = device.open_device("as0")
         self.fd, self.index, self.end = made.fd, made.ifindex, 0
         loopback = socket.if_nametoindex("lo")
-        with netlink.Route() as route:
+        with netlink.RouteSocket() as route:
             route.ask(netlink.link_message(loopback, up=True))
             for address in self.addresses.values():
                 route.ask(netlink.address_message(loopback, address))
@@ -85,7 +85,7 @@ class Place:
             # A busy kernel leaves what a veth pair carries for later.
             select.select([self.fd], [], [], DEADLINE if len(found) < least else 0)
             try:
-                packet = device.read_frame(self.fd)[device.BEFORE[self.kind] :]
+                packet = device.read_frame(self.fd)[device.PREFIX_SIZE[self.kind] :]
             except BlockingIOError:
                 return found
             if packet[9 if packet[0] >> 4 == 4 else 6] in _UDP:
@@ -203,7 +203,7 @@ def test_all_that_is_not_plain_comes_to_the_relay(kind: str, version: int) -> No
         other = pair.places[0].socket(version, 5001)
         other.sendto(b"from another port", receiver.getsockname())
         assert len(pair.places[0].relayed(1)) == 1
-        with netlink.Route() as route:
+        with netlink.RouteSocket() as route:
             route.ask(netlink.link_message(pair.places[0].index, up=True, arp=False, multicast=False, mtu=1500))
         libc.call("setns", pair.places[0].namespace, CLONE_NEWNET)
         sender.setsockopt(level, 10 if version == 4 else 23, 0)  # IP_MTU_DISCOVER, IPV6_MTU_DISCOVER

@@ -57,7 +57,7 @@ def test_another_process_waits_for_slow_closing() -> None:
 
     def ended() -> bool:
         loop.turn(0.05)
-        return not loop._ready
+        return not loop._callbacks
 
     wait_until(ended, lambda: "the process that has closed them to be heard of")
 

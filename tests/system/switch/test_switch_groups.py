@@ -3,7 +3,7 @@
 import pytest
 
 from appswitch.cli.autostart import is_removed_at_logout
-from appswitch.linux.control_groups import Group
+from appswitch.linux.control_groups import ControlGroup
 
 
 @pytest.mark.parametrize(
@@ -27,8 +27,8 @@ from appswitch.linux.control_groups import Group
     ],
 )
 def test_the_unit_that_a_group_is_in_and_what_is_outside(path: str, unit: str | None, outside: list[str]) -> None:
-    group = Group("/m", path)
-    assert (group.unit, group.outside()) == (unit, outside)
+    group = ControlGroup("/m", path)
+    assert (group.unit, group.ancestors()) == (unit, outside)
     assert group.is_session == ("session" in path)
 
 

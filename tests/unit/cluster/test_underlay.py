@@ -6,17 +6,17 @@ import pytest
 
 from appswitch.cluster.underlay import NoAddress, choose, towards
 from appswitch.linux import addresses
-from appswitch.linux.addresses import Assigned
+from appswitch.linux.addresses import InterfaceAddress
 
 THERE = [
-    Assigned("lo", "127.0.0.1", True, False),
-    Assigned("eth0", "fe80::1", True, True),
-    Assigned("eth0", "2001:db8::1", True, False),
-    Assigned("eth0", "10.0.0.2", False, False),
-    Assigned("eth0", "10.0.0.1", True, False),
-    Assigned("eth1", "2001:db8:1::7", False, False),
-    Assigned("eth1", "2001:db8:1::1", True, False),
-    Assigned("wg0", "fe80::2", True, True),
+    InterfaceAddress("lo", "127.0.0.1", True, False),
+    InterfaceAddress("eth0", "fe80::1", True, True),
+    InterfaceAddress("eth0", "2001:db8::1", True, False),
+    InterfaceAddress("eth0", "10.0.0.2", False, False),
+    InterfaceAddress("eth0", "10.0.0.1", True, False),
+    InterfaceAddress("eth1", "2001:db8:1::7", False, False),
+    InterfaceAddress("eth1", "2001:db8:1::1", True, False),
+    InterfaceAddress("wg0", "fe80::2", True, True),
 ]
 
 
@@ -66,6 +66,6 @@ def test_the_kernel_is_asked_for_a_source_address():
 
 def test_the_kernel_tells_its_addresses_and_their_changes():
     found = addresses.assigned()
-    assert Assigned("lo", "127.0.0.1", True, False, 8) in found
+    assert InterfaceAddress("lo", "127.0.0.1", True, False, 8) in found
     with addresses.watch() as watched, pytest.raises(BlockingIOError):
         watched.recv(1, socket.MSG_PEEK)

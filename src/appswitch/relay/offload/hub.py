@@ -24,7 +24,7 @@ from appswitch.linux import libc, netlink
 from appswitch.linux.bpf import loader, tcx
 from appswitch.linux.bpf.maps import BpfMap
 from appswitch.linux.capabilities import SIOCGSKNS
-from appswitch.linux.device import LINK, MTU
+from appswitch.linux.device import LINK_HEADER_SIZE, MTU
 from appswitch.linux.event_loop import EventLoop
 from appswitch.relay.offload import bytecode
 from appswitch.relay.program import RelayProgram
@@ -67,7 +67,7 @@ class Hub:
             log.info("all datagrams of %s go through the relay: %s", program.name, error)
             self._on_created(program, None)
             return
-        self._jobs.put(lambda: self._create(program, bool(LINK[program.kind]), netns_fd))
+        self._jobs.put(lambda: self._create(program, bool(LINK_HEADER_SIZE[program.kind]), netns_fd))
         if self._thread is None:
             self._thread = threading.Thread(target=self._run_thread, name="appswitch-hub", daemon=True)
             self._thread.start()
@@ -117,7 +117,7 @@ class Hub:
         """Create the veth pair and set up both sides. Raises OSError on failure."""
         name = f"e{program}"
         pair = netlink.veth_message(name, bytecode.MAC_ADDRESS, _VETH, bytecode.MAC_ADDRESS, netns_fd, MTU)
-        with netlink.Route() as route:
+        with netlink.RouteSocket() as route:
             try:
                 route.ask(pair)
             except FileExistsError:
@@ -145,14 +145,14 @@ class Hub:
 
     def _delete_stale_veth(self, netns_fd: int) -> None:
         """Delete a veth left by a relay that died. The kernel can be slow to remove it with that relay's hub."""
-        with self._in_namespace(netns_fd), netlink.Route() as route, suppress(OSError):
+        with self._in_namespace(netns_fd), netlink.RouteSocket() as route, suppress(OSError):
             route.ask(netlink.delete_link_message(socket.if_nametoindex(_VETH)))
 
     def _set_up_program_side(self, hub_ifindex: int, ethernet: bool) -> int:
         """Set up the veth and `as0` from inside the program's namespace. Return the descriptor of the BPF link."""
         device, veth = socket.if_nametoindex(_DEVICE), socket.if_nametoindex(_VETH)
         tcx.load_and_attach("arrives", bytecode.receiver_program(device), veth, tcx.INGRESS)
-        with netlink.Route() as route:
+        with netlink.RouteSocket() as route:
             with suppress(OSError):  # IPv6 is disabled
                 route.ask(netlink.no_link_local_message(veth))
             route.ask(netlink.link_message(veth, up=True, arp=False, multicast=False))
@@ -167,5 +167,5 @@ class Hub:
             os.close(sender_fd)
 
     def _delete(self, veth: Veth) -> None:
-        with suppress(OSError), netlink.Route() as route:  # it may have disappeared with the program's namespace
+        with suppress(OSError), netlink.RouteSocket() as route:  # it may have disappeared with the program's namespace
             route.ask(netlink.delete_link_message(veth.hub_ifindex))

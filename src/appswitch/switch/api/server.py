@@ -33,7 +33,7 @@ _WARNINGS = 10
 
 def run(run_dir: RunDir, api: int | None, port: int | None) -> None:
     """Serve the listeners with these descriptors."""
-    priority.be_ordinary()
+    priority.reset_priority()
     applications: dict[socket.socket, web.Application] = {}
     if api is not None:
         applications[socket.socket(fileno=api)] = partial(_answer, run_dir)

@@ -106,7 +106,7 @@ class Standby(WorkerLoop):
         """Answer a datagram with an ICMP error, so that DNS and UDP clients fail at once."""
         fd, watch = self._devices[entry.number]
         try:
-            packet = packets.parse(device.read_frame(fd)[device.BEFORE[entry.device] :])
+            packet = packets.parse(device.read_frame(fd)[device.PREFIX_SIZE[entry.device] :])
         except BlockingIOError:
             return
         except OSError:  # the program has removed its device
@@ -154,7 +154,7 @@ class Standby(WorkerLoop):
     def _exit(self) -> NoReturn:
         self._directory.remove()
         os.closerange(3, max(map(int, os.listdir("/proc/self/fd"))) + 1)  # nobody must wait for the control group
-        control_groups.dissolve(self._switch.path)
+        control_groups.leave_and_remove(self._switch.path)
         os._exit(0)
 
 

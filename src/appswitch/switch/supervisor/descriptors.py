@@ -93,7 +93,7 @@ def _is_socket(fd: int, families: tuple[int, ...], kind: int, protocol: int | No
 def device_kind(request: AttachDescriptors) -> str:
     """The kind of the program's device; SwitchError when the relay does not know it."""
     kind = str(request.device.get("kind"))
-    if kind not in device.LINK:
+    if kind not in device.LINK_HEADER_SIZE:
         raise SwitchError("the program's device is of an unknown kind: use the same version of both")
     return kind
 

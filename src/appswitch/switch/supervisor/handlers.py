@@ -110,7 +110,7 @@ def handler_table(
 
 
 def _read_table(answer: Callable[[View, Table, R], object], view: View, request: R) -> object:
-    priority.be_ordinary()
+    priority.reset_priority()
     with closing(Table(view.run_dir.table, readonly=True)) as table:  # closing it frees a reader slot
         return answer(view, table, request)
 

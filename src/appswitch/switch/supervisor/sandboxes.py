@@ -183,7 +183,7 @@ def _update_device(entry: ProgramEntry, before: Container, now: Container, gatew
     if old == new and not now.engine_first:
         return
     try:
-        with other_namespace.of_socket(entry.diags.queries), netlink.Route() as route:
+        with other_namespace.of_socket(entry.diags.queries), netlink.RouteSocket() as route:
             index = socket.if_nametoindex(DEVICE)
             if old != new:
                 engine_addresses.update(route, index, old, new)

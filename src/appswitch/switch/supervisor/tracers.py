@@ -116,9 +116,9 @@ def _trace(pid: int, uid: int, link: int, report: int, done: int, log_path: str)
         for number in range(3):
             os.dup2(nothing.fileno(), number)
     if uid == os.geteuid():
-        priority.favour_own()
+        priority.raise_priority()
     else:  # else a user could have any number of processes work at a high priority
-        priority.be_ordinary()
+        priority.reset_priority()
     with socket.socket(fileno=link) as sock:
         tracer = process.Tracer(sock)
         try:

@@ -76,7 +76,7 @@ class Attempt:
         self.started_remote: tuple[_socket.socket, bytes] | None = None
         self.flags = -1
         self._description = b""
-        self.registered: list[tuple[int, epoll.Item]] = []
+        self.registered: list[tuple[int, epoll.EpollItem]] = []
         self._options_to_copy: list[tuple[int, bytes]] | None = None
 
     def __enter__(self) -> Attempt:
@@ -248,7 +248,7 @@ class Attempt:
     def _close_last(self) -> bool:
         """Close our copy of the old socket, and return whether it was the last one."""
         self._owns = False
-        return self.worker.last_reference.close_and_tell(self.sock.fileno())
+        return self.worker.last_reference.close_and_check(self.sock.fileno())
 
     def exchange(self, new: _socket.socket) -> None:
         """Replace the old socket with the TCP socket `new`, at all its numbers in the calling process and in its

@@ -16,7 +16,7 @@ _CANCELLED = (errno.ENOENT, errno.ESRCH)
 
 
 def swap(
-    program: TrappedProgram, call: Call, description: bytes, ours: int, registered: list[tuple[int, epoll.Item]]
+    program: TrappedProgram, call: Call, description: bytes, ours: int, registered: list[tuple[int, epoll.EpollItem]]
 ) -> int:
     """Install a Unix socket at the duplicates' numbers too, and return -1. Updated epolls are added to `registered`.
 
@@ -51,7 +51,7 @@ def swap(
 
 
 def _register(
-    registrations: list[tuple[int, epoll.Item]] | None, ours: int, registered: list[tuple[int, epoll.Item]]
+    registrations: list[tuple[int, epoll.EpollItem]] | None, ours: int, registered: list[tuple[int, epoll.EpollItem]]
 ) -> bool:
     """Add `ours` to the epolls that have the old socket under a duplicate's number. Returns False if it cannot."""
     if registrations is None:
