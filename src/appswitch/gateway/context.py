@@ -26,8 +26,11 @@ from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
 
 
-class GatewayContext:
-    """The gateway's shared state. Creating it raises the process's limit of open files to the hard limit."""
+class Context:
+    """The gateway's shared state. Creating it raises the process's limit of open files to the hard limit.
+
+    Released switches import this class by name, so it must not be renamed.
+    """
 
     def __init__(self, settings: GatewaySettings, table: Table, counters: Counters) -> None:
         self.settings, self.table, self.counters = settings, table, counters

@@ -18,7 +18,7 @@ from contextlib import suppress
 from functools import partial
 
 from appswitch.gateway import accepting
-from appswitch.gateway.context import GatewayContext, outbound_socket
+from appswitch.gateway.context import Context, outbound_socket
 from appswitch.gateway.egress_policy import EgressPolicy
 from appswitch.gateway.stored_sockets import StoredSockets
 from appswitch.gateway.waiting_client import WaitingClient
@@ -52,7 +52,7 @@ class Egress:
     """
 
     def __init__(
-        self, context: GatewayContext, stored: StoredSockets, policy: EgressPolicy, on_windows_full: Callable[[], None]
+        self, context: Context, stored: StoredSockets, policy: EgressPolicy, on_windows_full: Callable[[], None]
     ) -> None:
         self._context, self._stored, self._policy, self._on_windows_full = context, stored, policy, on_windows_full
         self.endpoint: PeerEndpoint | None = None
@@ -185,7 +185,7 @@ class _OutboundConnect:
     """One connect() to an outside destination. `on_result` receives its errno, unless the client gives up first."""
 
     def __init__(
-        self, context: GatewayContext, client: _socket.socket, server: socket.socket, on_result: Callable[[int], None]
+        self, context: Context, client: _socket.socket, server: socket.socket, on_result: Callable[[int], None]
     ) -> None:
         self._context, self._client, self._server, self._on_result = context, client, server, on_result
         self._timer, self._reported_success = 0, False

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from appswitch.dns import message
 from appswitch.dns.forward import Forwarder
-from appswitch.gateway.context import GatewayContext, outbound_socket
+from appswitch.gateway.context import Context, outbound_socket
 from appswitch.gateway.egress_policy import EgressPolicy
 from appswitch.header.datagram import ANSWER, DENIED, NOBODY, Datagram
 from appswitch.model.address import unpack
@@ -41,9 +41,7 @@ class _Conversation:
 class EgressDatagrams:
     """Forwards datagrams between other hosts' relays and the outside. `upstreams` are passed to the DNS `Forwarder`."""
 
-    def __init__(
-        self, context: GatewayContext, relays: PeerRelays, policy: EgressPolicy, upstreams: list[str] | None
-    ) -> None:
+    def __init__(self, context: Context, relays: PeerRelays, policy: EgressPolicy, upstreams: list[str] | None) -> None:
         self._context, self._relays, self._policy = context, relays, policy
         self._forwarder = Forwarder(context.loop, context.counters, upstreams, limit=context.egress.limits.queries)
         #: Ordered by last use, the least recently used first.

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from appswitch.gateway.context import GatewayContext
+from appswitch.gateway.context import Context
 from appswitch.linux.routes import is_routed
 from appswitch.model.identity import vip_behind
 from appswitch.model.policy.party import Party, outsider
@@ -21,7 +21,7 @@ class EgressPolicy:
     the (address, port, protocol) of each ingress port that is open here.
     """
 
-    def __init__(self, context: GatewayContext, virtual_range: str) -> None:
+    def __init__(self, context: Context, virtual_range: str) -> None:
         self._context, self._virtual_range = context, Virtual(virtual_range, is_routed)
         self.own_addresses: Collection[bytes] = ()
         self.published: Collection[tuple[bytes, int, int]] = ()

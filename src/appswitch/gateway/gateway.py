@@ -16,7 +16,7 @@ from typing import NoReturn
 
 from appswitch.channel import codec, messages
 from appswitch.gateway import ports
-from appswitch.gateway.context import GatewayContext
+from appswitch.gateway.context import Context
 from appswitch.gateway.egress import Egress
 from appswitch.gateway.egress_datagrams import EgressDatagrams
 from appswitch.gateway.egress_policy import EgressPolicy
@@ -40,12 +40,13 @@ from appswitch.table.policy import CUT
 _RETRY_INTERVAL, _MAX_REPORTED_PROBLEMS = 1.0, 256
 
 
-class GatewayProcess:
-    """Connects the gateway's parts, and reacts to the supervisor's messages and to changes of the service table."""
+class Process:
+    """Connects the gateway's parts, and reacts to the supervisor's messages and to changes of the service table.
 
-    def __init__(
-        self, control: socket.socket, context: GatewayContext, virtual_range: str, upstreams: list[str]
-    ) -> None:
+    Released switches import this class by name, so it must not be renamed.
+    """
+
+    def __init__(self, control: socket.socket, context: Context, virtual_range: str, upstreams: list[str]) -> None:
         self._control, self._context, self._loop = control, context, context.loop
         self._stored = StoredSockets(control)
         self._relays = PeerRelays(self._loop, context.table, context.counters, self._on_datagram)

@@ -15,7 +15,7 @@ from functools import partial
 from ipaddress import ip_address, ip_network
 
 from appswitch.gateway import accepting
-from appswitch.gateway.context import GatewayContext
+from appswitch.gateway.context import Context
 from appswitch.gateway.target import Target
 from appswitch.gateway.waiting_client import WaitingClient
 from appswitch.header import balancer
@@ -36,7 +36,7 @@ _INET, _INET6, _STREAM = int(socket.AF_INET), int(socket.AF_INET6), int(socket.S
 class Ingress:
     """Admits the TCP clients of all published ports."""
 
-    def __init__(self, context: GatewayContext) -> None:
+    def __init__(self, context: Context) -> None:
         self._context = context
         self._balancers = [ip_network(network) for network in context.settings.balancers]
 
@@ -62,7 +62,7 @@ class Ingress:
             tcp.reset(sock)
 
 
-def _record_outcome(context: GatewayContext, client: bytes, started_at: int, row: Service, code: int) -> None:
+def _record_outcome(context: Context, client: bytes, started_at: int, row: Service, code: int) -> None:
     """Record the outcome of an attempt to reach the instance `row`. `code` is its errno, or 0."""
     context.flows.add(to_instance(unpack(client), row, "ingress").ended(code), started_at)
 
@@ -70,9 +70,7 @@ def _record_outcome(context: GatewayContext, client: bytes, started_at: int, row
 class _IngressDialer(Dialer):
     """Connects one outside client to an instance, and fails over to the next instance if that one is unreachable."""
 
-    def __init__(
-        self, context: GatewayContext, sock: _socket.socket, client: tuple[bytes, int], rows: list[Service]
-    ) -> None:
+    def __init__(self, context: Context, sock: _socket.socket, client: tuple[bytes, int], rows: list[Service]) -> None:
         super().__init__(context.hosts, rows, LAST_TIMEOUT)
         self._context, self._sock, self._client = context, sock, client
         self.recorder = partial(_record_outcome, context, client[0], clock.now())

@@ -17,7 +17,7 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from appswitch.gateway.context import GatewayContext
+from appswitch.gateway.context import Context
 from appswitch.gateway.target import Target
 from appswitch.header.datagram import ANSWER, DATA, NOBODY, Datagram
 from appswitch.model.address import pack, unpack
@@ -71,7 +71,7 @@ class _Conversation:
 class IngressDatagrams:
     """Serves all published UDP ports. At the limit of conversations, the least recently used one is dropped."""
 
-    def __init__(self, context: GatewayContext, relays: PeerRelays) -> None:
+    def __init__(self, context: Context, relays: PeerRelays) -> None:
         self._context, self._relays = context, relays
         self._by_client: OrderedDict[_Client, _Conversation] = OrderedDict()
         self._by_reply_key: dict[_ReplyKey, _Conversation] = {}

@@ -15,7 +15,7 @@ from functools import partial
 from socket import SO_ACCEPTCONN, SO_REUSEADDR, SOL_SOCKET
 
 from appswitch.gateway.accepting import BACKLOG, new_acceptor
-from appswitch.gateway.context import GatewayContext
+from appswitch.gateway.context import Context
 from appswitch.gateway.target import Target
 from appswitch.linux.timers import Timer
 from appswitch.model.publication import client_families
@@ -34,7 +34,7 @@ class IngressPort:
     A socket inherited from an earlier gateway process may already be listening and have clients in its queue.
     """
 
-    def __init__(self, context: GatewayContext, sock: socket.socket, target: Target, admit: Admit) -> None:
+    def __init__(self, context: Context, sock: socket.socket, target: Target, admit: Admit) -> None:
         self._sock, self._target = sock, target
         self._families = client_families(context.settings.balancers, v4=sock.family == socket.AF_INET)
         self._reopen = Timer(context.loop, self.update)

@@ -7,7 +7,7 @@ import os
 import socket
 from collections.abc import Callable, Mapping, Sequence
 
-from appswitch.gateway.context import GatewayContext
+from appswitch.gateway.context import Context
 from appswitch.gateway.ingress_port import Admit, IngressPort
 from appswitch.gateway.stored_sockets import StoredSockets
 from appswitch.gateway.target import Target
@@ -42,7 +42,7 @@ class Ports:
 
     def __init__(
         self,
-        context: GatewayContext,
+        context: Context,
         stored: StoredSockets,
         admit: Admit,
         serve_datagrams: Callable[[socket.socket, Target], None],

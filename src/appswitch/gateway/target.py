@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from appswitch.gateway.context import GatewayContext
+from appswitch.gateway.context import Context
 from appswitch.model import publication, states
 from appswitch.model.address import is_v4, unpack
 from appswitch.model.flow import Flow, refusal_reason
@@ -17,7 +17,7 @@ from appswitch.peer.balancer import Balancer
 class Target:
     """The service behind one published port. Its instances are cached by address family (True means IPv4)."""
 
-    def __init__(self, context: GatewayContext) -> None:
+    def __init__(self, context: Context) -> None:
         self._context = context
         self._publications: Sequence[Publication] = ()
         self._rows: dict[bool, list[Service]] = {}

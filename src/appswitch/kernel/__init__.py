@@ -1,5 +1,7 @@
-"""The kernel trap generator (docs/kernel-generator.md): BPF hooks answer a program's connects from maps.
+"""The kernel generator (docs/kernel-generator.md): BPF hooks answer a program's connect() from maps, without a trap.
 
-`hooks` loads native/bpf/, and `layout` has the maps' formats. `routes` turns decisions into entries. The `compiler`
-process keeps the maps current. The worker's part is in `trap.kernel`.
+`hooks.py` loads the programs of native/bpf/, and `layout.py` has the maps' formats. The `compiler.py` process keeps the
+maps current: `clients.py` and `routes.py` write each program's routes, `directory.py` lists the listeners that the
+kernel can reach directly, and `probes.py` tests the paths to other hosts. Such a listener has a gate, a BPF program
+that admits only known clients. Other connections take the fallback, through a worker (`trap.kernel`).
 """

@@ -1,7 +1,7 @@
-"""Keeps each program's map of routes equal to what the table decides.
+"""Keeps the BPF route map of each program of the kernel generator in step with the service table and policy.
 
 A connect reads one entry. A changed service replaces its entries one by one; a changed policy or identity replaces the
-whole map in one step. A program whose routes do not fit has no map, and all its connects fail.
+whole map atomically. A program whose routes do not fit has no map, and all its connects fail.
 """
 
 from __future__ import annotations
@@ -37,52 +37,56 @@ log = logging.getLogger("appswitch.compiler")
 
 
 @dataclass(slots=True)
-class Client:
-    """`inputs`: what all of its routes depend on. `written`: the entries of its map, by virtual IP."""
+class HookedProgram:
+    """A program that uses the hooks, and its route map.
+
+    A change of `inputs` invalidates all of its routes. `written` mirrors the map's entries, by virtual IP.
+    """
 
     number: int
     identity: Identity
     egress: str = ""
-    #: Its health command's `curl localhost` must reach this instance, and no other.
+    #: If so, the command's `curl localhost` must reach this instance and no other.
     has_health_command: bool = False
     inputs: object = None
     map: BpfMap | None = None
-    written: dict[bytes, routes.Routes] = field(default_factory=dict)
+    written: dict[bytes, routes.RouteEntries] = field(default_factory=dict)
     overflowed: bool = False
 
 
-class Clients:
-    """`alive` is called now and then during long work."""
+class RouteMaps:
+    """The route maps of all such programs. `heartbeat` is called regularly during long work."""
 
-    def __init__(self, table: Table, hooks: Hooks, virtual_range: str, alive: Callable[[], None]) -> None:
-        self._table, self._hooks, self._alive = table, hooks, alive
+    def __init__(self, table: Table, hooks: Hooks, virtual_range: str, heartbeat: Callable[[], None]) -> None:
+        self._table, self._hooks, self._heartbeat = table, hooks, heartbeat
         self._decisions = Routes(table, virtual_range, EgressGateways(table).all)
         self._virtual = egress.virtual_spans(virtual_range)
-        self._routed: list[routes.Span] = []
-        self.by_number: dict[int, Client] = {}
+        self._host_networks: list[routes.Span] = []
+        self.by_number: dict[int, HookedProgram] = {}
         self._installed = {U32.unpack(key)[0] for key in hooks.programs.keys()}  # noqa: SIM118
         self._generations: dict[bytes, int] = {}
         self._vips: dict[Instance, bytes] = {}
         self._backends: Mapping[Instance, Backend] = {}
 
     def read_host_routes(self) -> bool:
-        """Returns whether the host's own networks within the virtual range have changed."""
-        before, (first, last) = self._routed, self._virtual[0]
-        spans = (_span(each.network) for each in routed())
-        self._routed = sorted(span for span in spans if span[0] <= last and first <= span[1])
-        return self._routed != before
+        """Reload the host's own networks within the virtual range. Return whether they have changed."""
+        before, (first, last) = self._host_networks, self._virtual[0]
+        spans = (_span(route.network) for route in routed())
+        self._host_networks = sorted(span for span in spans if span[0] <= last and first <= span[1])
+        return self._host_networks != before
 
     def update(self, backends: Mapping[Instance, Backend], moved: Collection[Instance]) -> None:
-        """`moved`: the instances whose entry in `backends` has changed since the last call."""
+        """Update all route maps. `moved` lists the instances whose entry in `backends` changed since the last call."""
         self._backends = backends
-        self._follow_programs()
-        own = [client.identity.vip for client in self.by_number.values()]  # one that has lost its claim reaches itself
+        self._sync_programs()
+        # A program that lost its claim still reaches itself.
+        own = [client.identity.vip for client in self.by_number.values()]
         before, self._generations = self._generations, self._table.address_generations(own)
         changed = {vip for vip, _ in before.items() ^ self._generations.items()}
         changed |= {self._vips.pop(instance) for instance in moved if instance in self._vips}
         access, instances = self._table.policy.access(), cache(self._instances)
         for number, client in self.by_number.items():
-            inputs = access, client.identity, client.egress, self._routed
+            inputs = access, client.identity, client.egress, self._host_networks
             try:
                 if client.map is not None and inputs == client.inputs:
                     for vip in changed:
@@ -91,13 +95,14 @@ class Clients:
                     client.inputs = inputs
                     self._replace(number, client, instances)
             except OSError as error:
-                self._close(number, client)
+                self._remove_map(number, client)
                 if not client.overflowed:
                     log.error("all connects of %s fail: its routes do not fit (%s)", client.identity.label, error)
                 client.overflowed = True
         self._vips = {instance: vip for instance, vip in self._vips.items() if vip in self._generations}
 
-    def decide(self, client: Client, destination: bytes, port: int) -> Decision:
+    def decide(self, client: HookedProgram, destination: bytes, port: int) -> Decision:
+        """Return the routing decision for a TCP connect by this program."""
         decision, _ = self._decisions.connect(
             Caller(client.identity, client.egress), destination, port, is_live=self._is_live
         )
@@ -105,31 +110,34 @@ class Clients:
         return decision
 
     def _is_live(self, row: Service) -> bool:
-        """The worker learns of a closed listener from us, so its row may still be there."""
+        """Return False for a row whose listener has closed. The worker learns that from us, so the row may remain."""
         return row.remote or row.transport != KERNEL_LISTENER or ("", row.instance) in self._backends
 
-    def _follow_programs(self) -> None:
+    def _sync_programs(self) -> None:
+        """Add, update and remove clients to match the programs in the table."""
         records = {number: each for number, each in self._table.programs().items() if _uses_hooks(each)}
         for number in (self._installed | self.by_number.keys()) - records.keys():
-            self._close(number, self.by_number.pop(number, None))
+            self._remove_map(number, self.by_number.pop(number, None))
         for number, record in records.items():
-            who = Identity(record["name"], pack(record["vip"]), app_tags.pairs(record["tags"]), record["uid"])
-            client = self.by_number.setdefault(number, Client(number, who))
-            client.identity, client.egress = who, record["options"]["egress"]
+            identity = Identity(record["name"], pack(record["vip"]), app_tags.pairs(record["tags"]), record["uid"])
+            client = self.by_number.setdefault(number, HookedProgram(number, identity))
+            client.identity, client.egress = identity, record["options"]["egress"]
             client.has_health_command = (record["options"].get("health") or [""])[0] == COMMAND
 
     def _instances(self, vip: bytes) -> list[Service]:
+        """Return the TCP instances of a virtual IP, and remember which of them have a gate."""
         rows = [row for row in self._table.under(vip) if row.proto == TCP]
         self._vips |= {(row.host, row.instance): vip for row in rows if row.transport == KERNEL_LISTENER}
         return rows
 
-    def _routes(self, client: Client, vip: bytes, rows: list[Service]) -> routes.Routes:
-        self._alive()
+    def _routes(self, client: HookedProgram, vip: bytes, rows: list[Service]) -> routes.RouteEntries:
+        """Compute the client's routes to one virtual IP."""
+        self._heartbeat()
         claimed = self._table.names_of(vip) is not None
         if not (claimed or rows):
-            return routes.of_engine_address(vip) if self._table.sandboxes.at(vip, None) else {}
+            return routes.for_engine_address(vip) if self._table.sandboxes.at(vip, None) else {}
 
-        def direct(row: Service) -> int | None:
+        def gate_id(row: Service) -> int | None:
             backend = self._backends.get((row.host, row.instance))
             return backend and backend.id
 
@@ -141,10 +149,10 @@ class Clients:
             return decision
 
         is_remote = not self._table.own_claims(vip)
-        return routes.of_address(client.identity, vip, rows, decide, direct, claimed=claimed, is_remote=is_remote)
+        return routes.for_virtual_ip(client.identity, vip, rows, decide, gate_id, claimed=claimed, is_remote=is_remote)
 
-    def _write(self, client: Client, map_: BpfMap, vip: bytes, wanted: routes.Routes) -> None:
-        """New entries come first, so that a service's address never looks like one outside."""
+    def _write(self, client: HookedProgram, map_: BpfMap, vip: bytes, wanted: routes.RouteEntries) -> None:
+        """Write a virtual IP's routes. Additions precede deletions, so a service never looks like the outside."""
         before = client.written.pop(vip, {})
         for key, route in wanted.items():
             if before.get(key) != route:
@@ -154,21 +162,25 @@ class Clients:
         if wanted:
             client.written[vip] = wanted
 
-    def _replace(self, number: int, client: Client, instances: Callable[[bytes], list[Service]]) -> None:
-        new = BpfMap.create("as_routes", layout.ROUTES)
+    def _replace(self, number: int, client: HookedProgram, instances: Callable[[bytes], list[Service]]) -> None:
+        """Build a complete new route map for the program, and swap it in."""
+        new_map = BpfMap.create("as_routes", layout.ROUTES)
         if client.map is not None:
             os.close(client.map.fd)
-        client.map, client.written = new, {}
+        client.map, client.written = new_map, {}
         access = self._table.policy.access()
-        others = routes.of_other_addresses(client.identity, access, self._virtual, self._routed, egress=client.egress)
-        self._write(client, new, b"", others)
+        others = routes.for_other_addresses(
+            client.identity, access, self._virtual, self._host_networks, egress=client.egress
+        )
+        self._write(client, new_map, b"", others)
         for vip in self._generations:
-            self._write(client, new, vip, self._routes(client, vip, instances(vip)))
-        self._hooks.programs.put(U32.pack(number), U32.pack(new.fd))
+            self._write(client, new_map, vip, self._routes(client, vip, instances(vip)))
+        self._hooks.programs.put(U32.pack(number), U32.pack(new_map.fd))
         self._installed.add(number)
         client.overflowed = False
 
-    def _close(self, number: int, client: Client | None) -> None:
+    def _remove_map(self, number: int, client: HookedProgram | None) -> None:
+        """Remove the program's route map, which makes its connects fail."""
         self._hooks.programs.delete(U32.pack(number))
         self._installed.discard(number)
         if client is not None and client.map is not None:

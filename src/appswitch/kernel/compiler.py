@@ -1,6 +1,7 @@
-"""The process that compiles the table and the policy into the hooks' maps. It runs while a program uses them.
+"""The compiler process: it translates the service table and policy into the BPF maps of the kernel generator.
 
-The hooks make connections only while it renews their lease. It revokes that when the switch goes down.
+It runs while any program uses that generator. The hooks allow connections only while the compiler renews their lease,
+so that stale maps are not used for long. It revokes the lease when the switch goes down.
 """
 
 from __future__ import annotations
@@ -17,8 +18,8 @@ from typing import NoReturn
 
 from appswitch.channel import codec, messages
 from appswitch.kernel import layout
-from appswitch.kernel.clients import Clients
-from appswitch.kernel.directory import Directory
+from appswitch.kernel.clients import RouteMaps
+from appswitch.kernel.directory import BackendDirectory
 from appswitch.kernel.flows import FlowReader
 from appswitch.kernel.hooks import Hooks
 from appswitch.kernel.probes import Probes
@@ -34,59 +35,61 @@ from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.compiler")
 
-#: Seconds of a lease. It covers a restart of this process, and an upgrade.
+#: The lease's duration in seconds. It is long enough for a restart of this process, or an upgrade.
 LEASE = 10.0
-_RENEW_EVERY = 2.0
-#: Seconds between two reads of the flows.
-_BELL_PAUSE = 0.05
-#: Seconds that a new program waits for first probes, so that its first connections take the direct path.
+_RENEW_INTERVAL = 2.0
+#: The minimum seconds between two reads of the flow counters.
+_FLOW_READ_INTERVAL = 0.05
+#: Seconds that a new program waits for the first probes, so that its first connections take the direct path.
 _PROBE_WAIT = 0.5
 
 
 class Compiler:
-    """An error ends the process: its successor writes all maps anew."""
+    """The compiler's event loop. Any error ends the process, and its successor rewrites all maps."""
 
     def __init__(self, control: socket.socket, table: Table, counters: Counters, virtual_range: str) -> None:
         self._control, self._table, self._loop = control, table, EventLoop()
-        first = codec.receive(control)
-        assert isinstance(first, messages.StartCompiler)
-        self._hooks, self._node = Hooks(first.hooks), first.node
-        self._ends = maps.map_id(self._hooks.ends.fd)
+        start = codec.receive(control)
+        assert isinstance(start, messages.StartCompiler)
+        self._hooks, self._node = Hooks(start.hooks), start.node
+        self._ends_map_id = maps.map_id(self._hooks.ends.fd)
         self._bell = maps.Doorbell(self._hooks.bell.fd)
         self._probes = Probes(self._loop, self._hooks, self._compile_soon)
-        self._directory = Directory(table, self._hooks, self._probes)
-        self._clients = Clients(table, self._hooks, virtual_range, self._keep_lease)
-        self._flows = FlowReader(table, self._hooks, self._clients, counters.add)
+        self._directory = BackendDirectory(table, self._hooks, self._probes)
+        self._route_maps = RouteMaps(table, self._hooks, virtual_range, self._renew_lease)
+        self._flows = FlowReader(table, self._hooks, self._route_maps, counters.add)
         self._timer, self._not_before = Timer(self._loop, self._compile), 0.0
-        self._progress = compiled.read(table.directory) or compiled.Progress(0, 0.0, self._ends)
+        self._progress = compiled.read(table.directory) or compiled.Progress(0, 0.0, self._ends_map_id)
         self._gates: set[int] = set()
-        #: The numbers of `Compile` messages that await their answer, and until when probes may delay it.
+        #: The ids of the unanswered `Compile` messages, each with the time until which probes may delay its answer.
         self._requests: list[tuple[int, float]] = []
 
     def run(self) -> NoReturn:
-        priority.raise_priority()  # listen() waits for it
+        priority.raise_priority()  # a program's listen() waits for this process
         self._watch(signalfd.block_all(signal.SIGTERM), self._exit)
         self._watch(self._control.fileno(), self._on_message)
         self._watch(self._bell.fd, self._on_bell)
         for kind in (changes.SERVICES, compiled.REQUEST, compiled.GATES):
-            self._follow(changes.Watcher(self._table.directory, kind))
-        self._set_lease(self._progress.valid_until)  # for its keys
+            self._recompile_on(changes.Watcher(self._table.directory, kind))
+        self._set_lease(self._progress.valid_until)  # this also writes the keys
         self._probes.join(self._node)
-        self._clients.read_host_routes()
+        self._route_maps.read_host_routes()
         self._compile()
-        self._loop.call_later(_RENEW_EVERY, self._tick)
+        self._loop.call_later(_RENEW_INTERVAL, self._tick)
         while True:
             self._loop.turn()
 
-    def _watch(self, fd: int, ready: Callable[[], None]) -> None:
-        self._loop.watch(fd, select.EPOLLIN, lambda _: ready())
+    def _watch(self, fd: int, on_readable: Callable[[], None]) -> None:
+        self._loop.watch(fd, select.EPOLLIN, lambda _: on_readable())
 
-    def _follow(self, watcher: changes.Watcher) -> None:
-        def changed() -> None:
+    def _recompile_on(self, watcher: changes.Watcher) -> None:
+        """Recompile whenever this watcher fires."""
+
+        def on_change() -> None:
             watcher.clear()
             self._compile_soon()
 
-        self._watch(watcher.fd, changed)
+        self._watch(watcher.fd, on_change)
 
     def _exit(self) -> NoReturn:
         self._flows.read(self._directory.backends)
@@ -109,66 +112,71 @@ class Compiler:
         self._node = node
         self._probes.join(node)
         self._set_lease(self._progress.valid_until)
-        self._tell(messages.NodeApplied())
+        self._send(messages.NodeApplied())
 
-    def _tell(self, message: codec.Message) -> None:
-        with suppress(OSError):  # the supervisor has died, and a signal follows
+    def _send(self, message: codec.Message) -> None:
+        with suppress(OSError):  # the supervisor has died; a signal will follow
             codec.send(self._control, message)
 
     def _on_bell(self) -> None:
-        """There are flows, or a listener was closed."""
+        """Handle the hooks' wake-up, which means that there are new flows or that a listener was closed."""
         self._bell.clear()
         self._loop.forget(self._bell.fd)
-        self._loop.call_later(_BELL_PAUSE, lambda: self._watch(self._bell.fd, self._on_bell))
+        self._loop.call_later(_FLOW_READ_INTERVAL, lambda: self._watch(self._bell.fd, self._on_bell))
         self._read_flows()
         if self._hooks.gates().keys() != self._gates:
             self._compile_soon()
 
     def _read_flows(self) -> None:
         for address in self._flows.read(self._directory.backends):
-            self._probes.suspect(address)
+            self._probes.recheck(address)
 
     def _compile_soon(self) -> None:
-        """It rests as long as the last run took, so a table that never stops changing takes half a core at most."""
+        """Schedule a run, after a pause as long as the last one, so constant changes use half a core at most."""
         self._timer.start(self._not_before - time.monotonic())
 
     def _compile(self) -> None:
-        began, version = time.process_time(), self._table.version()
-        self._read_flows()  # while their programs and backends are known
+        """Bring all maps up to date, renew the lease, and answer the waiting requests."""
+        cpu_at_start, version = time.process_time(), self._table.version()
+        self._read_flows()  # first, while their programs and backends are still known
         self._gates = set(self._hooks.gates())
         moved = self._directory.refresh(self._node)
-        self._clients.update(self._directory.backends, moved)
+        self._route_maps.update(self._directory.backends, moved)
         self._directory.remove_unused()
-        self._progress = self._progress._replace(version=version, ends=self._ends)
+        self._progress = self._progress._replace(version=version, ends=self._ends_map_id)
         self._set_lease(time.monotonic() + LEASE)
         changes.wake(self._table.directory, compiled.DONE)
         now = time.monotonic()
-        self._not_before = now + time.process_time() - began
+        self._not_before = now + time.process_time() - cpu_at_start
         while self._requests and (self._requests[0][1] <= now or not self._probes.has_untried):
-            self._tell(messages.Compiled(self._requests.pop(0)[0]))
+            self._send(messages.Compiled(self._requests.pop(0)[0]))
         if self._requests:
             self._timer.start(self._requests[0][1] - now)
 
     def _tick(self) -> None:
-        self._loop.call_later(_RENEW_EVERY, self._tick)
-        self._keep_lease()
-        if self._clients.read_host_routes():
+        self._loop.call_later(_RENEW_INTERVAL, self._tick)
+        self._renew_lease()
+        if self._route_maps.read_host_routes():
             self._compile_soon()
 
-    def _keep_lease(self) -> None:
-        """One that has ended is renewed only by a whole run, for the maps may be stale."""
-        left = self._progress.valid_until - time.monotonic()
-        if left <= 0:
+    def _renew_lease(self) -> None:
+        """Extend the lease. An expired one is renewed only by a full run, because the maps may be stale."""
+        remaining = self._progress.valid_until - time.monotonic()
+        if remaining <= 0:
             self._compile_soon()
-        elif left < LEASE - _RENEW_EVERY / 2:
+        elif remaining < LEASE - _RENEW_INTERVAL / 2:
             self._set_lease(time.monotonic() + LEASE)
 
     def _set_lease(self, until: float) -> None:
-        # Without keys the gates admit no other host directly, so its clients must send a header that owners can check.
+        """Write the hooks' settings: the lease's end, and the keys that authenticate the TCP option between hosts."""
+        # Without keys, gates admit no other host directly. Its clients must then send a header, which identifies them
+        # for the policy's owner checks.
         secrets = () if self._table.policy.owners() else self._node.keys[: layout.MAX_KEYS]
         keys = [hmac.digest(key, b"tcp option\1", "sha256")[:16] for key in secrets]
-        octet = tunnel.FIRST_OCTET if self._table.trust.authority() else 0
-        self._hooks.settings.put(bytes(4), layout.SETTINGS.pack(int(until * 1e9), len(keys), octet, b"".join(keys)))
+        tunnel_octet = tunnel.FIRST_OCTET if self._table.trust.authority() else 0
+        self._hooks.settings.put(
+            bytes(4), layout.SETTINGS.pack(int(until * 1e9), len(keys), tunnel_octet, b"".join(keys))
+        )
         self._progress = self._progress._replace(valid_until=until)
         with suppress(OSError):  # the disk is full
             compiled.write(self._table.directory, self._progress)

@@ -1,4 +1,4 @@
-"""Moves the flows that the hooks have counted into `appswitch flows` and `denials`."""
+"""Reads the connects that the BPF hooks have counted, and records them for `appswitch flows` and `denials`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import errno
 from collections.abc import Callable, Mapping
 
 from appswitch.kernel import layout
-from appswitch.kernel.clients import Client, Clients
+from appswitch.kernel.clients import HookedProgram, RouteMaps
 from appswitch.kernel.directory import Backend, Instance
 from appswitch.kernel.hooks import Hooks
 from appswitch.model import flow as flows
@@ -19,58 +19,68 @@ from appswitch.model.service import TCP
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
 
-_CHANGED = "the policy of a moment ago"
+_EARLIER_POLICY = "the policy of a moment ago"
 _NO_ROUTES = "the program's routes do not fit into the kernel's map"
 
 
 class FlowReader:
-    """The hooks report only an errno, so the rule comes from deciding again. `count` adds to a counter."""
+    """Turns the hooks' counters into flow records. `count` adds to one of the switch's counters.
 
-    def __init__(self, table: Table, hooks: Hooks, clients: Clients, count: Callable[..., object]) -> None:
-        self._table, self._hooks, self._clients, self._count = table, hooks, clients, count
+    The hooks report only an errno, so the routing decision is repeated here to find the rule.
+    """
+
+    def __init__(self, table: Table, hooks: Hooks, route_maps: RouteMaps, count: Callable[..., object]) -> None:
+        self._table, self._hooks, self._route_maps, self._count = table, hooks, route_maps, count
         self._outcomes = Outcomes(table, count)
 
     def read(self, backends: Mapping[Instance, Backend]) -> set[str]:
-        """Returns the addresses of the hosts to which connects have failed."""
+        """Drain the hooks' flow map. Return the addresses of the hosts to which connects have failed."""
         keys = self._hooks.flows.keys()
         by_id = {backend.id: instance for instance, backend in backends.items()} if keys else {}
         failed = set()
         for key in keys:
-            destination, id_, number, port, error = layout.FLOW.unpack(key)
+            destination, gate_id, number, port, error = layout.FLOW.unpack(key)
             (count,) = layout.U64.unpack(self._hooks.flows.take(key) or bytes(8))
-            if (client := self._clients.by_number.get(number)) is not None:
-                flow = self._flow(client, number, (destination, port), error, id_, by_id.get(id_))
+            if (client := self._route_maps.by_number.get(number)) is not None:
+                flow = self._flow(client, number, (destination, port), error, gate_id, by_id.get(gate_id))
                 self._outcomes.add_many(flow, count)
                 if counter := _counter(flow):
-                    self._count(counter, count - (counter == "denied"))  # listing the denial has counted one
-            if error and id_ in by_id:
-                failed.add(backends[by_id[id_]].address)
+                    self._count(counter, count - (counter == "denied"))  # recording the denial has already counted one
+            if error and gate_id in by_id:
+                failed.add(backends[by_id[gate_id]].address)
         return failed
 
     def _flow(
-        self, client: Client, number: int, to: tuple[bytes, int], error: int, id_: int, instance: Instance | None
+        self,
+        client: HookedProgram,
+        number: int,
+        target: tuple[bytes, int],
+        error: int,
+        gate_id: int,
+        instance: Instance | None,
     ) -> Flow:
-        who, (destination, port), table = client.identity, to, self._table
-        vip = where(who, destination)[0]
-        flow = Flow(who.label, number, next(iter(table.names_of(vip) or ()), None), unpack(destination), port, TCP)
-        decision = self._clients.decide(client, destination, port)
+        """Return the flow record for one entry of the map, and record its denial or audit event."""
+        identity, (destination, port), table = client.identity, target, self._table
+        vip = where(identity, destination)[0]
+        flow = Flow(identity.label, number, next(iter(table.names_of(vip) or ()), None), unpack(destination), port, TCP)
+        decision = self._route_maps.decide(client, destination, port)
         if error == errno.ENOBUFS:
             return flow.ended(error)._replace(rule=_NO_ROUTES)
-        if id_:
+        if gate_id:
             if isinstance(decision, Reach):
-                self._outcomes.audit_decision(decision, number, to)
+                self._outcomes.audit_decision(decision, number, target)
             for row in decision.instances if isinstance(decision, Reach) else ():
                 if (row.host, row.instance) == instance:
                     assert isinstance(decision, Reach)
                     return flows.reached(number, decision, row, flows.KERNEL).ended(error)
-            return flow._replace(transport=flows.KERNEL).ended(error)  # its server has exited already
+            return flow._replace(transport=flows.KERNEL).ended(error)  # its server has already exited
         if error == errno.EACCES:
             service = OUTSIDE if isinstance(decision, Leave) else flow.service or flow.destination
-            denial = decision if isinstance(decision, Deny) else Deny(_CHANGED, service)
-            self._outcomes.denied(who, denial.service, to, denial.rule, program=number)
+            denial = decision if isinstance(decision, Deny) else Deny(_EARLIER_POLICY, service)
+            self._outcomes.denied(identity, denial.service, target, denial.rule, program=number)
             return flow.decided(denial)
         if isinstance(decision, Leave):
-            self._outcomes.audit_decision(decision, number, to)
+            self._outcomes.audit_decision(decision, number, target)
             return flow.decided(decision).ended(error)
         if isinstance(decision, Refuse) and error:
             return flow.decided(decision)
@@ -80,6 +90,7 @@ class FlowReader:
 
 
 def _counter(flow: Flow) -> str | None:
+    """Return the name of the counter that this flow increments, if any."""
     if flow.verdict in flows.PASSED:
         return flow.transport
     return {flows.DENIED: "denied", flows.REFUSED: "refused"}.get(flow.verdict)

@@ -1,4 +1,8 @@
-"""The loaded BPF programs and their maps. All programs of a switch share one set, as a list of descriptors."""
+"""Loads and attaches the kernel generator's BPF programs (the hooks), and gives access to their maps.
+
+A switch has one set, which its processes share as a list of file descriptors. A gate is the BPF program on a listener,
+which admits only known clients.
+"""
 
 from __future__ import annotations
 
@@ -21,12 +25,12 @@ from appswitch.model.identity import Identity
 
 log = logging.getLogger("appswitch.worker")
 
-OBJECTS = Path(__file__).with_name("bin")
+OBJECT_DIRECTORY = Path(__file__).with_name("bin")
 NOT_BUILT = "its BPF programs are not built: install a package of AppSwitch, or run `make bpf`"
 
 _SOCK_OPS, _SOCK_ADDR, _REUSEPORT, _SOCKOPT = 13, 18, 21, 25
 _ATTACH_REUSEPORT_EBPF = 52
-#: The type of each program, and where it attaches. The gate attaches to listeners, all others to control groups.
+#: Each program's type and attach type (linux/bpf.h). The gate attaches to listeners, and all others to cgroups.
 _PROGRAMS = {
     "gate": (_REUSEPORT, 0),
     "sockops": (_SOCK_OPS, 3),
@@ -44,34 +48,35 @@ _PROGRAMS = {
 
 
 def load() -> list[int]:
-    """Returns the descriptors for `Hooks`. Raises OSError."""
-    objects = [path.read_bytes() for path in OBJECTS.glob("*.o")]
+    """Create the maps and load the programs. Return their descriptors for `Hooks`. Raises OSError on failure."""
+    objects = [path.read_bytes() for path in OBJECT_DIRECTORY.glob("*.o")]
     if not objects:
         raise OSError(errno.ENOENT, NOT_BUILT)
     with ExitStack() as on_failure:
 
-        def opened(fd: int) -> int:
+        def close_on_failure(fd: int) -> int:
             on_failure.callback(os.close, fd)
             return fd
 
         routes = BpfMap.create("as_routes", layout.ROUTES._replace(max_entries=1)).fd
         try:
             maps = {
-                name: opened(BpfMap.create(f"as_{name}", spec, routes if name == "programs" else 0).fd)
+                name: close_on_failure(BpfMap.create(f"as_{name}", spec, routes if name == "programs" else 0).fd)
                 for name, spec in layout.MAPS.items()
             }
         finally:
             os.close(routes)
         code = {name: text for elf in objects for name, text in loader.read_object(elf, maps).items()}
         programs = [
-            opened(loader.load(f"as_{name}", code[name], *types, explain=True)) for name, types in _PROGRAMS.items()
+            close_on_failure(loader.load(f"as_{name}", code[name], *types, explain=True))
+            for name, types in _PROGRAMS.items()
         ]
         on_failure.pop_all()
     return [*maps.values(), *programs]
 
 
 class Hooks:
-    """Borrows the descriptors from `load`."""
+    """The loaded maps and programs. It borrows the descriptors that `load` returned, and does not close them."""
 
     def __init__(self, fds: Sequence[int]) -> None:
         self.fds = fds
@@ -79,16 +84,16 @@ class Hooks:
         self.settings, self.programs, self.backends = maps["settings"], maps["programs"], maps["backends"]
         self.ends, self.arrivals, self.flows, self.bell = maps["ends"], maps["arrivals"], maps["flows"], maps["bell"]
         self._identities, self._gates = maps["identities"], maps["gates"]
-        self._code = dict(zip(_PROGRAMS, fds[len(maps) :], strict=True))
+        self._program_fds = dict(zip(_PROGRAMS, fds[len(maps) :], strict=True))
 
     def attach(self, cgroup: int, number: int, who: Identity, fallback: _socket.socket) -> None:
-        """Serve the program in this group. `fallback` is a new socket of the group, and listens afterwards.
+        """Attach the hooks to the cgroup of the program `number`. Raises OSError on failure.
 
-        Raises OSError.
+        `fallback` is a new socket from that cgroup. It becomes the listener for connects that need a worker.
         """
-        for name, (_, where) in _PROGRAMS.items():
+        for name, (_, attach_type) in _PROGRAMS.items():
             if name != "gate":
-                loader.attach(self._code[name], cgroup, where, loader.ALLOW_MULTI)
+                loader.attach(self._program_fds[name], cgroup, attach_type, loader.ALLOW_MULTI)
         gate = Gate(0, kind=layout.FALLBACK_GATE, program=number)
         port = self.listen(fallback, SocketState(), gate, socket.SOMAXCONN, "127.0.0.1")
         namespace = U64.unpack(fallback.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8))[0]
@@ -96,11 +101,12 @@ class Hooks:
         self._identities.put(U64.pack(os.fstat(cgroup).st_ino), identity)
 
     def attach_for_probes(self, cgroup: int) -> None:
-        """Sockets that are made in this group can send the option."""
-        loader.attach(self._code["sockops"], cgroup, _PROGRAMS["sockops"][1], loader.ALLOW_MULTI)
+        """Let sockets that are created in this cgroup send our TCP option."""
+        loader.attach(self._program_fds["sockops"], cgroup, _PROGRAMS["sockops"][1], loader.ALLOW_MULTI)
 
     def state(self, sock: _socket.socket) -> SocketState:
-        return SocketState.of(self.ends.get(U32.pack(sock.fileno())))
+        """Return the state that the hooks store with a socket."""
+        return SocketState.unpack(self.ends.get(U32.pack(sock.fileno())))
 
     def set_state(self, sock: _socket.socket, state: SocketState) -> None:
         self.ends.put(U32.pack(sock.fileno()), state.packed())
@@ -114,15 +120,15 @@ class Hooks:
         address: str,
         ports: tuple[int, int] | None = None,
     ) -> int:
-        """Let a socket of the host listen behind a gate. Returns its real port. Raises OSError."""
+        """Bind a socket of the host and listen behind a gate. Return its real port. Raises OSError on failure."""
         self.set_state(sock, state._replace(role=layout.PREPARING))
         try:
             _bind(sock, address, ports)
-            # Some kernels attach a gate only to a socket that listens. Without a device it gets no SYN until then.
+            # Some kernels attach a gate only to a listening socket. Binding to no device keeps SYNs out until then.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
             sock.setsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX, NO_DEVICE)
             sock.listen(backlog)
-            sock.setsockopt(socket.SOL_SOCKET, _ATTACH_REUSEPORT_EBPF, self._code["gate"])
+            sock.setsockopt(socket.SOL_SOCKET, _ATTACH_REUSEPORT_EBPF, self._program_fds["gate"])
             sock.setsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX, 0)
             port: int = sock.getsockname()[1]
             self.set_state(sock, state._replace(role=layout.LISTENER, real_port=port))
@@ -135,12 +141,12 @@ class Hooks:
         return port
 
     def gate(self, port: int) -> Gate | None:
-        """None once its listener is closed."""
-        found = self._gates.get(U32.pack(port))
-        return None if found is None else Gate.of(found)
+        """Return the gate at this real port, or None once its listener is closed."""
+        value = self._gates.get(U32.pack(port))
+        return None if value is None else Gate.unpack(value)
 
     def gates(self) -> dict[int, Gate]:
-        """By real port."""
+        """Return all gates, by real port."""
         ports = (U32.unpack(key)[0] for key in self._gates.keys())  # noqa: SIM118
         return {port: gate for port in ports if (gate := self.gate(port))}
 
@@ -149,9 +155,9 @@ class Hooks:
 
 
 def _bind(sock: _socket.socket, address: str, ports: tuple[int, int] | None) -> None:
-    """Without SO_REUSEPORT, or it could join another listener. One that has listened before may still have its port."""
+    """Bind without SO_REUSEPORT, which could join another listener. A former listener may still be bound (EINVAL)."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 0)
-    with socket.socket(fileno=os.dup(sock.fileno())) as typed:  # a view does not know its family
+    with socket.socket(fileno=os.dup(sock.fileno())) as typed:  # a bare socket object does not know its family
         try:
             bind_in(typed, address, ports)
         except OSError as error:
@@ -163,5 +169,5 @@ def _bind(sock: _socket.socket, address: str, ports: tuple[int, int] | None) -> 
 
 
 def new_id() -> int:
-    """For a gate. It is never 0, and fits a signed number."""
+    """Return a random gate id. It is never 0, and fits a signed 64-bit integer."""
     return int.from_bytes(os.urandom(8)) >> 1 | 1

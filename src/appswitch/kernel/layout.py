@@ -1,6 +1,6 @@
-"""The keys and values of the maps. native/bpf/shared.h has the same structures, and says what the fields mean.
+"""The binary formats of the kernel generator's BPF maps. native/bpf/shared.h has the same structs, and explains them.
 
-Running programs keep their hooks across an upgrade: a change here needs a new `switch.fd_store.FORMAT`.
+Running programs keep their hooks across an upgrade, so a change here needs a new `switch.fd_store.FORMAT`.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from appswitch.linux.bpf.maps import NO_PREALLOC, MapSpec
 from appswitch.model.address import ANY
 
 MAX_BACKENDS, MAX_RANGES, MAX_KEYS = 32, 256, 4
-#: Of one program.
+#: The size of one program's route map.
 MAX_ROUTES = 1 << 17
 
-#: Roles of a socket.
+#: The roles of a socket.
 FRESH, PREPARING, LISTENER, CLIENT, SERVER = range(5)
-#: Paths of a connection.
+#: The paths that a connection can take.
 NO_PATH, LOCAL, REMOTE, FALLBACK, EGRESS, INGRESS = range(6)
-#: Actions of a route.
+#: The actions of a route.
 BALANCE, TO_WORKER, TO_OUTSIDE, REFUSE, REFUSE_UNLESS_NEW = range(5)
-#: Kinds of gates.
+#: The kinds of gates.
 SERVICE_GATE, FALLBACK_GATE, PROBE_GATE = range(3)
 
 U32, U64 = struct.Struct("=I"), struct.Struct("=Q")
@@ -56,7 +56,7 @@ MAPS = {
 
 
 class SocketState(NamedTuple):
-    """`struct end`."""
+    """What the hooks store with each socket, including the addresses that its program sees: `struct end`."""
 
     local: bytes = ANY
     local_port: int = 0
@@ -77,11 +77,13 @@ class SocketState(NamedTuple):
         return _END.pack(*self)
 
     @classmethod
-    def of(cls, data: bytes | None) -> SocketState:
+    def unpack(cls, data: bytes | None) -> SocketState:
         return cls(*_END.unpack(data)) if data else cls()
 
 
 class Gate(NamedTuple):
+    """The admission filter of one listener, stored under its real port: `struct gate`."""
+
     id: int
     instance: int = 0
     kind: int = SERVICE_GATE
@@ -93,25 +95,30 @@ class Gate(NamedTuple):
         return _GATE.pack(*self)
 
     @classmethod
-    def of(cls, data: bytes) -> Gate:
+    def unpack(cls, data: bytes) -> Gate:
         return cls(*_GATE.unpack(data))
 
 
 def was_admitted(arrival: bytes | None) -> bool:
-    """Whether a gate has seen the SYN that was announced. The entry goes when the handshake is over."""
+    """Return whether a gate has seen an announced SYN. Its entry in `arrivals` is deleted after the handshake."""
     return arrival is None or any(arrival[-2:])
 
 
 def plain_route(action: int, error: int = 0) -> bytes:
+    """Pack a route that has only an action, and the errno for a refusal."""
     return _ROUTE.pack(action, error, 0, 0, 0, 0, 0, b"")
 
 
 def range_route(addresses: tuple[bytes, bytes], ports: tuple[int, int], action: int, error: int = 0) -> bytes:
-    halves = (int.from_bytes(address[at : at + 8]) for address in addresses for at in (0, 8))
+    """Pack a route for an inclusive range of addresses and of ports."""
+    halves = (int.from_bytes(address[offset : offset + 8]) for address in addresses for offset in (0, 8))
     return _ROUTE.pack(action, error, 0, 0, 0, 0, 0, struct.pack("=4Q2H", *halves, *ports))
 
 
 def balanced_route(ids: Sequence[int], bounds: Sequence[int], step: int, *, random: bool, has_others: bool) -> bytes:
-    """`bounds` and `step`: of `balance.shares`. `has_others`: the worker could fail over to more instances."""
+    """Pack a route that balances over the gates `ids`. `bounds` and `step` come from `balance.shares`.
+
+    `has_others` says that a worker could fail over to further instances.
+    """
     backends = b"".join(map(U64.pack, ids)).ljust(8 * MAX_BACKENDS, b"\0") + b"".join(map(U32.pack, bounds))
     return _ROUTE.pack(BALANCE, 0, len(ids), random, has_others, bounds[-1], step, backends)

@@ -1,6 +1,7 @@
-"""Finds out whether the path to another host keeps the TCP option, and how far that host's clock is from ours.
+"""Tests whether the path to another host preserves the kernel generator's TCP option, and measures its clock offset.
 
-A probe connects as a program would, to a gated port of the other host's compiler, which answers with its clock.
+Direct connections between hosts need both. A probe connects as a program would, to a gated port of the other host's
+compiler process, which answers with its clock.
 """
 
 from __future__ import annotations
@@ -28,17 +29,17 @@ from appswitch.peer import tcp
 
 log = logging.getLogger("appswitch.compiler")
 
-#: Seconds for an answer; between the probes of a path that works; and at most between those of one that does not.
+#: In seconds: a probe's timeout, the interval for a working path, and the longest backoff for a failing one.
 TIMEOUT, INTERVAL, MAX_BACKOFF = 2.5, 60.0, 60.0
-#: Seconds. The other host lists its port a moment before its gates open.
+#: Seconds. It is short, because the other host lists its port just before its gates open.
 _FIRST_RETRY = 0.1
-_AT_ONCE = 8
-#: A new offset replaces the old one only if it differs by more nanoseconds.
-_DRIFT = 200_000_000
+_MAX_CONCURRENT = 8
+#: A new clock offset replaces the old one only if they differ by more than this many nanoseconds.
+_MAX_DRIFT = 200_000_000
 
 
-class Path(NamedTuple):
-    """Another host's probe port. `id` is new whenever its compiler starts."""
+class ProbePath(NamedTuple):
+    """Another host's probe port. `id` changes whenever its compiler starts."""
 
     address: str
     port: int
@@ -46,34 +47,40 @@ class Path(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Result:
+class _PathState:
+    """The state of one path. `offset` is its clock offset in nanoseconds, or None unless the last probe succeeded."""
+
     offset: int | None = None
     due: float = 0.0
     failures: int = 0
 
 
 class Probes:
-    """`changed` is called after each probe. `own`: the port and id of this host's probe port, in a cluster."""
+    """Probes other hosts and answers their probes. `on_result` is called after each probe.
 
-    def __init__(self, loop: EventLoop, hooks: Hooks, changed: Callable[[], None]) -> None:
-        self._loop, self._hooks, self._changed = loop, hooks, changed
+    In a cluster, `own` is the port and gate id of this host's probe listener.
+    """
+
+    def __init__(self, loop: EventLoop, hooks: Hooks, on_result: Callable[[], None]) -> None:
+        self._loop, self._hooks, self._on_result = loop, hooks, on_result
         self.own: tuple[int, int] | None = None
         self._listener: socket.socket | None = None
         self._ports: tuple[int, int] | None = None
-        self._results: dict[Path, _Result] = {}
-        self._idle: list[socket.socket] = []
-        self._running: set[Path] = set()
+        self._results: dict[ProbePath, _PathState] = {}
+        self._idle_sockets: list[socket.socket] = []
+        self._running: set[ProbePath] = set()
         self._timer = Timer(loop, self._start_due)
         for port, gate in hooks.gates().items():
-            if gate.kind == layout.PROBE_GATE:  # a predecessor's
+            if gate.kind == layout.PROBE_GATE:  # left by the previous compiler process
                 hooks.remove_gate(port)
 
     @property
     def has_untried(self) -> bool:
+        """Whether any path has neither succeeded nor failed twice yet."""
         return any(result.offset is None and result.failures < 2 for result in self._results.values())
 
     def join(self, node: LocalNode) -> None:
-        """Answer other hosts' probes while this one is a member."""
+        """Open or close the probe listener, to match this host's cluster membership and port range."""
         if self._listener is not None and self.own and (not node.host or node.port_range != self._ports):
             self._hooks.remove_gate(self.own[0])
             self._loop.forget(self._listener.fileno())
@@ -92,14 +99,14 @@ class Probes:
             self._listener, self._ports, self.own = listener, node.port_range, (port, gate)
             self._loop.watch(listener.fileno(), select.EPOLLIN, partial(_answer, listener))
 
-    def follow(self, paths: set[Path]) -> dict[Path, int]:
-        """Probe these from now on. Returns the clock offsets of those that work."""
-        self._results = {path: self._results.get(path) or _Result() for path in paths}
+    def set_paths(self, paths: set[ProbePath]) -> dict[ProbePath, int]:
+        """Probe exactly these paths from now on. Return the clock offsets of those that work."""
+        self._results = {path: self._results.get(path) or _PathState() for path in paths}
         self._start_due()
         return {path: result.offset for path, result in self._results.items() if result.offset is not None}
 
-    def suspect(self, address: str) -> None:
-        """A connection to this host has failed: the path may have changed."""
+    def recheck(self, address: str) -> None:
+        """Probe a host again now, because a connection to it has failed and the path may have changed."""
         for path, result in self._results.items():
             if path.address == address and result.offset is not None:
                 result.due = 0.0
@@ -112,13 +119,13 @@ class Probes:
             if due > now:
                 self._timer.start(due - now)
                 return
-            if len(self._running) < _AT_ONCE:
+            if len(self._running) < _MAX_CONCURRENT:
                 self._start(path)
 
-    def _start(self, path: Path) -> None:
+    def _start(self, path: ProbePath) -> None:
         self._running.add(path)
         try:
-            sock = self._idle.pop() if self._idle else self._new_sockets()
+            sock = self._idle_sockets.pop() if self._idle_sockets else self._new_sockets()
         except OSError as error:
             log.error("cannot probe other hosts (%s), so connections to them use the fallback", error.strerror)
             self._loop.call_later(0, partial(self._finish, path, None))
@@ -132,7 +139,7 @@ class Probes:
                 if len(clock := sock.recv(U64.size)) == U64.size:
                     offset = (U64.unpack(clock)[0] & (1 << 62) - 1) - time.monotonic_ns()
             tcp.disconnect(sock)
-            self._idle.append(sock)
+            self._idle_sockets.append(sock)
             self._finish(path, offset)
 
         state = SocketState(local=ANY4, peer=ANY4, backend=path.id, role=layout.CLIENT, path=layout.REMOTE)
@@ -142,13 +149,16 @@ class Probes:
         self._loop.watch(sock.fileno(), select.EPOLLIN, done)
 
     def _new_sockets(self) -> socket.socket:
-        """A socket keeps the hooks of the group in which it was made, even when that group is gone."""
+        """Refill the pool of probe sockets, and return one. A socket keeps its cgroup's hooks after that is gone."""
         with program_cgroup.entered(os.getpid()) as group:
             self._hooks.attach_for_probes(group)
-            self._idle = [socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK) for _ in range(_AT_ONCE)]
-        return self._idle.pop()
+            self._idle_sockets = [
+                socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK) for _ in range(_MAX_CONCURRENT)
+            ]
+        return self._idle_sockets.pop()
 
-    def _finish(self, path: Path, offset: int | None) -> None:
+    def _finish(self, path: ProbePath, offset: int | None) -> None:
+        """Record a probe's clock offset, or its failure if that is None, and schedule the next probe."""
         self._running.discard(path)
         if (result := self._results.get(path)) is not None:
             if offset is None:
@@ -157,13 +167,14 @@ class Probes:
                 result.offset, result.failures = None, result.failures + 1
                 result.due = time.monotonic() + min(MAX_BACKOFF, _FIRST_RETRY * 4 ** min(result.failures - 1, 6))
             else:
-                if result.offset is None or abs(offset - result.offset) > _DRIFT:
+                if result.offset is None or abs(offset - result.offset) > _MAX_DRIFT:
                     result.offset = offset
                 result.failures, result.due = 0, time.monotonic() + INTERVAL
         self._start_due()
-        self._changed()
+        self._on_result()
 
 
 def _answer(listener: socket.socket, _events: int) -> None:
+    """Accept another host's probe, and send this host's clock."""
     with suppress(OSError), listener.accept()[0] as sock:
         sock.send(U64.pack(time.monotonic_ns()), socket.MSG_DONTWAIT)

@@ -1,6 +1,6 @@
-"""Turns the model's decisions into the entries of a program's map of routes. Pure.
+"""Turns routing decisions into the entries of a program's BPF route map, for the kernel generator. Pure.
 
-Whatever the kernel cannot decide alone is routed to the worker.
+Whatever the kernel cannot decide alone is routed to a worker.
 """
 
 from __future__ import annotations
@@ -22,58 +22,60 @@ from appswitch.model.routing.decision import Decision, Deny, Reach, Refuse
 from appswitch.model.service import TCP, Service
 
 Span = tuple[bytes, bytes]
-Routes = dict[bytes, bytes]
-#: The id of an instance's gate, if the kernel can connect to it directly.
-Direct = Callable[[Service], int | None]
+RouteEntries = dict[bytes, bytes]
+#: Returns the id of an instance's gate (its BPF admission filter), or None if the kernel cannot connect to it directly.
+GateLookup = Callable[[Service], int | None]
 
-#: Stands for the addresses of 127/8 that no listener is bound to.
+#: The key for all addresses of 127/8 to which no listener is bound.
 OTHER_LOOPBACK = pack("127.0.0.0")
 _ALL_ADDRESSES, _ALL_PORTS = (ANY, b"\xff" * 16), (0, 65535)
 _LOOPBACKS = ((OTHER_LOOPBACK, pack("127.255.255.255")), (LOOPBACK6, LOOPBACK6))
 _STAND_INS = (ULA + bytes(4), ULA + b"\xff" * 4)
 _LINK_LOCAL6 = (pack("fe80::"), b"\xfe\xbf" + b"\xff" * 14)
-#: If the host's own routes cut the virtual range into more pieces, the worker tells them apart.
+#: If the host's own routes split the virtual range into more pieces than this, a worker decides for all of it.
 _MAX_PIECES = 64
 _WORKER, _REFUSED = layout.plain_route(TO_WORKER), layout.plain_route(REFUSE, errno.ECONNREFUSED)
 
 
 def key(address: bytes, port: int = 0) -> bytes:
+    """Return the map's key for an exact address and port. Port 0 matches every port without its own entry."""
     return layout.ROUTE_KEY.pack(address, port, False)
 
 
-def of_address(
+def for_virtual_ip(
     client: Identity,
     vip: bytes,
     rows: Sequence[Service],
     decide: Callable[[bytes, int], Decision],
-    direct: Direct,
+    gate_id: GateLookup,
     *,
     claimed: bool,
     is_remote: bool,
-) -> Routes:
-    """The routes to one virtual IP. `rows`: its TCP instances. `claimed`: a program has the address.
+) -> RouteEntries:
+    """Return the routes to one virtual IP, whose TCP instances are `rows`.
 
-    `is_remote`: none on this host does.
+    `claimed` says that some program has the address, and `is_remote` that none on this host has it.
     """
     forms = [vip, ULA + vip[len(MAPPED) :]] if is_v4(vip) else [vip]
     other_ports = layout.plain_route(layout.REFUSE_UNLESS_NEW) if is_remote else _REFUSED
-    found = {key(form): other_ports for form in forms if claimed}
+    entries = {key(form): other_ports for form in forms if claimed}
     for port in {row.port for row in rows}:
         loopbacks: set[bytes] = set()
         if vip == client.vip:
             bound = (row.bound for row in rows if row.port == port and is_loopback(row.bound))
             loopbacks = {LOOPBACK4, LOOPBACK6, OTHER_LOOPBACK, *bound}
         for address in (*forms, *loopbacks):
-            found[key(address, port)] = _route(client, decide(address, port), direct)
-    return found
+            entries[key(address, port)] = _route(client, decide(address, port), gate_id)
+    return entries
 
 
-def of_engine_address(address: bytes) -> Routes:
-    """A container's address in its engine's network."""
+def for_engine_address(address: bytes) -> RouteEntries:
+    """Return the route for a container's address on its engine's network, which a worker handles."""
     return {key(address): _WORKER}
 
 
-def _route(client: Identity, decision: Decision, direct: Direct) -> bytes:
+def _route(client: Identity, decision: Decision, gate_id: GateLookup) -> bytes:
+    """Pack one decision as a route."""
     if isinstance(decision, Deny | Refuse):
         return layout.plain_route(REFUSE, decision.error)
     if not isinstance(decision, Reach) or (method := balance.method(decision.instances)) == balance.LEAST_CONNECTIONS:
@@ -83,7 +85,7 @@ def _route(client: Identity, decision: Decision, direct: Direct) -> bytes:
         rows = list(balance.order(rows, 0, Random(), client=client.vip) or rows)[:1]
     elif len(rows) > MAX_BACKENDS:
         rows = balance.nearest(rows, client.vip)[:MAX_BACKENDS]
-    ids = [direct(row) or 0 for row in rows]
+    ids = [gate_id(row) or 0 for row in rows]
     if not all(ids) or (any(row.remote for row in rows) and not _fits_option(client, decision.destination)):
         return _WORKER
     bounds, step = balance.shares(tuple(row.weight or 1 for row in rows))
@@ -92,17 +94,18 @@ def _route(client: Identity, decision: Decision, direct: Direct) -> bytes:
 
 
 def _fits_option(client: Identity, destination: bytes) -> bool:
-    """The TCP option has room for an IPv4 client, and one bit for loopback."""
+    """Return whether the TCP option can describe this connection. It holds an IPv4 client and one loopback bit."""
     assert not is_any(destination)
     return is_v4(client.vip) and (destination in (LOOPBACK4, LOOPBACK6) or not is_loopback(destination))
 
 
-def of_other_addresses(
+def for_other_addresses(
     client: Identity, access: Access, virtual: Sequence[Span], routed: Iterable[Span], *, egress: str
-) -> Routes:
-    """Ranges, of which the first that matches decides, compiled to agree with `model.routing.route`.
+) -> RouteEntries:
+    """Return the routes for all remaining addresses: ordered ranges, of which the first match decides.
 
-    `virtual`: the addresses that only switches give out, first their range. `routed`: the host's own networks.
+    They must agree with `model.routing.route`. `virtual` lists the addresses that only switches assign, starting with
+    the virtual range. `routed` lists the host's own networks.
     """
     ranges = list(_ranges(client, access, virtual, routed, egress))
     if len(ranges) > MAX_RANGES:
@@ -126,7 +129,7 @@ def _ranges(
         yield layout.range_route(virtual[0], _ALL_PORTS, TO_WORKER)
     for span in (*pieces, *virtual[1:], _STAND_INS):
         yield layout.range_route(span, _ALL_PORTS, *unreachable)
-    # The program's interface numbers are not the host's.
+    # The program's interface indexes differ from the host's.
     yield layout.range_route(_LINK_LOCAL6, _ALL_PORTS, REFUSE, errno.ENETUNREACH)
     party, policy = access.party(client), access.policy
     if policy is not None and policy.owners.refusal(party):
@@ -141,14 +144,14 @@ def _ranges(
 
 
 def without(span: Span, holes: Iterable[Span]) -> list[Span]:
-    """The parts of `span` that are in none of `holes`."""
+    """Return the parts of `span` that are in none of `holes`."""
     start, last = map(int.from_bytes, span)
-    found = []
+    parts = []
     for low, high in sorted((int.from_bytes(first), int.from_bytes(end)) for first, end in holes):
         if start < low <= last:
-            found.append((start, low - 1))
+            parts.append((start, low - 1))
         if low <= last:
             start = max(start, high + 1)
     if start <= last:
-        found.append((start, last))
-    return [(first.to_bytes(16), end.to_bytes(16)) for first, end in found]
+        parts.append((start, last))
+    return [(first.to_bytes(16), end.to_bytes(16)) for first, end in parts]

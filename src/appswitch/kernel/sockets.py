@@ -1,4 +1,7 @@
-"""The TCP sockets of programs that use the kernel generator. No worker knows them: their state lives in the kernel."""
+"""Lists the TCP sockets of programs that use the kernel generator.
+
+No worker knows these sockets. Their state is in BPF socket storage, which is read through sock_diag.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from appswitch.model import flow
 from appswitch.table import compiled, ends
 from appswitch.table.ends import End
 
-#: Each path as the kind of end that is judged alike, and as its name in listings.
+#: For each path: the kind of connection end that policy treats alike, and the transport's name in listings.
 _PATHS = {
     layout.LOCAL: (ends.TCP, flow.KERNEL),
     layout.REMOTE: (ends.REMOTE, flow.KERNEL),
@@ -24,36 +27,37 @@ _PATHS = {
 }
 
 
-class Connection(NamedTuple):
-    """`has_queued_data`: it waits in a listener's queue, and its client has sent something."""
+class KernelConnection(NamedTuple):
+    """One side of a connection. `has_queued_data` means that it is not accepted yet, and its client has sent data."""
 
     end: End
     transport: str
     has_queued_data: bool
 
 
-def connections(table_directory: str) -> list[Connection]:
-    """Those that are open, or wait in a listener's queue. Raises OSError."""
-    found = []
+def connections(table_directory: str) -> list[KernelConnection]:
+    """Return the connections that are open, or waiting in an accept queue. Raises OSError on failure."""
+    result = []
     for sock, state in _sockets(table_directory):
         server = state.role == layout.SERVER
         if state.program and state.path in _PATHS and (sock.inode or (server and sock.is_unfinished)):
             (kind, transport), addresses = _PATHS[state.path], (state[:2], state[2:4])
             end = End(sock.cookie, state.program, kind, sock.family, server, *addresses)
-            found.append(Connection(end, transport, not sock.inode and sock.has_unread_data))
-    return found
+            result.append(KernelConnection(end, transport, not sock.inode and sock.has_unread_data))
+    return result
 
 
 def listener_inodes(table_directory: str) -> dict[tuple[int, bytes, int], list[int]]:
-    """By program, address and port. Raises OSError."""
-    found: dict[tuple[int, bytes, int], list[int]] = {}
+    """Return the inodes of the listeners, by program, address and port. Raises OSError on failure."""
+    inodes: dict[tuple[int, bytes, int], list[int]] = {}
     for sock, state in _sockets(table_directory):
         if state.role == layout.LISTENER:
-            found.setdefault((state.program, state.local, state.local_port), []).append(sock.inode)
-    return found
+            inodes.setdefault((state.program, state.local, state.local_port), []).append(sock.inode)
+    return inodes
 
 
 def _sockets(table_directory: str) -> Iterator[tuple[sock_diag.Stored, SocketState]]:
+    """Yield each TCP socket that has state from the hooks, with that state."""
     if (progress := compiled.read(table_directory)) is None:
         return
     try:
@@ -62,7 +66,7 @@ def _sockets(table_directory: str) -> Iterator[tuple[sock_diag.Stored, SocketSta
         return
     try:
         with sock_diag.open_socket() as netlink:
-            found = sock_diag.tcp_storage(netlink, storage)
+            stored = sock_diag.tcp_storage(netlink, storage)
     finally:
         os.close(storage)
-    yield from ((sock, SocketState.of(sock.value)) for sock in found)
+    yield from ((sock, SocketState.unpack(sock.value)) for sock in stored)

@@ -28,7 +28,7 @@ from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.vnet import FINISHED, Unfinished
 from appswitch.model.address import pack
 from appswitch.relay import batches, dns_streams, packets
-from appswitch.relay.datagrams import Datagrams
+from appswitch.relay.datagrams import UdpRouter
 from appswitch.relay.dns_queries import Deliver, DnsQueries
 from appswitch.relay.dns_replies import MESSAGE_OFFSET, DnsReplyCache
 from appswitch.relay.log_limiter import LogLimiter
@@ -108,9 +108,9 @@ class Relay:
         self._streams = dns_streams.DnsStreams(self._loop, path, self._resolve_stream)
         self._programs: dict[int, RelayProgram] = {}
         self._log_limiter = LogLimiter()
-        self._datagrams: Datagrams | None = None
+        self._datagrams: UdpRouter | None = None
         if table is not None:
-            self._datagrams = Datagrams(self._loop, table, stats, virtual_range, run_dir, self._write)
+            self._datagrams = UdpRouter(self._loop, table, stats, virtual_range, run_dir, self._write)
         gateways = self._datagrams.gateways if self._datagrams is not None and upstreams is None else None
         route = None if self._datagrams is None else self._datagrams.neighbours.route
         self._resolvers = Resolvers(self._loop, stats, host_forwarder, gateways, route)
@@ -215,7 +215,7 @@ class Relay:
         # If packets come one at a time, a second read that finds nothing costs more than another iteration.
         budget = PACKET_BUDGET if program.last_iteration == self._iteration - 1 or program.settle_deadline else 1
         program.last_iteration = self._iteration
-        fast_path = self._datagrams.burst(program) if self._datagrams is not None else None
+        fast_path = self._datagrams.fast_path(program) if self._datagrams is not None else None
         now, drained = time.monotonic(), False
         while budget > 0 and program.fd >= 0:
             try:
@@ -265,11 +265,11 @@ class Relay:
                 return False
         elif self._datagrams is not None and program.identity is not None:
             if packet.protocol == packets.UDP:
-                return self._datagrams.carry(program, packet)
+                return self._datagrams.forward(program, packet)
             if self._pings is not None and self._pings.forward(program, packet):
                 return True
             if packet.protocol in (packets.ICMP, packets.ICMPV6):
-                self._datagrams.complain(program, packet)
+                self._datagrams.on_icmp_error(program, packet)
         self._refuse(program, packet)
         return False
 

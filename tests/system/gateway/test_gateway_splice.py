@@ -72,7 +72,7 @@ def send_more_than_the_reader_takes(bench, sender):
 @pytest.mark.parametrize("size", [1, 50_000], ids=["delivered", "pending"])
 def test_a_stalled_download_outlasts_the_servers_socket(bench, monkeypatch, size):
     monkeypatch.setattr(linger, "LINGER_TIMEOUT", 0)
-    monkeypatch.setattr(splice, "HALF_CLOSED_KEEPALIVE", 1)
+    monkeypatch.setattr(splice, "HALF_CLOSED_KEEPALIVE_IDLE", 1)
     client, server = bench.pair(receive_buffer=2048)
     inner = bench.inner[1]
     inner.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)

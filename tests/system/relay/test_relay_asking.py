@@ -152,10 +152,10 @@ def test_an_answer_that_does_not_come_leaves_nothing_behind(cluster: Cluster, pr
 
 
 def test_what_waits_is_bounded(cluster: Cluster, program: RelayProgram, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(receiver_queries, "_OPEN", 2)
-    monkeypatch.setattr(receiver_queries, "_HELD", 3)
-    monkeypatch.setattr(receiver_queries, "_HELD_BYTES", 2000)
-    monkeypatch.setattr(receiver_queries, "_HOSTS", 2)
+    monkeypatch.setattr(receiver_queries, "_MAX_PENDING", 2)
+    monkeypatch.setattr(receiver_queries, "_MAX_QUEUED", 3)
+    monkeypatch.setattr(receiver_queries, "_MAX_QUEUED_BYTES", 2000)
+    monkeypatch.setattr(receiver_queries, "_MAX_HOSTS", 2)
     assert [cluster.ask(program, port) for port in (1000, 1001, 1002)] == [True, True, False]
     assert len(cluster.sent) == 4
     for payload in (bytes(10), bytes(10), bytes(10)):

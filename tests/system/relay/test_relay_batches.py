@@ -167,7 +167,7 @@ def test_order_is_kept_with_what_must_be_looked_at(bench: Bench) -> None:
 
 
 def test_a_batch_has_no_more_than_fits(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fast_path, "_LARGEST", 500)
+    monkeypatch.setattr(fast_path, "_MAX_PAYLOAD", 500)
     one, two = begun(bench)
     for number in range(13):
         one.send(frame(b"%02d" % number * 50))
@@ -227,7 +227,7 @@ def test_a_program_that_leaves_takes_its_way_along(bench: Bench) -> None:
     begun(bench)
     flows = bench.relay._datagrams
     assert flows is not None
-    assert isinstance(flows.burst(bench.relay._programs[1]), fast_path.FastPath)
+    assert isinstance(flows.fast_path(bench.relay._programs[1]), fast_path.FastPath)
     program = bench.relay._programs[1]
     bench.relay._detach(program)
-    assert flows.burst(program) is None
+    assert flows.fast_path(program) is None

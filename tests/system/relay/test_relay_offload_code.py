@@ -109,7 +109,7 @@ class Pair:
 
     def open(self, place: Place) -> None:
         count = len(self.opened)
-        self.hub.open(place)
+        self.hub.add_veth(place)
         until(lambda: self._poller.ready(0) or len(self.opened) > count)
         place.end = self.opened[-1].hub_ifindex
 
@@ -276,7 +276,7 @@ def test_a_door_that_is_shut_leaves_nothing(kind: str) -> None:
         place = Place("1", kind, "10.1.1.1", "fd00::1")
         before = len(os.listdir("/proc/self/fd"))
         for turn in (1, 2):
-            hub.open(place)
+            hub.add_veth(place)
             until(lambda turn=turn: poller.ready(0) or len(opened) == turn)
             assert "as1" in Path("/proc/thread-self/net/dev").read_text()
             hub.remove_veth(opened[-1])

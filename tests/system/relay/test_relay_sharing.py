@@ -233,7 +233,7 @@ def test_what_is_no_virtual_ip_s_is_left_alone(tmp_path: Path) -> None:
 def test_announcements_that_are_never_over_are_few(
     tmp_path: Path, sockets: ExitStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(loopback, "_AT_ONCE", 1000.0)
+    monkeypatch.setattr(loopback, "_BIND_CPU_BURST", 1000.0)
     shared = TimedLoopback(str(tmp_path))
     one = program(sockets, "one")
     shared.attach(one)
@@ -258,7 +258,7 @@ def test_what_one_has_bound_alone_is_looked_at_when_another_comes(
     tmp_path: Path, sockets: ExitStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     read: list[Any] = []
-    monkeypatch.setattr(BoundPorts, "_read", lambda self, program, *_: read.append(program))
+    monkeypatch.setattr(BoundPorts, "_scan", lambda self, program, *_: read.append(program))
     shared, nothing = TimedLoopback(str(tmp_path)), cast(Any, None)
     table = cast(Any, SimpleNamespace(services=lambda *_: []))
     bound = BoundPorts(shared.clock.timers, table, str(tmp_path), nothing, shared, nothing)

@@ -48,7 +48,7 @@ def test_the_hosts_own_networks_are_cut_out_of_the_range():
 def test_the_worker_decides_what_does_not_fit_into_the_ranges():
     rules = [Rule(Selector(), Selector(outside=True), ((port, port),), 0, "deny", port) for port in range(1, 400)]
     access = Access(Policy("p", RuleIndex(compile_rules(rules)), "allow"))
-    found = routes.of_other_addresses(CLIENT, access, virtual_spans(DEFAULT_RANGE), [], egress="allow")
+    found = routes.for_other_addresses(CLIENT, access, virtual_spans(DEFAULT_RANGE), [], egress="allow")
     assert len(found) == layout.MAX_RANGES
     assert list(found.values())[-1] == layout.range_route(*EVERYTHING, layout.TO_WORKER)
 
@@ -81,7 +81,7 @@ def test_the_ranges_agree_with_the_routing_decision():
     addresses = ["192.0.2.1", "192.0.2.200", "198.51.100.1", "100.1.1.1", "100.64.1.1", "169.254.1.1", "2001:db8::1"]
     for _ in range(300):
         access, egress = Access(random_policy(random)), random.choice(["allow", "gateway", "deny"])
-        ranges = routes.of_other_addresses(CLIENT, access, virtual_spans(DEFAULT_RANGE), [], egress=egress).values()
+        ranges = routes.for_other_addresses(CLIENT, access, virtual_spans(DEFAULT_RANGE), [], egress=egress).values()
         for address in map(pack, addresses):
             for port in (22, 80, 443):
                 to = Lookup(address, port, TCP, virtual=address in virtual, gateways=gateways)

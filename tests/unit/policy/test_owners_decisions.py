@@ -174,7 +174,7 @@ def test_mistyped_hosts_and_users_are_reported():
 def test_the_kernel_denies_the_outside_to_a_program_without_its_claim():
     def last_range(name):
         client = Identity(name, ROOT.address, (), 0)
-        found = routes.of_other_addresses(client, Access(POLICY), virtual_spans(DEFAULT_RANGE), [], egress="allow")
+        found = routes.for_other_addresses(client, Access(POLICY), virtual_spans(DEFAULT_RANGE), [], egress="allow")
         return list(found.values())[-1]
 
     everything = (bytes(16), b"\xff" * 16), (0, 65535)

@@ -87,5 +87,5 @@ class Roles:
 
         os.umask(0o077)
         settings, counters = self._settings, Counters(f"{self._run_dir.stats}/gateway")
-        shared = context.GatewayContext(settings.gateway, Table(self._run_dir.table), counters)
-        gateway.GatewayProcess(ours, shared, str(settings.network), list(settings.upstreams)).run(signal.SIGUSR1)
+        shared = context.Context(settings.gateway, Table(self._run_dir.table), counters)
+        gateway.Process(ours, shared, str(settings.network), list(settings.upstreams)).run(signal.SIGUSR1)
