@@ -79,13 +79,13 @@ def first_suspicions(world: World, died: dict[str, float], *, silent: bool = Fal
     `silent`: that is all that is asked for, and nobody is told of it.
     """
     found: dict[str, float] = {}
-    failed = Prober._failed
+    failed = Prober._fail_probe
 
     def noted(self: Prober, probe: _Probe, now: float) -> None:
         if probe.target.name in died:
             found.setdefault(probe.target.name, world.now)
             if silent:
-                self._end(probe, now)
+                self._end_probe(probe, now)
                 return
         failed(self, probe, now)
 
@@ -327,7 +327,7 @@ def real() -> Iterator[None]:
     from appswitch.gossip import core, seal, wire
 
     with (
-        mock.patch.object(core, "KeyRing", seal.KeyRing),
+        mock.patch.object(core, "KeyRing", seal.SealingKeys),
         mock.patch.object(wire, "decode", getattr(wire.decode, "__wrapped__", wire.decode)),
         mock.patch.object(
             replica_wire, "read_message", getattr(replica_wire.read_message, "__wrapped__", replica_wire.read_message)

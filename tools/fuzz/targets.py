@@ -21,15 +21,15 @@ from appswitch.cluster import replica, ring, rows, token
 from appswitch.cluster import wire as replica_wire
 from appswitch.cluster.replica import Replica
 from appswitch.dns import message as dns
-from appswitch.gossip import lzw, serf, stream, sync_messages, tags, wire
+from appswitch.gossip import lzw, serf, stream_framing, sync_messages, tags, wire
 from appswitch.gossip.core import Core
 from appswitch.gossip.digest import VersionedItem
 from appswitch.gossip.effect import Stream
 from appswitch.gossip.envelope import MAX_DATAGRAM, Envelope, make_compound, split_compound
 from appswitch.gossip.member import MemberState
 from appswitch.gossip.refused import COUNTERS, Refused
-from appswitch.gossip.seal import KeyRing
-from appswitch.gossip.settings import Limits, NodeSettings
+from appswitch.gossip.seal import SealingKeys
+from appswitch.gossip.settings import GossipLimits, NodeSettings
 from appswitch.header import connection, proxy2
 from appswitch.header import datagram as between_hosts
 from appswitch.header.keys import KeyRing as HeaderRing
@@ -95,24 +95,24 @@ def gossip_datagram(data: bytes) -> None:
 
 @functools.cache
 def _sealing() -> Envelope:
-    return Envelope(_LABEL.decode(), KeyRing([_KEY]), 70000)
+    return Envelope(_LABEL.decode(), SealingKeys([_KEY]), 70000)
 
 
 @_target
 def gossip_stream(data: bytes) -> None:
     """A message on a connection, whole and in pieces of any size; in clear text, and what a member sealed."""
     cut, data = data[0] + 1 if data else 1, data[1:]
-    keys = KeyRing([_KEY], nonce=lambda: bytes(12))
-    for ring_, octets in ((None, data), (keys, data), (keys, stream.seal(data, _LABEL, keys))):
+    keys = SealingKeys([_KEY], nonce=lambda: bytes(12))
+    for ring_, octets in ((None, data), (keys, data), (keys, stream_framing.seal(data, _LABEL, keys))):
         label = _LABEL if ring_ else b""
         assert _read(label, ring_, [octets]) == _read(
             label, ring_, [octets[at : at + cut] for at in range(0, len(octets), cut)]
         )
 
 
-def _read(label: bytes, keys: KeyRing | None, pieces: list[bytes]) -> object:
+def _read(label: bytes, keys: SealingKeys | None, pieces: list[bytes]) -> object:
     """The message, or why there is none."""
-    reader = stream.Reader(label, keys, _STREAM, _MEMBERS)
+    reader = stream_framing.Reader(label, keys, _STREAM, _MEMBERS)
     for piece in pieces:
         try:
             message = reader.feed(piece)
@@ -133,7 +133,7 @@ def gossip_exchange(data: bytes) -> None:
     with suppress(Refused):
         said = sync_messages.decode(data, _MEMBERS, _STREAM)
         assert sync_messages.decode(sync_messages.encode(said), _MEMBERS, _STREAM) == said
-    settings = NodeSettings(name="me", bind=("10.0.0.1", 7942), limits=Limits(members=8, stream=_STREAM))
+    settings = NodeSettings(name="me", bind=("10.0.0.1", 7942), limits=GossipLimits(members=8, stream=_STREAM))
     ledger = _Ledger()
     core = Core(
         settings,
@@ -148,9 +148,9 @@ def gossip_exchange(data: bytes) -> None:
     open_: list[int] = [_begun(core.streams.exchange("a", 0.0)), _begun(core.streams.fetch("a", {"x": b"0"}, 0.0))]
     for part in data.split(b"\xc1"):  # which stands in no msgpack
         with suppress(Refused):
-            core.serve(wire.Exchange(part), 0.0)
+            core.serve(wire.SyncData(part), 0.0)
         with suppress(Refused):
-            for effect in core.stream_done(open_.pop(), wire.Exchange(part), 0.0) if open_ else ():
+            for effect in core.stream_done(open_.pop(), wire.SyncData(part), 0.0) if open_ else ():
                 if isinstance(effect, Stream):
                     open_.append(effect.id)
         assert len(core.members()) <= 8
@@ -162,10 +162,10 @@ class _Ledger:
         return {"x": b"1"}
 
     def part(self, wanted: Mapping[str, bytes]) -> bytes:
-        assert len(wanted) <= sync_messages.FETCH
+        assert len(wanted) <= sync_messages.MAX_FETCH
         return b"part"
 
-    def told(self, versions: Mapping[str, bytes]) -> None:
+    def on_peer_versions(self, versions: Mapping[str, bytes]) -> None:
         pass
 
 
@@ -191,16 +191,16 @@ def gossip_lzw(data: bytes) -> None:
 @_target
 def serf_messages(data: bytes) -> None:
     """What members of a Serf cluster say beside the gossip, and their states."""
-    talk = serf.Talk("me", {"role": "appswitch"}, [_KEY])
+    talk = serf.SerfProtocol("me", {"role": "appswitch"}, [_KEY])
     for part in data.split(b"\xc1"):
-        for read in (talk.merge, lambda said: talk.hear(said, 0.0)):
+        for read in (talk.merge, lambda said: talk.on_message(said, 0.0)):
             try:
                 actions = read(part)
             except Refused as refused:
                 _counted(refused)
                 continue
             assert len(actions) <= 4
-    assert serf.Talk("other", {}, ()).merge(talk.state()) == []
+    assert serf.SerfProtocol("other", {}, ()).merge(talk.state()) == []
 
 
 @_target
@@ -212,7 +212,7 @@ def gossip_member(data: bytes) -> None:
         assert name in COUNTERS
         counts[name] = counts.get(name, 0) + n
 
-    limits = Limits(members=8, queue=16, relays=4)
+    limits = GossipLimits(members=8, queue=16, relays=4)
     settings = NodeSettings(name="me", bind=("10.0.0.1", 7942), limits=limits)
     core = Core(settings, settings.bind, rng=random.Random(1), count=count, local_state=lambda join: b"", now=0.0)
     now, at = 0.0, 0
@@ -408,14 +408,14 @@ def seeds(name: str) -> list[bytes]:
         wire.Suspect(1, "a", "b"),
         wire.Dead(1, "a", "b"),
         alive,
-        wire.User(b"payload"),
+        wire.UserData(b"payload"),
     ]
     messages = [wire.encode(message) for message in said]
-    push_pull = wire.encode(wire.PushPull((wire.Known(alive, MemberState.ALIVE),), b"user", True))
+    push_pull = wire.encode(wire.PushPull((wire.MemberEntry(alive, MemberState.ALIVE),), b"user", True))
     one = Replica("a", 1 << 32)
     news = one.change({b"k": b"v", b"i": rows.info_value(3)}).broadcasts
-    item, known = VersionedItem(0, "a", bytes(5)), wire.Known(alive, MemberState.ALIVE)
-    words: list[sync_messages.Said] = [
+    item, known = VersionedItem(0, "a", bytes(5)), wire.MemberEntry(alive, MemberState.ALIVE)
+    words: list[sync_messages.SyncMessage] = [
         sync_messages.Compare(bytes(8), (("", bytes(8)),)),
         sync_messages.Compared((None, (item,), (bytes(8),) * 16)),
         sync_messages.Swap((known,), ("a",), {"x": b"1"}),
@@ -434,7 +434,7 @@ def seeds(name: str) -> list[bytes]:
                 push_pull,
                 messages[0],
                 wire.encode_stream_user(b"hello"),
-                wire.encode(wire.Exchange(b"said")),
+                wire.encode(wire.SyncData(b"said")),
             )
         ],
         "gossip_exchange": [*conversation, b"\xc1".join(conversation)],

@@ -14,7 +14,7 @@ from appswitch.gossip.effect import Stream
 from appswitch.gossip.refused import Refused
 from appswitch.gossip.settings import Address
 from appswitch.gossip.sockets import family_of
-from appswitch.gossip.stream import Reader
+from appswitch.gossip.stream_framing import Reader
 from appswitch.gossip.wire import Message
 
 _READ_SIZE = 65536

@@ -23,11 +23,11 @@ from appswitch.gossip.member_states import Roster
 from appswitch.gossip.outbox import Outbox
 from appswitch.gossip.probes import Prober
 from appswitch.gossip.refused import Refused
-from appswitch.gossip.seal import KeyRing
+from appswitch.gossip.seal import SealingKeys
 from appswitch.gossip.settings import Address, NodeSettings
-from appswitch.gossip.streams import Streams
-from appswitch.gossip.sync import Ledger, Sync
-from appswitch.gossip.wire import Ack, Alive, Dead, IndirectPing, Message, Nack, Ping, Suspect, User
+from appswitch.gossip.streams import TcpExchanges
+from appswitch.gossip.sync import Sync, VersionedState
+from appswitch.gossip.wire import Ack, Alive, Dead, IndirectPing, Message, Nack, Ping, Suspect, UserData
 
 _NEVER = float("inf")
 
@@ -50,7 +50,7 @@ class Core:
         rng: random.Random,
         count: Callable[[str, int], None],
         local_state: Callable[[bool], bytes],
-        versioned_state: Ledger | None = None,
+        versioned_state: VersionedState | None = None,
         now: float,
     ) -> None:
         """`versioned_state` lets members compare the delegate's state; without it, they exchange only full states.
@@ -61,7 +61,7 @@ class Core:
             raise ValueError(f"a member's name has 1 to {MAX_NAME} octets")
         _check_meta(settings.meta)
         self._timings = settings.timings
-        self._keys = KeyRing(settings.keys) if settings.keys else None
+        self._keys = SealingKeys(settings.keys) if settings.keys else None
         self._rng = rng
         self._count = count
         self._envelope = Envelope(settings.label, self._keys, settings.limits.packet)
@@ -73,7 +73,7 @@ class Core:
         if versioned_state is not None:
             sync = Sync(self._roster, self._outbox, versioned_state, rng, settings.limits)
         #: The exchanges over TCP.
-        self.streams = Streams(
+        self.streams = TcpExchanges(
             settings, self._roster, self._outbox, self._prober, sync, rng, count, local_state, self._is_addressed_to_us
         )
         self._next_gossip = _NEVER  # while no broadcast is queued
@@ -160,8 +160,8 @@ class Core:
                 if self._is_addressed_to_us(node):
                     self._outbox.post(wire.encode(Ack(seq)), source)
             case Ack(seq):
-                self._prober.ack(seq, now)
-            case User(payload):
+                self._prober.on_ack(seq, now)
+            case UserData(payload):
                 self._outbox.effects.append(UserMessage(payload))
             case Alive():
                 self._roster.alive(message, now)
@@ -223,7 +223,7 @@ class Core:
         the payload exceeds `payload_limit`.
         """
         self._check_payload(payload)
-        dropped = self._outbox.broadcasts.add(wire.encode(User(payload)), about and "user " + about)
+        dropped = self._outbox.broadcasts.add(wire.encode(UserData(payload)), about and "user " + about)
         if dropped:
             self._count("gossip_full", dropped)
         self._wide_burst = self._wide_burst or not relay
@@ -237,7 +237,7 @@ class Core:
         self._check_payload(payload)
         record = self._roster.records.get(name)
         if record is not None and record.reachable and record is not self._roster.local:
-            self._outbox.post(wire.encode(User(payload)), record.endpoint, record.versions)
+            self._outbox.post(wire.encode(UserData(payload)), record.endpoint, record.versions)
         return self._finish(now)
 
     def leave(self, now: float) -> list[Effect]:

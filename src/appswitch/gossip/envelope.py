@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from appswitch.gossip.lzw import expand
 from appswitch.gossip.refused import Refused
-from appswitch.gossip.seal import OVERHEAD, KeyRing
+from appswitch.gossip.seal import OVERHEAD, SealingKeys
 from appswitch.gossip.wire import Fields, Kind, malformed, unpack
 
 #: The maximum size of a received datagram in bytes, both before and after decompression.
@@ -71,7 +71,7 @@ def expand_fields(fields: Fields, limit: int) -> bytes:
 class Envelope:
     """Wraps and unwraps datagrams with one cluster's label and keys."""
 
-    def __init__(self, label: str, keys: KeyRing | None, packet: int) -> None:
+    def __init__(self, label: str, keys: SealingKeys | None, packet: int) -> None:
         """`packet` is the maximum size of a whole datagram. Raises ValueError if the label exceeds 255 bytes."""
         self.label = label.encode()
         if len(self.label) > 255:

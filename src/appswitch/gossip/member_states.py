@@ -17,7 +17,7 @@ from appswitch.gossip.outbox import Outbox
 from appswitch.gossip.refused import Refused
 from appswitch.gossip.settings import Address, NodeSettings
 from appswitch.gossip.suspicion_timeout import Suspicion
-from appswitch.gossip.wire import Alive, Dead, Known, Message, PushPull, Suspect
+from appswitch.gossip.wire import Alive, Dead, MemberEntry, Message, PushPull, Suspect
 
 _MAX_DEPARTED = 4096
 
@@ -175,7 +175,7 @@ class Roster:
         if (record := self.records.get(name)) is not None and record is not self.local:
             self.dead(Dead(record.incarnation, name, name), now)
 
-    def merge(self, members: Iterable[Known], now: float, *, urgent: bool = False) -> None:
+    def merge(self, members: Iterable[MemberEntry], now: float, *, urgent: bool = False) -> None:
         """Merge a peer's member list. Its dead members only become suspects here, because they may have recovered."""
         for known in members:
             message = known.alive
@@ -195,14 +195,14 @@ class Roster:
         """Return a push/pull message with the full member list and the delegate's state, `user`."""
         return PushPull(self._entries(self.records.values()), user, join)
 
-    def known(self, names: Iterable[str]) -> tuple[Known, ...]:
+    def known(self, names: Iterable[str]) -> tuple[MemberEntry, ...]:
         """Return the entries of the named members, skipping unknown names."""
         return self._entries(record for name in names if (record := self.records.get(name)) is not None)
 
-    def _entries(self, records: Iterable[MemberRecord]) -> tuple[Known, ...]:
-        return tuple(Known(self.describe(record), record.state) for record in records)
+    def _entries(self, records: Iterable[MemberRecord]) -> tuple[MemberEntry, ...]:
+        return tuple(MemberEntry(self.describe(record), record.state) for record in records)
 
-    def check_versions(self, members: Iterable[Known]) -> None:
+    def check_versions(self, members: Iterable[MemberEntry]) -> None:
         """Raise Refused unless each live member's protocol versions are compatible with ours (memberlist's rule)."""
         ours = self.local.versions
         for known in members:

@@ -21,8 +21,8 @@ from appswitch.gossip.queries import Answerer, Queries
 from appswitch.gossip.refused import GossipRefused, NameTaken, Refused, TooLarge
 from appswitch.gossip.settings import Address, NodeSettings
 from appswitch.gossip.sockets import check_reachable, open_pair
-from appswitch.gossip.sync import Ledger
-from appswitch.gossip.wire import Message, Query
+from appswitch.gossip.sync import VersionedState
+from appswitch.gossip.wire import Message, QueryStep
 
 log = logging.getLogger("appswitch.gossip")
 
@@ -59,7 +59,7 @@ class Node:
         *,
         rng: random.Random,
         counters: Callable[[str, int], None],
-        versioned_state: Ledger | None = None,
+        versioned_state: VersionedState | None = None,
         answerer: Answerer | None = None,
     ) -> None:
         """`counters(name, n)` is called with the names in `refused.COUNTERS`. For `versioned_state`, see `Core`."""
@@ -263,7 +263,7 @@ class Node:
     # Sockets
 
     def _bind(self, address: Address, *, freebind: bool = False) -> Address:
-        self._datagrams, self._listener = open_pair(address, early=freebind)
+        self._datagrams, self._listener = open_pair(address, freebind=freebind)
         bound: Address = self._datagrams.getsockname()[:2]
         return bound
 
@@ -321,7 +321,7 @@ class Node:
                 case MergeState(state, join):
                     self._call_delegate(self._delegate.merge_state, state, join)
                 case PeerVersions(versions) if self._versioned_state is not None:
-                    self._call_delegate(self._versioned_state.told, versions)
+                    self._call_delegate(self._versioned_state.on_peer_versions, versions)
                 case Stream():
                     self._spawn(self._try_exchange(effect))
         self._schedule_tick()
@@ -398,7 +398,7 @@ class Node:
         try:
             async with asyncio.timeout(self._settings.timings.stream_timeout):
                 message, cipher = await self._connections.read(connection)
-                if isinstance(message, Query) and self._answerer is not None:
+                if isinstance(message, QueryStep) and self._answerer is not None:
                     await self.queries.serve(connection, message, self._answerer)
                     return
                 answer, effects = self._core.serve(message, self._loop.time(), cipher)

@@ -1,9 +1,9 @@
-"""Asking the others whether they live: one probe after another, and probes for others (SWIM 4.3, Lifeguard IV).
+"""Failure detection: probes one member after another, and probes on behalf of others (SWIM 4.3, Lifeguard IV).
 
-A probe goes on for `probe_interval` (longer while this member is slow): a ping, repeated now and then; after
-`probe_timeout` others are asked to ping, again while they say nothing, and a ping goes by TCP; an answer on any of
-these ways ends it well. Silence makes a suspect, and so does the word of all who were asked that they hear nothing
-either, unless this member has reason to doubt its own ears.
+A probe lasts `probe_interval`, or longer while this member is slow. It starts with a UDP ping, which is repeated. After
+`probe_timeout`, other members ("helpers") are asked to ping the target, and a ping is also sent by TCP. An ack by any
+of these paths ends the probe. The target becomes a suspect if the time runs out, or earlier if every helper sends a
+nack and this member's own health is good.
 """
 
 from __future__ import annotations
@@ -20,42 +20,44 @@ from appswitch.gossip.outbox import Outbox
 from appswitch.gossip.settings import Address, NodeSettings
 from appswitch.gossip.wire import Ack, IndirectPing, Nack, Ping, Suspect
 
-_FOREVER = float("inf")
-#: Share of `probe_timeout` after which one that was asked says that it has no answer: in time to be heard (Lifeguard).
-_NACK = 0.8
+_NEVER = float("inf")
+#: The fraction of `probe_timeout` after which a helper sends its nack, so that it arrives in time (Lifeguard).
+_NACK_FRACTION = 0.8
 
 
 @dataclass(slots=True)
 class _Probe:
+    """This member's probe in progress."""
+
     target: MemberRecord
     incarnation: int
     seq: int
-    started: float
-    again: float  # when to repeat the ping
+    started_at: float
+    repeat_at: float  # when to repeat the ping
     deadline: float
-    asked: bool = False
+    is_indirect: bool = False
     helpers: int = 0
     expected_nacks: int = 0
-    nacks: set[Address] = field(default_factory=set)  # whose came
-    unheard: dict[Address, tuple[bytes, bytes]] = field(default_factory=dict)  # those who said nothing: what was asked
-    ask_again: float = _FOREVER
+    nacks: set[Address] = field(default_factory=set)  # the helpers that sent a nack
+    silent_helpers: dict[Address, tuple[bytes, bytes]] = field(default_factory=dict)  # helper: (request, versions)
+    ask_again_at: float = _NEVER
 
 
 @dataclass(slots=True)
 class _Relay:
-    """A probe for another member."""
+    """A probe on behalf of another member."""
 
     ping: bytes
     to: Address
-    again: float
+    repeat_at: float
     asker: Address
-    seq: int  # the asker's
+    seq: int  # the requester's sequence number
     nack: bool
-    deadline: float  # to say that there is no answer; then, to pass on one that is late
+    deadline: float  # first for sending the nack, then for forwarding a late ack
 
 
 class Prober:
-    """Who is asked, and what becomes of it."""
+    """Runs this member's probes, one at a time, and the indirect probes that others request."""
 
     def __init__(
         self,
@@ -69,149 +71,149 @@ class Prober:
         now: float,
     ) -> None:
         self._timings = settings.timings
-        self._most_relays = settings.limits.relays
+        self._max_relays = settings.limits.relays
         self._roster = roster
         self._outbox = outbox
         self._health = health
         self._count = count
         self._stream_ping = stream_ping
         self._seq = rng.getrandbits(32)
-        self._next = now + rng.uniform(0, self._timings.probe_interval)
-        self._place = 0
+        self._next_probe_at = now + rng.uniform(0, self._timings.probe_interval)
+        self._index = 0
         self._probe: _Probe | None = None
-        # Both in the order of their deadlines.
+        # Both are ordered by deadline.
         self._relays: dict[int, _Relay] = {}
         self._late_relays: dict[int, _Relay] = {}
 
     def due(self) -> float:
-        """When something has to be done."""
-        relay = min((min(relay.again, relay.deadline) for relay in self._relays.values()), default=_FOREVER)
+        """Return the time at which `tick` must be called next."""
+        relay = min((min(relay.repeat_at, relay.deadline) for relay in self._relays.values()), default=_NEVER)
         probe = self._probe
         if probe is None:
-            return min(self._next, relay)
+            return min(self._next_probe_at, relay)
         return min(
-            probe.again,
-            probe.ask_again,
-            probe.deadline if probe.asked else probe.started + self._timings.probe_timeout,
+            probe.repeat_at,
+            probe.ask_again_at,
+            probe.deadline if probe.is_indirect else probe.started_at + self._timings.probe_timeout,
             relay,
         )
 
     def tick(self, now: float) -> None:
-        """Do what is due."""
-        while _earliest(self._relays) <= now:
+        """Run all timers that are due."""
+        while _earliest_deadline(self._relays) <= now:
             seq = next(iter(self._relays))
             relay = self._late_relays[seq] = self._relays.pop(seq)
             relay.deadline = now + self._timings.probe_interval
             if relay.nack:
                 self._outbox.post(wire.encode(Nack(relay.seq)), relay.asker)
         for relay in self._relays.values():
-            if now >= relay.again:
-                relay.again = now + self._timings.probe_repeat
+            if now >= relay.repeat_at:
+                relay.repeat_at = now + self._timings.probe_repeat
                 self._outbox.post_together([relay.ping], relay.to)
         probe = self._probe
         if probe is not None:
             timeout = self._timings.probe_timeout
-            if now >= probe.again:
+            if now >= probe.repeat_at:
                 self._repeat(probe, now)
-            if not probe.asked and now >= probe.started + timeout:
-                # However late this member is, those whom it asks have their time.
-                probe.deadline += max(0.0, now - probe.started - timeout)
-                self._ask_others(probe, now)
-            if now >= probe.ask_again:
+            if not probe.is_indirect and now >= probe.started_at + timeout:
+                # If this tick is late, extend the deadline, so that the helpers still get their full time.
+                probe.deadline += max(0.0, now - probe.started_at - timeout)
+                self._ask_helpers(probe, now)
+            if now >= probe.ask_again_at:
                 self._ask_again(probe, now)
             if now >= probe.deadline:
-                self._failed(probe, now)
-        if self._probe is None and now >= self._next:
-            self._begin(now)
+                self._fail_probe(probe, now)
+        if self._probe is None and now >= self._next_probe_at:
+            self._start_probe(now)
 
-    def ack(self, seq: int, now: float) -> None:
-        """An answer came."""
+    def on_ack(self, seq: int, now: float) -> None:
+        """Handle an ack: forward it if the probe was for another member, or else end our own probe."""
         relay = self._relays.pop(seq, None) or self._late_relays.pop(seq, None)
         if relay is not None:
             self._outbox.post(wire.encode(Ack(relay.seq)), relay.asker)
         elif self._probe is not None and self._probe.seq == seq:
             self._health.change(-1)
-            self._end(self._probe, now)
+            self._end_probe(self._probe, now)
 
-    def stream_ack(self, seq: int, now: float) -> None:
-        """An answer came by TCP."""
+    def on_stream_ack(self, seq: int, now: float) -> None:
+        """Handle an ack that arrived by TCP."""
         if self._probe is not None and self._probe.seq == seq:
             self._count("gossip_udp_lost", 1)
-            self.ack(seq, now)
+            self.on_ack(seq, now)
 
     def nack(self, seq: int, source: Address, now: float) -> None:
-        """Someone whom we asked had no answer either, but told us so."""
+        """Handle a helper's report that the target did not answer it either."""
         probe = self._probe
         if probe is not None and probe.seq == seq:
             probe.nacks.add(source)
-            probe.unheard.pop(source, None)
+            probe.silent_helpers.pop(source, None)
             if len(probe.nacks) == probe.helpers and not self._health.score:
-                self._failed(probe, now)  # what else could come?
+                self._fail_probe(probe, now)  # every helper has failed, so there is nothing to wait for
 
     def relay(self, message: IndirectPing, asker: Address, now: float) -> None:
-        """Probe for another member. Asked again it says again what it had to say, which was lost."""
-        while _earliest(self._late_relays) <= now:
+        """Probe for another member. A repeated request gets the nack again, because the first must have been lost."""
+        while _earliest_deadline(self._late_relays) <= now:
             del self._late_relays[next(iter(self._late_relays))]
-        if any((known.asker, known.seq) == (asker, message.seq) for known in self._relays.values()):
+        if any((other.asker, other.seq) == (asker, message.seq) for other in self._relays.values()):
             return
-        if any((known.asker, known.seq) == (asker, message.seq) for known in self._late_relays.values()):
+        if any((other.asker, other.seq) == (asker, message.seq) for other in self._late_relays.values()):
             if message.nack:
                 self._outbox.post_together([wire.encode(Nack(message.seq))], asker)
             return
-        if len(self._relays) + len(self._late_relays) >= self._most_relays:
+        if len(self._relays) + len(self._late_relays) >= self._max_relays:
             self._count("gossip_busy", 1)
             return
         seq = self._new_seq()
         ping, to = wire.encode(Ping(seq, message.node)), (message.target, message.port)
-        again, deadline = now + self._timings.probe_repeat, now + _NACK * self._timings.probe_timeout
-        self._relays[seq] = _Relay(ping, to, again, asker, message.seq, message.nack, deadline)
+        repeat_at, deadline = now + self._timings.probe_repeat, now + _NACK_FRACTION * self._timings.probe_timeout
+        self._relays[seq] = _Relay(ping, to, repeat_at, asker, message.seq, message.nack, deadline)
         self._outbox.post(ping, to)
 
     def _new_seq(self) -> int:
         self._seq = (self._seq + 1) & 0xFFFFFFFF
         return self._seq
 
-    def _begin(self, now: float) -> None:
-        self._next = now + self._timings.probe_interval
-        target = self._choose(now)
+    def _start_probe(self, now: float) -> None:
+        self._next_probe_at = now + self._timings.probe_interval
+        target = self._next_target(now)
         if target is None:
             return
         interval = self._health.scale(self._timings.probe_interval)
-        again = now + self._timings.probe_repeat
-        probe = self._probe = _Probe(target, target.incarnation, self._new_seq(), now, again, now + interval)
+        repeat_at = now + self._timings.probe_repeat
+        probe = self._probe = _Probe(target, target.incarnation, self._new_seq(), now, repeat_at, now + interval)
         ping = wire.encode(Ping(probe.seq, target.name))
-        if self._tells(target):
-            doubt = wire.encode(Suspect(target.incarnation, target.name, self._roster.local.name))
-            self._outbox.post_together([ping, doubt], target.endpoint, target.versions)
+        if self._should_notify(target):
+            suspicion = wire.encode(Suspect(target.incarnation, target.name, self._roster.local.name))
+            self._outbox.post_together([ping, suspicion], target.endpoint, target.versions)
         else:
             self._outbox.post(ping, target.endpoint, target.versions)
 
     def _repeat(self, probe: _Probe, now: float) -> None:
         target = probe.target
         self._outbox.post_together([wire.encode(Ping(probe.seq, target.name))], target.endpoint, target.versions)
-        probe.again = now + self._timings.probe_repeat
-        if probe.again > probe.started + 2 * self._timings.probe_timeout:
-            probe.again = _FOREVER
+        probe.repeat_at = now + self._timings.probe_repeat
+        if probe.repeat_at > probe.started_at + 2 * self._timings.probe_timeout:
+            probe.repeat_at = _NEVER
 
-    def _tells(self, target: MemberRecord) -> bool:
-        """Whether it is told, with the ping, that it is suspected ("buddy", Lifeguard IV.C)."""
+    def _should_notify(self, target: MemberRecord) -> bool:
+        """Return whether the ping should also tell the target that it is suspected (Lifeguard IV.C, "buddy system")."""
         return target.state == MemberState.SUSPECT
 
-    def _choose(self, now: float) -> MemberRecord | None:
-        """The next in a round over all, in random order: bounds the time until any death is noticed."""
+    def _next_target(self, now: float) -> MemberRecord | None:
+        """Return the next target of a shuffled round over all members. This bounds the time to detect any failure."""
         for _ in range(2):
             order = self._roster.order
-            while self._place < len(order):
-                record = order[self._place]
-                self._place += 1
+            while self._index < len(order):
+                record = order[self._index]
+                self._index += 1
                 if record.reachable:
                     return record
             self._roster.forget_old(now)
-            self._place = 0
+            self._index = 0
         return None
 
-    def _ask_others(self, probe: _Probe, now: float) -> None:
-        probe.asked = True
+    def _ask_helpers(self, probe: _Probe, now: float) -> None:
+        probe.is_indirect = True
         target = probe.target
         helpers = self._roster.pick(
             self._timings.indirect_probes,
@@ -221,33 +223,35 @@ class Prober:
         for helper in helpers:
             nack = helper.versions[1] >= 4
             probe.expected_nacks += nack
-            ask = IndirectPing(probe.seq, target.address, target.port, target.name, nack)
-            self._outbox.post(wire.encode(ask), helper.endpoint, helper.versions)
+            request = IndirectPing(probe.seq, target.address, target.port, target.name, nack)
+            self._outbox.post(wire.encode(request), helper.endpoint, helper.versions)
             if nack:
-                probe.unheard[helper.endpoint] = wire.encode(ask), helper.versions
-        probe.ask_again = now + self._timings.probe_repeat
+                probe.silent_helpers[helper.endpoint] = wire.encode(request), helper.versions
+        probe.ask_again_at = now + self._timings.probe_repeat
         if target.versions[1] >= 3:
             self._stream_ping(target.endpoint, Ping(probe.seq, target.name), probe.deadline)
 
     def _ask_again(self, probe: _Probe, now: float) -> None:
-        """Their word counts for more than the end of the time: it is not to be lost with one datagram."""
-        for helper, (ask, versions) in probe.unheard.items():
-            self._outbox.post_together([ask], helper, versions)
-        probe.ask_again = now + self._timings.probe_repeat
-        if not probe.unheard or probe.ask_again > probe.started + 3 * self._timings.probe_timeout:
-            probe.ask_again = _FOREVER
+        """Repeat the request to silent helpers. Their nacks count for more than a timeout, and must survive a lost
+        datagram.
+        """
+        for helper, (request, versions) in probe.silent_helpers.items():
+            self._outbox.post_together([request], helper, versions)
+        probe.ask_again_at = now + self._timings.probe_repeat
+        if not probe.silent_helpers or probe.ask_again_at > probe.started_at + 3 * self._timings.probe_timeout:
+            probe.ask_again_at = _NEVER
 
-    def _failed(self, probe: _Probe, now: float) -> None:
+    def _fail_probe(self, probe: _Probe, now: float) -> None:
         self._count("gossip_probe_failed", 1)
-        # Helpers that sent no nack either hint that it is we who hear nothing.
+        # Missing nacks suggest that the fault is with this member, not with the target.
         self._health.change(max(0, probe.expected_nacks - len(probe.nacks)) if probe.expected_nacks else 1)
-        self._end(probe, now)
+        self._end_probe(probe, now)
         self._roster.suspect(Suspect(probe.incarnation, probe.target.name, self._roster.local.name), now)
 
-    def _end(self, probe: _Probe, now: float) -> None:
+    def _end_probe(self, probe: _Probe, now: float) -> None:
         self._probe = None
-        self._next = max(now, probe.started + self._timings.probe_interval)
+        self._next_probe_at = max(now, probe.started_at + self._timings.probe_interval)
 
 
-def _earliest(relays: dict[int, _Relay]) -> float:
-    return next(iter(relays.values())).deadline if relays else _FOREVER
+def _earliest_deadline(relays: dict[int, _Relay]) -> float:
+    return next(iter(relays.values())).deadline if relays else _NEVER

@@ -1,11 +1,11 @@
-"""A query of one member to another, and its answer: four sealed messages on one TCP connection.
+"""A replay-proof request and response between two members: four encrypted messages on one TCP connection.
 
-    hello      1, the asker's nonce
-    challenge  2, the asker's nonce, the answerer's nonce
+    hello      1, the client's nonce
+    challenge  2, the client's nonce, the server's nonce
     question   3, both nonces, the question
     answer     4, both nonces, the answer
 
-Each side sees its own fresh nonce in what it acts on. So a recorded message is of no use, and no clock is needed.
+Each side acts only on a message with its own fresh nonce, so a recorded message is useless and no clock is needed.
 """
 
 from __future__ import annotations
@@ -18,51 +18,53 @@ from collections.abc import Awaitable, Callable
 from appswitch.gossip import tags
 from appswitch.gossip.connections import Connections, connect
 from appswitch.gossip.settings import Address
-from appswitch.gossip.wire import Message, Query, malformed
+from appswitch.gossip.wire import Message, QueryStep, malformed
 
-#: In the meta of those who answer.
+#: The tag in the metadata of members that answer queries.
 TAG = {"queries": "1"}
 _HELLO, _CHALLENGE, _QUESTION, _ANSWER = b"\1", b"\2", b"\3", b"\4"
-_NONCE = 16
+_NONCE_SIZE = 16
 
 Answerer = Callable[[bytes], Awaitable[bytes]]
 
 
-def understood(meta: bytes) -> bool:
+def is_supported(meta: bytes) -> bool:
+    """Return whether the member with this metadata answers queries."""
     return TAG.items() <= tags.unpack(meta).items()
 
 
 class Queries:
-    """Both methods raise OSError, Refused and Closed."""
+    """Sends and serves queries. Both methods raise OSError, Refused or PeerClosed on failure."""
 
     def __init__(self, connections: Connections, seal: Callable[[Message], bytes]) -> None:
         self._connections, self._seal = connections, seal
 
-    async def ask(self, to: Address, question: bytes, greeted: Callable[[], None]) -> bytes:
-        """`greeted` is called before the question goes out."""
+    async def ask(self, to: Address, question: bytes, on_connected: Callable[[], None]) -> bytes:
+        """Send a question and return its answer. `on_connected` is called just before the question is sent."""
         with await connect(to) as connection:
-            nonces = os.urandom(_NONCE)
+            nonces = os.urandom(_NONCE_SIZE)
             await self._send(connection, _HELLO + nonces)
             nonces += await self._receive(connection, _CHALLENGE + nonces)
-            greeted()
+            on_connected()
             await self._send(connection, _QUESTION + nonces + question)
             return await self._receive(connection, _ANSWER + nonces)
 
-    async def serve(self, connection: socket.socket, hello: Query, answer: Answerer) -> None:
-        nonces = _after(_HELLO, hello)[:_NONCE] + os.urandom(_NONCE)
+    async def serve(self, connection: socket.socket, hello: QueryStep, answer: Answerer) -> None:
+        nonces = _strip_prefix(_HELLO, hello)[:_NONCE_SIZE] + os.urandom(_NONCE_SIZE)
         await self._send(connection, _CHALLENGE + nonces)
         question = await self._receive(connection, _QUESTION + nonces)
         await self._send(connection, _ANSWER + nonces + await answer(question))
 
-    async def _send(self, connection: socket.socket, said: bytes) -> None:
-        await asyncio.get_running_loop().sock_sendall(connection, self._seal(Query(said)))
+    async def _send(self, connection: socket.socket, payload: bytes) -> None:
+        await asyncio.get_running_loop().sock_sendall(connection, self._seal(QueryStep(payload)))
 
-    async def _receive(self, connection: socket.socket, head: bytes) -> bytes:
+    async def _receive(self, connection: socket.socket, prefix: bytes) -> bytes:
         message, _ = await self._connections.read(connection)
-        return _after(head, message)
+        return _strip_prefix(prefix, message)
 
 
-def _after(head: bytes, message: Message) -> bytes:
-    if not isinstance(message, Query) or not message.said.startswith(head):
+def _strip_prefix(prefix: bytes, message: Message) -> bytes:
+    """Return the payload after `prefix`. Raises Refused if the message does not start with it."""
+    if not isinstance(message, QueryStep) or not message.body.startswith(prefix):
         raise malformed("a message of another query")
-    return message.said[len(head) :]
+    return message.body[len(prefix) :]

@@ -1,8 +1,8 @@
-"""Why bytes or peers were refused, and the counters' names."""
+"""The gossip's exceptions for rejected input and failed joins, and the names of its counters."""
 
 from __future__ import annotations
 
-#: Counter → what it counts. The reasons of `Refused` are among them, without "gossip_".
+#: Maps each counter to its description. Each `Refused.reason`, prefixed with "gossip_", is one of them.
 COUNTERS = {
     "gossip_sent": "gossip datagrams sent",
     "gossip_received": "gossip datagrams received",
@@ -27,7 +27,7 @@ COUNTERS = {
 
 
 class Refused(Exception):
-    """Bytes that are not acted upon; `reason` is a counter's name without "gossip_"."""
+    """A peer's input was rejected. `reason` is a counter's name without the "gossip_" prefix."""
 
     def __init__(self, reason: str, text: str) -> None:
         super().__init__(text)
@@ -35,7 +35,7 @@ class Refused(Exception):
 
 
 class GossipRefused(Exception):
-    """Joining was refused; `reason` says by what, in words for a person."""
+    """A join was refused. `reason` is an error message for the user."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -43,11 +43,11 @@ class GossipRefused(Exception):
 
 
 class TooLarge(GossipRefused):
-    """The cluster has more members than this one can take."""
+    """The cluster has more members than this member's limit."""
 
 
 class NameTaken(GossipRefused):
-    """Another member lives under this one's name; `address` is its host's."""
+    """Another live member has this member's name. `address` is that member's IP address."""
 
     def __init__(self, name: str, address: str, port: int) -> None:
         super().__init__(f"another member, at {address}:{port}, is named {name} already")

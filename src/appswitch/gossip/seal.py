@@ -1,8 +1,8 @@
-"""The sealed box around packets: AES-GCM under one of the cluster's keys, as memberlist's encryption version 1.
+"""Encrypts ("seals") gossip packets with AES-GCM under a cluster key, as in memberlist's encryption version 1.
 
-Layout: version octet 1, nonce (12), ciphertext, tag (16). Nonces are random, 96 bits, and all members seal with one
-key: together they should seal less than 2^32 packets with it (NIST SP 800-38D, 8.3), for then no nonce comes twice but
-with a probability below 2^-32. Who has the keys must see to that; `KeyRing.sealed` tells how many it were here.
+The layout is the version byte 1, the nonce (12 bytes), the ciphertext and the tag (16). Nonces are random, and all
+members share a key. Together they must seal fewer than 2^32 packets with it (NIST SP 800-38D, 8.3), which keeps the
+probability of a repeated nonce below 2^-32. The owner of the keys must ensure that, using `SealingKeys.sealed`.
 """
 
 from __future__ import annotations
@@ -16,47 +16,49 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from appswitch.gossip.refused import Refused
 
 VERSION = 1
-NONCE = 12
-TAG = 16
-#: Octets that sealing adds.
-OVERHEAD = 1 + NONCE + TAG
+NONCE_SIZE = 12
+TAG_SIZE = 16
+#: The bytes that sealing adds.
+OVERHEAD = 1 + NONCE_SIZE + TAG_SIZE
 KEY_SIZES = (16, 24, 32)
 
 
-def _nonce() -> bytes:
-    return os.urandom(NONCE)
+def _new_nonce() -> bytes:
+    return os.urandom(NONCE_SIZE)
 
 
-class KeyRing:
-    """Keys of one cluster: the first seals, all open. ValueError for none or for one of a wrong length."""
+class SealingKeys:
+    """A cluster's gossip keys. The first encrypts, and all decrypt."""
 
-    def __init__(self, keys: Sequence[bytes], nonce: Callable[[], bytes] = _nonce) -> None:
-        self._nonce = nonce
-        #: How many boxes were made.
+    def __init__(self, keys: Sequence[bytes], nonce: Callable[[], bytes] = _new_nonce) -> None:
+        self._new_nonce = nonce
+        #: The number of packets that have been encrypted.
         self.sealed = 0
         self.replace(keys)
 
     def replace(self, keys: Sequence[bytes]) -> None:
-        """Have these keys from now on. ValueError as above, and nothing has changed then."""
+        """Use these keys from now on. Raises ValueError, and changes nothing, if there is none or one has a wrong
+        size.
+        """
         if not keys or any(len(key) not in KEY_SIZES for key in keys):
             raise ValueError("a gossip key has 16, 24 or 32 octets, and there is at least one")
         self._ciphers = [AESGCM(key) for key in keys]
 
     def seal(self, plain: bytes, context: bytes, cipher: AESGCM | None = None) -> bytes:
-        """The box of `plain`, by the first key unless another is given; it opens only with the same `context`."""
-        nonce = self._nonce()
+        """Encrypt `plain` with `cipher`, or else with the first key. `context` is the associated data."""
+        nonce = self._new_nonce()
         self.sealed += 1
         return b"\x01" + nonce + (cipher or self._ciphers[0]).encrypt(nonce, plain, context)
 
-    def open(self, box: bytes, context: bytes) -> bytes:
-        """What was sealed. Refused("unsealed") when it is no box, ("wrong_key") when no key of ours opens it."""
-        return self.open_by(box, context)[0]
+    def open(self, packet: bytes, context: bytes) -> bytes:
+        """Decrypt a packet. Raises Refused: "unsealed" if it is not encrypted, "wrong_key" if no key decrypts it."""
+        return self.open_with_key(packet, context)[0]
 
-    def open_by(self, box: bytes, context: bytes) -> tuple[bytes, AESGCM]:
-        """What was sealed, as `open`, and the key that opened it."""
-        if len(box) < OVERHEAD or box[0] != VERSION:
+    def open_with_key(self, packet: bytes, context: bytes) -> tuple[bytes, AESGCM]:
+        """Like `open`, but also return the key that decrypted the packet."""
+        if len(packet) < OVERHEAD or packet[0] != VERSION:
             raise Refused("unsealed", "not an encrypted message")
-        nonce, sealed = box[1 : 1 + NONCE], box[1 + NONCE :]
+        nonce, sealed = packet[1 : 1 + NONCE_SIZE], packet[1 + NONCE_SIZE :]
         for cipher in self._ciphers:
             try:
                 return cipher.decrypt(nonce, sealed, context), cipher

@@ -1,4 +1,4 @@
-"""Every knob of the gossip. Times are in seconds; the defaults are memberlist's for a LAN unless something is said."""
+"""The gossip's settings. Times are in seconds, and the defaults are memberlist's for a LAN unless noted."""
 
 from __future__ import annotations
 
@@ -10,53 +10,54 @@ Address = tuple[str, int]  # numeric IP address, port
 
 @dataclass(frozen=True, slots=True)
 class Timings:
-    """When and how often."""
+    """The intervals, timeouts and fan-outs of the protocol."""
 
-    #: One member is asked whether it lives every so often, in a shuffled round over all of them.
+    #: The time between probes. Each probes one member, in a shuffled round over all of them.
     probe_interval: float = 1.0
-    #: No answer for so long: others are asked to try, and TCP is tried. Above the network's round trip at its 99th
-    #: percentile, and less than half of `probe_interval`, so that the others' word comes in time (memberlist: 0.5).
+    #: The time without an ack after which indirect probes and TCP are tried. It should exceed the 99th percentile of
+    #: the round trip, and be under half of `probe_interval` so that the helpers' replies arrive in time (memberlist:
+    #: 0.5).
     probe_timeout: float = 0.25
-    #: A ping without an answer is repeated so often, for twice `probe_timeout`: one lost datagram troubles nobody.
+    #: The interval for repeating an unanswered ping, for twice `probe_timeout`, so that one lost datagram is harmless.
     probe_repeat: float = 0.05
-    #: How many others are asked to try.
+    #: The number of members that are asked to probe indirectly.
     indirect_probes: int = 3
-    #: News wait at most so long for a datagram of their own.
+    #: The longest time that a broadcast waits for a datagram of its own.
     gossip_interval: float = 0.2
-    #: To how many members news are sent at each of these.
+    #: The number of members that get broadcasts in each gossip interval.
     gossip_nodes: int = 3
-    #: News that cannot wait leave at once to so many members; a cluster that is no larger hears them all directly.
+    #: The number of members that get an urgent broadcast immediately, in a "burst". That covers a small cluster.
     burst_nodes: int = 8
-    #: Two such bursts are at least so far apart; what comes between shares the later one's datagrams.
+    #: The minimum time between bursts. Broadcasts that are queued in between share the next burst's datagrams.
     burst_spacing: float = 0.005
-    #: The dead still hear news for so long: that is how one who is wrongly thought dead learns of it.
+    #: How long dead members still get broadcasts, so that one that was wrongly declared dead can refute it.
     gossip_to_the_dead: float = 30.0
-    #: What is known is compared, or exchanged, with one random member every so often; longer above 32 members.
+    #: The interval for synchronizing state with one random member. It grows above 32 members.
     push_pull_interval: float = 30.0
-    #: A suspect has `suspicion_mult * log10(members) * probe_interval` to say it lives once enough others suspect
-    #: it too, and `suspicion_max_mult` times that while nobody else does.
+    #: A suspect has `suspicion_mult * log10(members) * probe_interval` to refute once enough members confirm the
+    #: suspicion, and `suspicion_max_mult` times that while none does.
     suspicion_mult: int = 4
     suspicion_max_mult: int = 6
-    #: News are sent `retransmit_mult * ceil(log10(members + 1))` times.
+    #: Each broadcast is sent `retransmit_mult * ceil(log10(members + 1))` times.
     retransmit_mult: int = 4
-    #: A member that finds itself slow stretches its probes by at most this factor.
+    #: The largest factor by which a member that finds itself slow stretches its probes.
     awareness_max: int = 8
-    #: A name whose holder is dead for so long may be taken by another address without a higher incarnation.
-    #: 0: only one that left, or whose incarnation grew, may come back elsewhere.
+    #: How long a member must be dead before another address may take its name without a higher incarnation. With 0, a
+    #: name can move only after a leave or with a higher incarnation.
     reclaim_dead: float = 0.0
-    #: A failed member is tried again every so often (divided by how few have failed): heals partitions.
+    #: The interval for retrying a failed member, with probability failed / live. This heals partitions.
     reconnect_interval: float = 10.0
-    #: The dead are remembered for so long, which is also how long a partition may last.
+    #: How long dead members are remembered, and therefore how long a partition may last.
     forget_dead: float = 24 * 3600.0
-    #: A TCP exchange, whole: connect, send, answer.
+    #: The timeout of a whole TCP exchange: connect, request and response.
     stream_timeout: float = 10.0
-    #: While joining: for one who is said to live under our name elsewhere to say so itself.
+    #: How long a join waits for an ack from a member that is listed under our name at another address.
     rival_timeout: float = 2.0
 
 
 LAN = Timings()
 
-#: For hosts far from each other: patient, as memberlist's for a WAN.
+#: Longer timeouts for distant hosts, like memberlist's defaults for a WAN.
 WAN = Timings(
     probe_interval=5.0,
     probe_timeout=2.0,
@@ -68,7 +69,7 @@ WAN = Timings(
     stream_timeout=30.0,
 )
 
-#: For a cluster on one machine, and for tests: a death is noticed within about a second.
+#: For a cluster on one machine, and for tests. A failure is detected within about a second.
 LOCAL = Timings(
     probe_interval=0.2,
     probe_timeout=0.1,
@@ -84,44 +85,44 @@ LOCAL = Timings(
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
-    """What strangers and other members may cost us. Beyond: refused and counted."""
+class GossipLimits:
+    """Limits on the resources that peers can consume. Input beyond them is rejected and counted."""
 
-    #: Octets of a datagram that we send, with everything around it. Received are up to 64 KiB.
+    #: The bytes of an outgoing datagram, including all framing. Incoming ones may have up to 64 KiB.
     packet: int = 1400
-    #: Octets of a whole state, after decompression.
+    #: The bytes of a full state, after decompression.
     stream: int = 24 << 20
-    #: Streams served at a time, and octets that all of them together may hold.
+    #: The number of concurrent inbound TCP connections, and the bytes buffered for all connections together.
     streams: int = 128
     streams_total: int = 64 << 20
-    #: Members, dead ones included.
+    #: The number of members, including dead ones.
     members: int = 16384
-    #: News waiting to be sent, and their octets: beyond, those sent most often are dropped.
+    #: The number and total bytes of queued broadcasts. Beyond them, those sent most often are dropped.
     queue: int = 8192
     queue_octets: int = 8 << 20
-    #: Probes made for others at a time.
+    #: The number of concurrent indirect probes for other members.
     relays: int = 1024
 
 
 @dataclass(frozen=True, slots=True)
 class NodeSettings:
-    """One member of one cluster."""
+    """The configuration of one member."""
 
-    #: Unique in the cluster, stable over restarts; at most 255 octets.
+    #: The member's name: unique in the cluster, stable across restarts, and at most 255 bytes.
     name: str
-    #: UDP and TCP socket's own address; port 0: any that is free in both.
+    #: The local address of the UDP and TCP sockets. Port 0 selects one that is free for both.
     bind: Address
-    #: What the others are told; None: the bound address.
+    #: The address that is announced to other members. None means the bound address.
     advertise: Address | None = None
-    #: The cluster's short id, in clear text on every packet; "": none. Packets with another one are refused.
+    #: The cluster's short id, sent in clear text in every packet; "" for none. Packets with another are rejected.
     label: str = ""
-    #: AES keys, 16, 24 or 32 octets: the first seals, all open. Empty: clear text, for tests against other peers.
+    #: AES keys of 16, 24 or 32 bytes. The first encrypts, all decrypt. Empty means clear text, as in interop tests.
     keys: tuple[bytes, ...] = ()
-    #: Told to the others with the name; at most 512 octets.
+    #: Metadata that is announced with the name, at most 512 bytes.
     meta: bytes = b""
-    #: The delegate protocol's lowest, highest and current version; members whose versions differ refuse each other.
+    #: The minimum, maximum and current version of the delegate protocol. Incompatible members reject each other.
     versions: tuple[int, int, int] = (1, 1, 1)
-    #: Whether a member of this name may be at this address. News of any other are ignored.
+    #: Returns whether a member may have this name and address. Alive messages that fail the check are ignored.
     admits: Callable[[str, str], bool] = lambda name, address: True
     timings: Timings = LAN
-    limits: Limits = field(default_factory=Limits)
+    limits: GossipLimits = field(default_factory=GossipLimits)

@@ -1,4 +1,4 @@
-"""The two sockets of a member: UDP and TCP, on one address and port."""
+"""Opens the two sockets of a gossip member, UDP and TCP, on the same address and port."""
 
 from __future__ import annotations
 
@@ -9,34 +9,34 @@ import socket
 from appswitch.gossip.settings import Address
 from appswitch.linux.sockopt import IP_FREEBIND, IPV6_FREEBIND
 
-_RECEIVE_BUFFER = 1 << 20  # octets that are asked for: a burst of news should fit
+_RECEIVE_BUFFER = 1 << 20  # bytes; a burst of broadcasts should fit
 _BACKLOG = 128
-_TRIES = 32
+_MAX_BIND_ATTEMPTS = 32
 
 
 def family_of(address: str) -> socket.AddressFamily:
-    """AF_INET or AF_INET6. ValueError for what is no numeric address."""
+    """Return AF_INET or AF_INET6. Raises ValueError if the address is not numeric."""
     version = ipaddress.ip_address(address.partition("%")[0]).version
     return socket.AF_INET if version == 4 else socket.AF_INET6
 
 
 def check_reachable(address: str) -> None:
-    """ValueError for an address that means nothing to other hosts."""
-    found = ipaddress.ip_address(address)
-    if found.is_unspecified or found.is_multicast or (found.version == 6 and found.is_link_local):
+    """Raise ValueError if other hosts could not use this address to reach this one."""
+    parsed = ipaddress.ip_address(address)
+    if parsed.is_unspecified or parsed.is_multicast or (parsed.version == 6 and parsed.is_link_local):
         raise ValueError(f"{address} is not an address at which other hosts can reach this one: advertise another")
 
 
-def open_pair(address: Address, *, early: bool = False) -> tuple[socket.socket, socket.socket]:
-    """A UDP socket and a listening TCP socket; port 0: one that is free in both. OSError.
+def open_pair(address: Address, *, freebind: bool = False) -> tuple[socket.socket, socket.socket]:
+    """Return a UDP socket and a listening TCP socket. Port 0 selects one that is free for both. Raises OSError.
 
-    `early`: the address may still be missing on this host.
+    `freebind` allows an address that this host does not have yet.
     """
-    for _ in range(_TRIES):
-        listener = _bound(socket.SOCK_STREAM, address, early)
+    for _ in range(_MAX_BIND_ATTEMPTS):
+        listener = _bind_socket(socket.SOCK_STREAM, address, freebind)
         port = listener.getsockname()[1]
         try:
-            datagrams = _bound(socket.SOCK_DGRAM, (address[0], port), early)
+            datagrams = _bind_socket(socket.SOCK_DGRAM, (address[0], port), freebind)
         except OSError as error:
             listener.close()
             if address[1] == 0 and error.errno == errno.EADDRINUSE:
@@ -47,22 +47,22 @@ def open_pair(address: Address, *, early: bool = False) -> tuple[socket.socket, 
     raise OSError(errno.EADDRINUSE, "no port is free for both UDP and TCP")
 
 
-def _bound(kind: socket.SocketKind, address: Address, early: bool) -> socket.socket:
+def _bind_socket(kind: socket.SocketKind, address: Address, freebind: bool) -> socket.socket:
     family = family_of(address[0])
-    made = socket.socket(family, kind | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
+    sock = socket.socket(family, kind | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
     try:
         if kind == socket.SOCK_STREAM:
-            made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         else:
-            made.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER)
         if family == socket.AF_INET6:
-            made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-            if early:
-                made.setsockopt(socket.IPPROTO_IPV6, IPV6_FREEBIND, 1)
-        elif early:
-            made.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
-        made.bind(address)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            if freebind:
+                sock.setsockopt(socket.IPPROTO_IPV6, IPV6_FREEBIND, 1)
+        elif freebind:
+            sock.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
+        sock.bind(address)
     except BaseException:
-        made.close()
+        sock.close()
         raise
-    return made
+    return sock

@@ -1,8 +1,8 @@
-"""Conversations instead of whole states: what two members know is compared, and only what differs is told.
+"""Synchronizes two members by comparing digests (digest.py) and sending only the differences, not full states.
 
-What is compared is one tree of all living members and of what the delegate has of each. Those that are gone are left
-out of it, for they are forgotten at different times; but where one member lives for the one and is gone for the other,
-that differs, and both tell it.
+One tree covers all live members and the versions of the delegate's (the application's) state. Dead members are left
+out, because each member forgets them at a different time. A member that is live on one side and dead on the other shows
+up as a difference, and both sides then send their entry for it.
 """
 
 from __future__ import annotations
@@ -17,32 +17,43 @@ from appswitch.gossip.digest import SALT_SIZE, Comparison, NodeAnswer, Tree, Ver
 from appswitch.gossip.effect import MergeState, PeerVersions
 from appswitch.gossip.member_states import Roster
 from appswitch.gossip.outbox import Outbox
-from appswitch.gossip.settings import Address, Limits
-from appswitch.gossip.sync_messages import FETCH, Compare, Compared, Fetch, Fetched, Said, Swap, Swapped, decode, encode
+from appswitch.gossip.settings import Address, GossipLimits
+from appswitch.gossip.sync_messages import (
+    MAX_FETCH,
+    Compare,
+    Compared,
+    Fetch,
+    Fetched,
+    Swap,
+    Swapped,
+    SyncMessage,
+    decode,
+    encode,
+)
 from appswitch.gossip.wire import malformed
 
 _MEMBER, _DELEGATE = 0, 1
 _VERSION = struct.Struct("!IB")  # incarnation, state
 
 
-class Ledger(Protocol):
-    """What the delegate has, by names that mean something to it, each with a version of at most 32 octets."""
+class VersionedState(Protocol):
+    """The delegate's state as named parts, each with a version of at most 32 bytes."""
 
     def versions(self) -> Mapping[str, bytes]:
-        """All of it."""
+        """Return the version of every part."""
 
     def part(self, wanted: Mapping[str, bytes]) -> bytes:
-        """The state of those that are later here than these versions: something for a peer's `merge_state`."""
+        """Return the parts that are newer here than the `wanted` versions, encoded for a peer's `merge_state`."""
 
-    def told(self, versions: Mapping[str, bytes]) -> None:
-        """A peer has these, which are not the versions here: earlier, later, or unknown here."""
+    def on_peer_versions(self, versions: Mapping[str, bytes]) -> None:
+        """Handle a peer's versions that differ from the local ones. They may be older, newer or unknown here."""
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
-    """A conversation that this member began: its next question, and what was found so far.
+class SyncRequest:
+    """A sync that this member started: its next question, and the comparison so far.
 
-    No question: too much differs, so that whole states are to be exchanged.
+    `question` is None if too much differs, and full states must be exchanged instead.
     """
 
     to: Address
@@ -51,35 +62,37 @@ class Request:
 
 
 class Sync:
-    """Asks and answers. Refused: the peer said what cannot be."""
+    """Both sides of a sync. Methods raise Refused if the peer's message is invalid."""
 
-    def __init__(self, roster: Roster, outbox: Outbox, ledger: Ledger, rng: random.Random, limits: Limits) -> None:
+    def __init__(
+        self, roster: Roster, outbox: Outbox, versioned_state: VersionedState, rng: random.Random, limits: GossipLimits
+    ) -> None:
         self._roster = roster
         self._outbox = outbox
-        self._ledger = ledger
+        self._versioned_state = versioned_state
         self._rng = rng
-        self._most = 2 * limits.members
-        self._octets = limits.stream
+        self._max_items = 2 * limits.members
+        self._max_state_size = limits.stream
 
-    # asking
+    # The initiator
 
-    def compare(self, to: Address) -> Request:
-        """Begin to compare all."""
+    def compare(self, to: Address) -> SyncRequest:
+        """Start a comparison of everything."""
         salt = self._rng.randbytes(SALT_SIZE)
         comparison = Comparison(self._tree(salt))
-        return Request(to, Compare(salt, tuple(comparison.question())), comparison)
+        return SyncRequest(to, Compare(salt, tuple(comparison.question())), comparison)
 
-    def fetch(self, to: Address, wanted: Mapping[str, bytes]) -> Request:
-        """Have the delegate's state of these, if it is later than these versions. ValueError for more than 256."""
-        if len(wanted) > FETCH:
-            raise ValueError(f"a fetch of {len(wanted)}: at most {FETCH}")
-        return Request(to, Fetch(wanted))
+    def fetch(self, to: Address, wanted: Mapping[str, bytes]) -> SyncRequest:
+        """Request the delegate's state that is newer than these versions. Raises ValueError for more than 256."""
+        if len(wanted) > MAX_FETCH:
+            raise ValueError(f"a fetch of {len(wanted)}: at most {MAX_FETCH}")
+        return SyncRequest(to, Fetch(wanted))
 
-    def heard(self, asking: Request, answer: bytes, now: float) -> Request | None:
-        """Take in an answer; how the conversation goes on, if it does."""
-        match asking.question, self._decode(answer):
-            case Compare(salt), Compared(nodes) if asking.comparison is not None:
-                return self._compared(asking.to, asking.comparison, salt, nodes)
+    def on_answer(self, request: SyncRequest, answer: bytes, now: float) -> SyncRequest | None:
+        """Handle an answer. Return the next request, or None if the sync is complete."""
+        match request.question, self._decode(answer):
+            case Compare(salt), Compared(nodes) if request.comparison is not None:
+                return self._on_compared(request.to, request.comparison, salt, nodes)
             case Swap(), Swapped(members):
                 self._roster.check_versions(members)
                 self._roster.merge(members, now)
@@ -89,30 +102,30 @@ class Sync:
                 raise malformed("an answer to something else")
         return None
 
-    def _compared(
+    def _on_compared(
         self, to: Address, comparison: Comparison, salt: bytes, nodes: Sequence[NodeAnswer]
-    ) -> Request | None:
+    ) -> SyncRequest | None:
         comparison.on_answer(nodes)
         if comparison.is_too_large:
-            return Request(to, None)
+            return SyncRequest(to, None)
         if question := comparison.question():
-            return Request(to, Compare(salt, tuple(question)), comparison)
+            return SyncRequest(to, Compare(salt, tuple(question)), comparison)
         names = [name for realm, name in comparison.differing if realm == _MEMBER]
         ours: dict[str, bytes] = {}
         theirs: dict[str, bytes] = {}
-        for (realm, name), (here, there) in comparison.differing.items():
+        for (realm, name), (our_version, their_version) in comparison.differing.items():
             if realm == _DELEGATE:
-                ours |= {name: here} if here is not None else {}
-                theirs |= {name: there} if there is not None else {}
-        self._tell(theirs)
+                ours |= {name: our_version} if our_version is not None else {}
+                theirs |= {name: their_version} if their_version is not None else {}
+        self._report_versions(theirs)
         if names or ours:
-            return Request(to, Swap(self._roster.known(names), tuple(names), ours))
+            return SyncRequest(to, Swap(self._roster.known(names), tuple(names), ours))
         return None
 
-    # answering
+    # The responder
 
     def answer(self, question: bytes, now: float) -> bytes:
-        """What to say to a peer that asks this."""
+        """Return the answer to a peer's question."""
         match self._decode(question):
             case Compare(salt, nodes):
                 tree = self._tree(salt)
@@ -120,29 +133,29 @@ class Sync:
             case Swap(members, wanted, versions):
                 self._roster.check_versions(members)
                 self._roster.merge(members, now)
-                self._tell(versions)
+                self._report_versions(versions)
                 return encode(Swapped(self._roster.known(wanted)))
             case Fetch(wanted):
-                self._tell(wanted)
-                return encode(Fetched(self._ledger.part(wanted)))
+                self._report_versions(wanted)
+                return encode(Fetched(self._versioned_state.part(wanted)))
             case _:
                 raise malformed("an answer to nothing")
 
-    def _decode(self, data: bytes) -> Said:
-        return decode(data, self._most, self._octets)
+    def _decode(self, data: bytes) -> SyncMessage:
+        return decode(data, self._max_items, self._max_state_size)
 
-    def _tell(self, versions: Mapping[str, bytes]) -> None:
+    def _report_versions(self, versions: Mapping[str, bytes]) -> None:
         if versions:
             self._outbox.effects.append(PeerVersions(versions))
 
     def _tree(self, salt: bytes) -> Tree:
-        return Tree(salt, [*self._members(), *self._delegates()])
+        return Tree(salt, [*self._member_items(), *self._delegate_items()])
 
-    def _members(self) -> Iterable[VersionedItem]:
+    def _member_items(self) -> Iterable[VersionedItem]:
         for record in self._roster.records.values():
             if record.reachable:
                 yield VersionedItem(_MEMBER, record.name, _VERSION.pack(record.incarnation, record.state))
 
-    def _delegates(self) -> Iterable[VersionedItem]:
-        for name, version in self._ledger.versions().items():
+    def _delegate_items(self) -> Iterable[VersionedItem]:
+        for name, version in self._versioned_state.versions().items():
             yield VersionedItem(_DELEGATE, name, version)

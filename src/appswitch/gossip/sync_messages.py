@@ -1,14 +1,14 @@
-"""What members who understand it say to each other instead of exchanging whole states: octets and their meaning.
+"""Encodes and decodes the messages of sync.py, with which members compare states instead of exchanging them in full.
 
-A question and its answer are a stream each way, in a message of a type that memberlist does not have; so it is said
-only to members whose meta has `TAG`. All are msgpack arrays, of the old specification as everything here:
+Each question and its answer use one TCP connection. memberlist lacks this message type, so it is sent only to members
+whose metadata has `TAG`. All are msgpack arrays, in the old specification like the rest of the gossip:
 
-    compare   1, salt, [[node, digest], ...]            do we know the same? (digest.py)
+    compare   1, salt, [[node, digest], ...]            are these tree nodes equal? (digest.py)
     compared  2, [nil | [sixteen digests] | [[realm, name, version], ...], ...]
     swap      3, [member, ...], [name, ...], [[name, version], ...]
-                                  members as known here; tell me of those; versions of the delegate's here
+                                  our entries, the names whose entries we want, our delegate's versions
     swapped   4, [member, ...]
-    fetch     5, [[name, version], ...]                 the delegate's state of these, if it is later
+    fetch     5, [[name, version], ...]                 send the delegate's state that is newer
     fetched   6, state
 
 A member is [name, address, port, meta, incarnation, state, versions], as in a push/pull.
@@ -26,17 +26,17 @@ import msgpack
 from appswitch.gossip import tags, wire
 from appswitch.gossip.digest import DEPTH, DIGEST_SIZE, MAX_NODES, SALT_SIZE, NodeAnswer, VersionedItem
 from appswitch.gossip.refused import Refused
-from appswitch.gossip.wire import Fields, Known, malformed
+from appswitch.gossip.wire import Fields, MemberEntry, malformed
 from appswitch.text.packed import scalars
 
-#: In the meta of those who understand this.
+#: The tag in the metadata of members that support these messages.
 TAG = {"exchange": "1"}
-#: Octets of a delegate's version.
-VERSION = 32
-#: Names and versions in a fetch.
-FETCH = 256
+#: The maximum size of a delegate's version, in bytes.
+MAX_VERSION_SIZE = 32
+#: The maximum number of names in a fetch.
+MAX_FETCH = 256
 _FIELDS = (b"Name", b"Addr", b"Port", b"Meta", b"Incarnation", b"State", b"Vsn")
-_NIL = 0xC0  # of msgpack
+_NIL = 0xC0  # msgpack's nil
 _CHILDREN = 16
 _T = TypeVar("_T")
 
@@ -50,10 +50,10 @@ class _Kind(enum.IntEnum):
     FETCHED = 6
 
 
-def understood(meta: bytes) -> bool:
-    """Whether the member with this meta understands any of this."""
-    found = tags.unpack(meta)
-    return all(found.get(key) == value for key, value in TAG.items())
+def is_supported(meta: bytes) -> bool:
+    """Return whether the member with this metadata supports these messages."""
+    member_tags = tags.unpack(meta)
+    return all(member_tags.get(key) == value for key, value in TAG.items())
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,14 +69,14 @@ class Compared:
 
 @dataclass(frozen=True, slots=True)
 class Swap:
-    members: tuple[Known, ...]
+    members: tuple[MemberEntry, ...]
     wanted: tuple[str, ...]
     versions: Mapping[str, bytes]
 
 
 @dataclass(frozen=True, slots=True)
 class Swapped:
-    members: tuple[Known, ...]
+    members: tuple[MemberEntry, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,19 +89,19 @@ class Fetched:
     state: bytes
 
 
-Said = Compare | Compared | Swap | Swapped | Fetch | Fetched
+SyncMessage = Compare | Compared | Swap | Swapped | Fetch | Fetched
 
 
-def encode(said: Said) -> bytes:
-    match said:
+def encode(message: SyncMessage) -> bytes:
+    match message:
         case Compare(salt, nodes):
             return _pack([_Kind.COMPARE, salt, nodes])
         case Compared(answers):
             return _pack([_Kind.COMPARED, [_node(answer) for answer in answers]])
         case Swap(members, wanted, versions):
-            return _pack([_Kind.SWAP, [_member(known) for known in members], wanted, list(versions.items())])
+            return _pack([_Kind.SWAP, [_member(entry) for entry in members], wanted, list(versions.items())])
         case Swapped(members):
-            return _pack([_Kind.SWAPPED, [_member(known) for known in members]])
+            return _pack([_Kind.SWAPPED, [_member(entry) for entry in members]])
         case Fetch(versions):
             return _pack([_Kind.FETCH, list(versions.items())])
         case Fetched(state):
@@ -118,87 +118,91 @@ def _node(node: NodeAnswer) -> Any:
     ]
 
 
-def _member(known: Known) -> list[object]:
-    alive = known.alive
+def _member(entry: MemberEntry) -> list[object]:
+    alive = entry.alive
     return [
         alive.node,
         alive.raw_address,
         alive.port,
         alive.meta,
         alive.incarnation,
-        int(known.state),
+        int(entry.state),
         alive.versions,
     ]
 
 
-def decode(data: bytes, most: int, octets: int) -> Said:
-    """What was said. Refused("malformed"). `most`: items and members in all; `octets` of a state."""
-    reader = _Reader(data, most, octets)
+def decode(data: bytes, max_items: int, max_state_size: int) -> SyncMessage:
+    """Decode a message with at most `max_items` items or members, and `max_state_size` bytes of state. Raises
+    Refused.
+    """
+    reader = _Reader(data, max_items, max_state_size)
     try:
-        found = reader.said()
+        message = reader.read_message()
     except Refused:
         raise
-    except Exception as error:  # msgpack has many
+    except Exception as error:  # msgpack raises many unrelated types
         raise malformed(f"not msgpack: {error}") from None
-    return found
+    return message
 
 
 class _Reader:
-    """Scalar by scalar: what does not belong there is noticed before it takes many times its size in memory."""
+    """Parses one scalar at a time, so that invalid input is rejected before it expands to many times its size in
+    memory.
+    """
 
-    def __init__(self, data: bytes, most: int, octets: int) -> None:
+    def __init__(self, data: bytes, max_items: int, max_state_size: int) -> None:
         self._data = data
-        self._left = self._most = most
-        self._octets = octets
+        self._items_left = self._max_items = max_items
+        self._max_state_size = max_state_size
         self._scalars = scalars(data, raw=True)
 
-    def said(self) -> Said:
+    def read_message(self) -> SyncMessage:
         fields = self._scalars.read_array_header()
         kind = self._number(255)
-        found: Said
+        message: SyncMessage
         match kind, fields:
             case (_Kind.COMPARE, 3):
-                found = Compare(self._exactly(SALT_SIZE), self._nodes())
+                message = Compare(self._fixed_bytes(SALT_SIZE), self._nodes())
             case (_Kind.COMPARED, 2):
-                found = Compared(self._list(self._answer, MAX_NODES))
+                message = Compared(self._list(self._answer, MAX_NODES))
             case (_Kind.SWAP, 4):
-                members = self._list(self._known, self._most)
-                found = Swap(members, self._list(self._name, self._most), self._versions(self._most))
+                members = self._list(self._member_entry, self._max_items)
+                message = Swap(members, self._list(self._name, self._max_items), self._versions(self._max_items))
             case (_Kind.SWAPPED, 2):
-                found = Swapped(self._list(self._known, self._most))
+                message = Swapped(self._list(self._member_entry, self._max_items))
             case (_Kind.FETCH, 2):
-                found = Fetch(self._versions(FETCH))
+                message = Fetch(self._versions(MAX_FETCH))
             case (_Kind.FETCHED, 2):
-                found = Fetched(self._bytes(self._octets))
+                message = Fetched(self._bytes(self._max_state_size))
             case _:
                 raise malformed("an exchange of no known kind")
         if self._scalars.tell() != len(self._data):
             raise malformed("more than an exchange")
-        return found
+        return message
 
-    def _array(self, length: int) -> None:
+    def _expect_array(self, length: int) -> None:
         if self._scalars.read_array_header() != length:
             raise malformed("not as many fields as it has")
 
-    def _list(self, read: Callable[[], _T], most: int) -> tuple[_T, ...]:
+    def _list(self, read: Callable[[], _T], limit: int) -> tuple[_T, ...]:
         count = self._scalars.read_array_header()
-        if count > most:
-            raise malformed(f"a list of more than {most}")
+        if count > limit:
+            raise malformed(f"a list of more than {limit}")
         return tuple(read() for _ in range(count))
 
-    def _number(self, most: int) -> int:
+    def _number(self, limit: int) -> int:
         value = self._scalars.unpack()
-        if type(value) is not int or not 0 <= value <= most:
-            raise malformed(f"not a number from 0 to {most}")
+        if type(value) is not int or not 0 <= value <= limit:
+            raise malformed(f"not a number from 0 to {limit}")
         return value
 
-    def _bytes(self, most: int) -> bytes:
+    def _bytes(self, limit: int) -> bytes:
         value = self._scalars.unpack()
-        if type(value) is not bytes or len(value) > most:
-            raise malformed(f"not at most {most} octets")
+        if type(value) is not bytes or len(value) > limit:
+            raise malformed(f"not at most {limit} octets")
         return value
 
-    def _exactly(self, length: int) -> bytes:
+    def _fixed_bytes(self, length: int) -> bytes:
         value = self._bytes(length)
         if len(value) != length:
             raise malformed(f"not {length} octets")
@@ -209,16 +213,16 @@ class _Reader:
 
     def _nodes(self) -> tuple[tuple[str, bytes], ...]:
         def read() -> tuple[str, bytes]:
-            self._array(2)
+            self._expect_array(2)
             prefix = self._bytes(DEPTH).decode("ascii")
             if prefix.strip("0123456789abcdef"):
                 raise malformed("no node of a tree")
-            return prefix, self._exactly(DIGEST_SIZE)
+            return prefix, self._fixed_bytes(DIGEST_SIZE)
 
         nodes = self._list(read, MAX_NODES)
         prefixes = [prefix for prefix, _ in nodes]
         if not nodes or prefixes != sorted(set(prefixes)) or len(set(map(len, prefixes))) > 1:
-            raise malformed("nodes out of order")  # so no item is told twice
+            raise malformed("nodes out of order")  # otherwise an item could be sent twice
         return nodes
 
     def _answer(self) -> NodeAnswer:
@@ -229,25 +233,25 @@ class _Reader:
         if not count:
             return ()
         if self._data[self._scalars.tell()] & 0xF0 == 0x90:  # an array
-            self._left -= count
-            if self._left < 0:
+            self._items_left -= count
+            if self._items_left < 0:
                 raise malformed("too many items")
             return tuple(self._item() for _ in range(count))
         if count != _CHILDREN:
             raise malformed("not sixteen children")
-        return tuple(self._exactly(DIGEST_SIZE) for _ in range(count))
+        return tuple(self._fixed_bytes(DIGEST_SIZE) for _ in range(count))
 
     def _item(self) -> VersionedItem:
-        self._array(3)
-        return VersionedItem(self._number(1), self._name(), self._bytes(VERSION))
+        self._expect_array(3)
+        return VersionedItem(self._number(1), self._name(), self._bytes(MAX_VERSION_SIZE))
 
-    def _versions(self, most: int) -> dict[str, bytes]:
+    def _versions(self, limit: int) -> dict[str, bytes]:
         def read() -> tuple[str, bytes]:
-            self._array(2)
-            return self._name(), self._bytes(VERSION)
+            self._expect_array(2)
+            return self._name(), self._bytes(MAX_VERSION_SIZE)
 
-        return dict(self._list(read, most))
+        return dict(self._list(read, limit))
 
-    def _known(self) -> Known:
-        self._array(len(_FIELDS))
-        return wire.read_known(Fields({name: self._scalars.unpack() for name in _FIELDS}))
+    def _member_entry(self) -> MemberEntry:
+        self._expect_array(len(_FIELDS))
+        return wire.read_member_entry(Fields({name: self._scalars.unpack() for name in _FIELDS}))

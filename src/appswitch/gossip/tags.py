@@ -1,4 +1,6 @@
-"""A member's meta as tags, in Serf's format, so that its tools show them: 0xff and a msgpack map of texts."""
+"""Encodes a member's metadata as tags in Serf's format, so that Serf's tools show them: 0xff and a msgpack string
+map.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +14,7 @@ _MAGIC = b"\xff"
 
 
 def pack(tags: Mapping[str, str]) -> bytes:
-    """The meta. ValueError when it would be too long."""
+    """Return the metadata for these tags. Raises ValueError if it would be too long."""
     meta: bytes = _MAGIC + msgpack.packb(dict(tags), use_bin_type=False)
     if len(meta) > MAX_META:
         raise ValueError(f"tags of {len(meta)} octets: at most {MAX_META}")
@@ -20,17 +22,17 @@ def pack(tags: Mapping[str, str]) -> bytes:
 
 
 def unpack(meta: bytes) -> dict[str, str]:
-    """The tags, from anybody's meta: none when it is of another format. They may be shown to people as they are."""
+    """Return the printable tags in untrusted metadata, or no tags if it has another format."""
     if meta[:1] != _MAGIC:
         return {}
     try:
-        found = msgpack.unpackb(meta[1:], raw=False)
-    except Exception:  # msgpack has many
+        decoded = msgpack.unpackb(meta[1:], raw=False)
+    except Exception:  # msgpack raises many unrelated types
         return {}
-    if not isinstance(found, dict):
+    if not isinstance(decoded, dict):
         return {}
-    return {key: value for key, value in found.items() if _shown(key) and _shown(value)}
+    return {key: value for key, value in decoded.items() if _is_printable(key) and _is_printable(value)}
 
 
-def _shown(text: object) -> bool:
+def _is_printable(text: object) -> bool:
     return isinstance(text, str) and text.isprintable()

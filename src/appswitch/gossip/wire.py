@@ -1,7 +1,9 @@
-"""memberlist's messages: one octet of type, then a body, mostly a msgpack map keyed by Go's field names.
+"""Encodes and decodes memberlist's messages: a type byte, then a body that is usually a msgpack map of Go's field
+names.
 
-msgpack is of the old specification: text and octets are both "raw". Fields that are absent are zero, unknown ones are
-passed over, as Go's decoder does. Everything that comes from a peer is checked here, once.
+It is the old msgpack specification, where both text and bytes are "raw". As in Go's decoder, missing fields are zero
+and unknown ones are ignored. Everything from a peer is validated here, once. An `incarnation` is a counter that a
+member raises to refute older messages about itself. The delegate is the application that uses the gossip.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from appswitch.gossip.refused import Refused
 
 
 class Kind(enum.IntEnum):
-    """The octet that begins a message."""
+    """The type byte that starts a message."""
 
     PING = 0
     INDIRECT_PING = 1
@@ -34,14 +36,14 @@ class Kind(enum.IntEnum):
     NACK = 11
     CRC = 12
     ERROR = 13
-    EXCHANGE = 128  # ours; see sync_messages.py
-    QUERY = 129  # ours; see queries.py
+    EXCHANGE = 128  # our extension; see sync_messages.py
+    QUERY = 129  # our extension; see queries.py
     LABEL = 244
 
 
 @dataclass(frozen=True, slots=True)
 class Ping:
-    """Do you live? An empty `node` asks whoever is there."""
+    """A liveness probe of the member named `node`. If that is empty, any receiver answers."""
 
     seq: int
     node: str
@@ -49,7 +51,7 @@ class Ping:
 
 @dataclass(frozen=True, slots=True)
 class IndirectPing:
-    """Ask that one for me; say so when it does not answer, if `nack`."""
+    """A request to ping `node` for the sender. With `nack`, the receiver also reports if it gets no answer."""
 
     seq: int
     target: str
@@ -60,7 +62,7 @@ class IndirectPing:
 
 @dataclass(frozen=True, slots=True)
 class Ack:
-    """I live, or: the one you asked about does."""
+    """The answer to a ping, sent by its target or forwarded after an indirect ping."""
 
     seq: int
     payload: bytes = b""
@@ -68,14 +70,14 @@ class Ack:
 
 @dataclass(frozen=True, slots=True)
 class Nack:
-    """The one you asked about did not answer me; but I did."""
+    """The report that an indirect ping got no answer. It shows that the helper itself is reachable."""
 
     seq: int
 
 
 @dataclass(frozen=True, slots=True)
 class Suspect:
-    """`source` had no answer from `node`."""
+    """The report that `node` did not answer the probe of `source`."""
 
     incarnation: int
     node: str
@@ -84,7 +86,7 @@ class Suspect:
 
 @dataclass(frozen=True, slots=True)
 class Dead:
-    """`source` declares `node` dead; one that declares itself so has left."""
+    """The declaration by `source` that `node` is dead. If they are the same, the member has left."""
 
     incarnation: int
     node: str
@@ -93,7 +95,7 @@ class Dead:
 
 @dataclass(frozen=True, slots=True)
 class Alive:
-    """`node` lives, there."""
+    """The announcement that `node` is alive at this address."""
 
     incarnation: int
     node: str
@@ -108,22 +110,22 @@ class Alive:
 
 
 @dataclass(frozen=True, slots=True)
-class User:
-    """The delegate's own."""
+class UserData:
+    """An opaque message of the delegate."""
 
     payload: bytes
 
 
 @dataclass(frozen=True, slots=True)
-class Error:
-    """Why a stream was refused."""
+class ErrorMessage:
+    """The reason why a peer rejected a TCP exchange."""
 
     text: str
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
-    """One member in a `PushPull`."""
+class MemberEntry:
+    """One member's entry in a `PushPull`."""
 
     alive: Alive
     state: MemberState
@@ -131,33 +133,46 @@ class Known:
 
 @dataclass(frozen=True, slots=True)
 class PushPull:
-    """A member's whole state."""
+    """A member's full state: its member list, and the delegate's state in `user`."""
 
-    members: tuple[Known, ...]
+    members: tuple[MemberEntry, ...]
     user: bytes
     join: bool
 
 
 @dataclass(frozen=True, slots=True)
-class Exchange:
-    """A question or an answer between members who understand it (`sync_messages`)."""
+class SyncData:
+    """A question or answer of a sync; see sync_messages.py."""
 
-    said: bytes
+    body: bytes
 
 
 @dataclass(frozen=True, slots=True)
-class Query:
-    """One step of a query (`queries`)."""
+class QueryStep:
+    """One step of a query; see queries.py."""
 
-    said: bytes
+    body: bytes
 
 
-Message = Ping | IndirectPing | Ack | Nack | Suspect | Dead | Alive | User | Error | PushPull | Exchange | Query
+Message = (
+    Ping
+    | IndirectPing
+    | Ack
+    | Nack
+    | Suspect
+    | Dead
+    | Alive
+    | UserData
+    | ErrorMessage
+    | PushPull
+    | SyncData
+    | QueryStep
+)
 
-#: What is assumed of one that does not say: protocol 1 to 2, speaking 2; no delegate.
+#: The versions assumed for a member that sends none: protocol 1 to 2, currently 2, and no delegate.
 OLD_VERSIONS = bytes([1, 2, 2, 0, 0, 0])
 
-#: What msgpack raises: its own are ValueErrors, a map's key that is a map makes a TypeError.
+#: msgpack's own errors are ValueErrors. A map whose key is a map raises TypeError.
 MSGPACK_ERRORS = (ValueError, TypeError, RecursionError)
 
 _ADDRESS_SIZES = (4, 16)
@@ -184,13 +199,13 @@ def _alive_fields(alive: Alive) -> dict[str, object]:
 
 
 def encode(message: Message) -> bytes:
-    """The message as it stands in a datagram (a `User` and a `PushPull`: as they stand in a stream)."""
+    """Encode a message. `UserData` gets its datagram form; for TCP, see `encode_stream_user`."""
     match message:
         case Ping(seq, node):
             return _pack(Kind.PING, {"SeqNo": seq, "Node": node})
         case Ack(seq, payload):
             return _pack(Kind.ACK, {"SeqNo": seq, "Payload": payload})
-        case User(payload):
+        case UserData(payload):
             return bytes([Kind.USER]) + payload
         case IndirectPing(seq, target, port, node, nack):
             return _pack(
@@ -205,66 +220,68 @@ def encode(message: Message) -> bytes:
             return _pack(Kind.DEAD, {"Incarnation": incarnation, "Node": node, "From": source})
         case Alive():
             return _pack(Kind.ALIVE, _alive_fields(message))
-        case Error(text):
+        case ErrorMessage(text):
             return _pack(Kind.ERROR, {"Error": text})
         case PushPull():
             return _encode_push_pull(message)
-        case Exchange(said):
-            return _pack(Kind.EXCHANGE, {"Len": len(said)}) + said
-        case Query(said):
-            return _pack(Kind.QUERY, {"Len": len(said)}) + said
+        case SyncData(body):
+            return _pack(Kind.EXCHANGE, {"Len": len(body)}) + body
+        case QueryStep(body):
+            return _pack(Kind.QUERY, {"Len": len(body)}) + body
 
 
 def encode_stream_user(payload: bytes) -> bytes:
-    """A user message as it stands in a stream, where its length comes first."""
+    """Encode a user message for TCP, where its length comes first."""
     return _pack(Kind.USER, {"UserMsgLen": len(payload)}) + payload
 
 
 def _encode_push_pull(message: PushPull) -> bytes:
     head: dict[str, object] = {"Nodes": len(message.members), "UserStateLen": len(message.user), "Join": message.join}
     parts = [_pack(Kind.PUSH_PULL, head)]
-    for known in message.members:
-        fields = _alive_fields(known.alive)
+    for entry in message.members:
+        fields = _alive_fields(entry.alive)
         fields["Name"] = fields.pop("Node")
-        fields["State"] = int(known.state)
+        fields["State"] = int(entry.state)
         parts.append(msgpack.packb(fields, use_bin_type=False))
     parts.append(message.user)
     return b"".join(parts)
 
 
 class Fields:
-    """A msgpack map from a peer, read field by field with its type and bounds checked."""
+    """A msgpack map from a peer. Each getter checks the field's type and bounds, and raises Refused if they are
+    wrong.
+    """
 
-    def __init__(self, found: object) -> None:
-        if not isinstance(found, dict):
+    def __init__(self, decoded: object) -> None:
+        if not isinstance(decoded, dict):
             raise malformed("the body is not a map")
-        self._found: dict[Any, Any] = found
+        self._values: dict[Any, Any] = decoded
 
-    def number(self, name: bytes, most: int) -> int:
-        value = self._found.get(name, 0)
-        if type(value) is not int or not 0 <= value <= most:
-            raise malformed(f"{name.decode()} is not a number from 0 to {most}")
+    def number(self, name: bytes, limit: int) -> int:
+        value = self._values.get(name, 0)
+        if type(value) is not int or not 0 <= value <= limit:
+            raise malformed(f"{name.decode()} is not a number from 0 to {limit}")
         return value
 
-    def octets(self, name: bytes, most: int) -> bytes:
-        value = self._found.get(name)
+    def octets(self, name: bytes, limit: int) -> bytes:
+        value = self._values.get(name)
         if value is None:
             return b""
-        if type(value) is not bytes or len(value) > most:
-            raise malformed(f"{name.decode()} is not at most {most} octets")
+        if type(value) is not bytes or len(value) > limit:
+            raise malformed(f"{name.decode()} is not at most {limit} octets")
         return value
 
     def list(self, name: bytes) -> list[Any]:
-        value = self._found.get(name)
+        value = self._values.get(name)
         if value is not None and type(value) is not list:
             raise malformed(f"{name.decode()} is not a list")
         return value or []
 
     def map(self, name: bytes) -> object:
-        return self._found.get(name)
+        return self._values.get(name)
 
     def flag(self, name: bytes) -> bool:
-        value = self._found.get(name, False)
+        value = self._values.get(name, False)
         if type(value) is not bool:
             raise malformed(f"{name.decode()} is neither true nor false")
         return value
@@ -276,7 +293,7 @@ class Fields:
             raise malformed(f"{name.decode()} is not UTF-8") from None
         if not value and not empty:
             raise malformed(f"{name.decode()} is empty")
-        if not value.isprintable():  # it will be shown to people
+        if not value.isprintable():  # it will be displayed to users
             raise malformed(f"{name.decode()} has unprintable characters")
         return value
 
@@ -294,7 +311,7 @@ class Fields:
 
 
 def unpack(body: bytes) -> Fields:
-    """The one msgpack map that `body` is."""
+    """Parse a body that is exactly one msgpack map."""
     try:
         return Fields(msgpack.unpackb(body, raw=True, strict_map_key=False, max_map_len=64, max_array_len=64))
     except MSGPACK_ERRORS as error:
@@ -302,7 +319,7 @@ def unpack(body: bytes) -> Fields:
 
 
 def read_alive(fields: Fields, name: bytes = b"Node") -> Alive:
-    """A member's description; in a push/pull the name's field has another name."""
+    """Read a member's description. `name` is the key of its name, which differs in a push/pull."""
     versions = fields.octets(b"Vsn", 16)
     if versions and len(versions) < 6:
         raise malformed("Vsn is not six octets")
@@ -316,8 +333,8 @@ def read_alive(fields: Fields, name: bytes = b"Node") -> Alive:
     )
 
 
-def read_known(fields: Fields) -> Known:
-    return Known(read_alive(fields, b"Name"), MemberState(fields.number(b"State", MemberState.LEFT)))
+def read_member_entry(fields: Fields) -> MemberEntry:
+    return MemberEntry(read_alive(fields, b"Name"), MemberState(fields.number(b"State", MemberState.LEFT)))
 
 
 def _accusation(kind: type[Suspect] | type[Dead], fields: Fields) -> Message:
@@ -342,12 +359,12 @@ _READERS: dict[int, Callable[[Fields], Message]] = {
     Kind.SUSPECT: lambda fields: _accusation(Suspect, fields),
     Kind.DEAD: lambda fields: _accusation(Dead, fields),
     Kind.ALIVE: read_alive,
-    Kind.ERROR: lambda fields: Error(_printable(fields.octets(b"Error", 4096))),
+    Kind.ERROR: lambda fields: ErrorMessage(_printable(fields.octets(b"Error", 4096))),
 }
 
 
 def read(kind: int, fields: Fields) -> Message:
-    """The message of this type whose body is one map."""
+    """Build the message of this type from its map."""
     reader = _READERS.get(kind)
     if reader is None:
         raise malformed(f"message type {kind} is not allowed here")
@@ -355,11 +372,11 @@ def read(kind: int, fields: Fields) -> Message:
 
 
 def decode(message: bytes) -> Message:
-    """One simple message of a datagram: no compound, nothing around it. Refused("malformed")."""
+    """Decode one message of a datagram, after all framing has been removed. Raises Refused if it is malformed."""
     if not message:
         raise malformed("an empty message")
     if message[0] == Kind.USER:
-        return User(message[1:])
+        return UserData(message[1:])
     if message[0] not in _READERS:
         raise malformed(f"message type {message[0]} is not allowed here")
     return read(message[0], unpack(message[1:]))

@@ -5,7 +5,7 @@ import socket
 from typing import Any
 
 from appswitch.gossip.envelope import Envelope
-from appswitch.gossip.seal import KeyRing
+from appswitch.gossip.seal import SealingKeys
 from appswitch.gossip.wire import Message, encode
 from support.hosts import PATIENCE, Host
 from support.program import wait_until
@@ -34,7 +34,7 @@ class Serf:
 
     def tell(self, host: Host, to: tuple[str, int], message: Message) -> None:
         """What a member on this host says to another."""
-        ring = KeyRing([self.key]) if self.key is not None else None
+        ring = SealingKeys([self.key]) if self.key is not None else None
         datagram = Envelope("", ring, 1400).wrap(encode(message))
         with host.namespace.call(lambda: socket.socket(type=socket.SOCK_DGRAM)) as sock:
             sock.sendto(datagram, to)

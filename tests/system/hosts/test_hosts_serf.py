@@ -11,11 +11,11 @@ import pytest
 
 from appswitch.cluster import replica
 from appswitch.cluster.serf import PORT
-from appswitch.gossip import stream, tags
+from appswitch.gossip import stream_framing, tags
 from appswitch.gossip.member import MemberState
-from appswitch.gossip.seal import KeyRing
+from appswitch.gossip.seal import SealingKeys
 from appswitch.gossip.serf import VERSIONS
-from appswitch.gossip.wire import Alive, Dead, Known, PushPull, Suspect, User, encode
+from appswitch.gossip.wire import Alive, Dead, MemberEntry, PushPull, Suspect, UserData, encode
 from support.hosts import PATIENCE, Host, Hosts
 from support.program import wait_until
 from system.hosts.serf import Serf, await_seen, await_shown, shown
@@ -164,14 +164,14 @@ def test_a_large_cluster_is_joined(serf: Serf, hosts: Callable[..., Hosts]) -> N
     agent, count = serf.agent(two), 5000
     # It is told of so many that nobody asks them all whether they live while this lasts.
     many = tuple(
-        Known(
+        MemberEntry(
             Alive(1, f"far-{n}", bytes([10, 99, n >> 8, n & 255]), 7946, tags.pack({"n": str(n)}), VSN),
             MemberState.ALIVE,
         )
         for n in range(count)
     )
     with two.namespace.call(lambda: socket.create_connection(agent.where)) as sock:
-        sock.sendall(stream.seal(encode(PushPull(many, b"", False)), b"", KeyRing([KEY])))
+        sock.sendall(stream_framing.seal(encode(PushPull(many, b"", False)), b"", SealingKeys([KEY])))
         while sock.recv(65536):
             pass
     wait_until(lambda: len(agent.members()) > count, lambda: f"{count} members: {agent.program}")
@@ -222,7 +222,7 @@ def test_what_serf_says_has_no_weight_in_the_cluster(serf: Serf, hosts: Callable
     # Somebody declares a host dead, and tells rows in its name.
     forged = replica.Replica(name, 1 << 62).change({b"key": b"value"}).broadcasts
     before = one.counters()
-    for message in (Dead(LATE, name, "agent-3"), *map(User, forged)):
+    for message in (Dead(LATE, name, "agent-3"), *map(UserData, forged)):
         serf.tell(three, (one.address, PORT), message)
     wait_until(lambda: one.counters()["serf_messages"] > before["serf_messages"], lambda: str(one.counters()))
     wait_until(lambda: two.counters()["serf_refuted"], lambda: f"a refutation: {two.counters()}")

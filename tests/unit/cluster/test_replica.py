@@ -11,7 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_stat
 
 from appswitch.cluster import replica, wire
 from appswitch.cluster.replica import Effects, Malformed, Replica, first_epoch
-from appswitch.gossip.settings import Limits
+from appswitch.gossip.settings import GossipLimits
 
 HOSTS = ("a", "b", "c")
 KEYS = st.sampled_from([b"k1", b"k2", b"k3"])
@@ -420,7 +420,7 @@ def test_a_flood_of_hosts_or_early_changes_is_bounded(monkeypatch: pytest.Monkey
 
 def test_as_many_hosts_as_the_gossip_has_members() -> None:
     one = Replica("a", 1)
-    for number in range(Limits().members - 1):
+    for number in range(GossipLimits().members - 1):
         one.alive(f"h{number}")
     with pytest.raises(Malformed, match="more than"):
         one.message(wire.pack([2, "one too many", 1, 1]))

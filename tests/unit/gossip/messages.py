@@ -33,11 +33,11 @@ simple = st.one_of(
     st.builds(wire.Suspect, incarnations, names, names),
     st.builds(wire.Dead, incarnations, names, names),
     alives,
-    st.builds(wire.User, st.binary(max_size=1000)),
+    st.builds(wire.UserData, st.binary(max_size=1000)),
 )
 push_pulls = st.builds(
     wire.PushPull,
-    st.lists(st.builds(wire.Known, alives, st.sampled_from(MemberState)), max_size=8).map(tuple),
+    st.lists(st.builds(wire.MemberEntry, alives, st.sampled_from(MemberState)), max_size=8).map(tuple),
     st.binary(max_size=5000),
     st.booleans(),
 )
@@ -45,7 +45,7 @@ streamed = st.one_of(
     push_pulls,
     st.builds(wire.Ping, numbers, names),
     st.builds(wire.Ack, numbers),
-    st.builds(wire.Error, st.text(printable, max_size=50)),
+    st.builds(wire.ErrorMessage, st.text(printable, max_size=50)),
 )
 
 

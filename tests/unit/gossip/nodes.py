@@ -48,7 +48,7 @@ class Notes:
     def part(self, wanted: Mapping[str, bytes]) -> bytes:
         return b"".join(name.encode() for name in wanted if self.held.get(name, b"") > wanted[name])
 
-    def told(self, versions: Mapping[str, bytes]) -> None:
+    def on_peer_versions(self, versions: Mapping[str, bytes]) -> None:
         self.heard.append(dict(versions))
 
     def member_changed(self, member: Member, event: MemberEvent) -> None:

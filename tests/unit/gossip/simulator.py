@@ -66,7 +66,7 @@ class Delegate:
     def part(self, wanted: Mapping[str, bytes]) -> bytes:
         return b""
 
-    def told(self, versions: Mapping[str, bytes]) -> None:
+    def on_peer_versions(self, versions: Mapping[str, bytes]) -> None:
         """Somebody has these."""
 
     def changed(self, member: Member, event: MemberEvent) -> None:

@@ -56,7 +56,7 @@ class Tables(Delegate):
     def part(self, wanted: Mapping[str, bytes]) -> bytes:
         return self.replica.part(wanted)
 
-    def told(self, versions: Mapping[str, bytes]) -> None:
+    def on_peer_versions(self, versions: Mapping[str, bytes]) -> None:
         self._take(self.replica.told(versions), relay=False)
         self._follow()
 

@@ -7,7 +7,7 @@ from appswitch.gossip import serf, wire
 from appswitch.gossip.broadcasts import Broadcasts
 from appswitch.gossip.envelope import Envelope, add_crc
 from appswitch.gossip.refused import Refused
-from appswitch.gossip.seal import OVERHEAD, KeyRing
+from appswitch.gossip.seal import OVERHEAD, SealingKeys
 from appswitch.gossip.settings import LAN
 from unit.gossip.alone import Alone
 
@@ -35,14 +35,14 @@ def test_an_unknown_compression_is_not_expanded() -> None:
 
 
 def test_what_is_shorter_than_a_seal_is_not_opened() -> None:
-    keys = KeyRing([bytes(32)])
+    keys = SealingKeys([bytes(32)])
     for length in range(OVERHEAD):
         with pytest.raises(Refused, match="not an encrypted message"):
             keys.open(keys.seal(b"", b"")[:length], b"")
 
 
 def test_a_message_that_fills_the_room_fills_the_packet() -> None:
-    for envelope in (PLAIN, Envelope("label", KeyRing([bytes(32)]), 1400)):
+    for envelope in (PLAIN, Envelope("label", SealingKeys([bytes(32)]), 1400)):
         assert len(envelope.wrap(bytes(envelope.capacity), crc=True)) == 1400
 
 
@@ -53,7 +53,7 @@ def test_a_flag_is_no_number() -> None:
 
 def test_half_a_message_is_not_relayed() -> None:
     with pytest.raises(Refused, match="nothing to be relayed: "):
-        serf._relayed(b"\x81")
+        serf._parse_relay(b"\x81")
 
 
 def test_a_cleared_queue_holds_nothing() -> None:

@@ -24,7 +24,7 @@ def no_refutation(host: Host) -> None:
 
 
 def no_buddy(host: Host) -> None:
-    host.core._prober._tells = lambda target: False  # type: ignore[method-assign]
+    host.core._prober._should_notify = lambda target: False  # type: ignore[method-assign]
 
 
 def no_rounds(host: Host) -> None:
@@ -34,7 +34,7 @@ def no_rounds(host: Host) -> None:
     def choose(now: float) -> MemberRecord | None:
         return rng.choice(list(roster.others()))
 
-    host.core._prober._choose = choose  # type: ignore[method-assign]
+    host.core._prober._next_target = choose  # type: ignore[method-assign]
 
 
 def no_change(host: Host) -> None:
@@ -168,7 +168,7 @@ def everybody_is_asked_in_every_two_rounds(timings: Timings, without: Callable[[
     asked: dict[tuple[str, str], float] = {}
     longest = 0.0
     for host in world.hosts.values():
-        begin, prober = host.core._prober._begin, host.core._prober
+        begin, prober = host.core._prober._start_probe, host.core._prober
 
         def noting(now: float, host: Host = host, begin: Callable[[float], None] = begin) -> None:
             nonlocal longest
@@ -179,7 +179,7 @@ def everybody_is_asked_in_every_two_rounds(timings: Timings, without: Callable[[
                 longest = max(longest, now - asked.get(pair, now))
                 asked[pair] = now
 
-        prober._begin = noting  # type: ignore[method-assign]
+        prober._start_probe = noting  # type: ignore[method-assign]
     world.run(150)
     others = size - 1
     return longest <= (2 * others - 1) * timings.probe_interval + 0.01

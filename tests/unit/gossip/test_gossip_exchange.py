@@ -19,8 +19,8 @@ from appswitch.gossip.effect import Effect, MergeState, PeerVersions, Stream
 from appswitch.gossip.member import MemberState
 from appswitch.gossip.refused import COUNTERS, Refused
 from appswitch.gossip.settings import NodeSettings
-from appswitch.gossip.sync_messages import FETCH, Compare, Compared, Fetch, Fetched, Said, Swap, Swapped
-from appswitch.gossip.wire import Exchange, Known, PushPull
+from appswitch.gossip.sync_messages import MAX_FETCH, Compare, Compared, Fetch, Fetched, Swap, Swapped, SyncMessage
+from appswitch.gossip.wire import MemberEntry, PushPull, SyncData
 
 from . import messages
 from .nodes import settings as node_settings
@@ -30,10 +30,10 @@ from .tables import Tables, equal, tables
 
 MOST, OCTETS = 1000, 1 << 16
 SALTED = bytes(SALT_SIZE)
-versions = st.dictionaries(messages.names, st.binary(max_size=sync_messages.VERSION), max_size=5)
-knowns = st.lists(st.builds(Known, messages.alives, st.sampled_from(MemberState)), max_size=4).map(tuple)
+versions = st.dictionaries(messages.names, st.binary(max_size=sync_messages.MAX_VERSION_SIZE), max_size=5)
+knowns = st.lists(st.builds(MemberEntry, messages.alives, st.sampled_from(MemberState)), max_size=4).map(tuple)
 digests = st.binary(min_size=8, max_size=8)
-items = st.builds(VersionedItem, st.integers(0, 1), messages.names, st.binary(max_size=sync_messages.VERSION))
+items = st.builds(VersionedItem, st.integers(0, 1), messages.names, st.binary(max_size=sync_messages.MAX_VERSION_SIZE))
 
 
 def nodes_of(depth: int) -> st.SearchStrategy[tuple[tuple[str, bytes], ...]]:
@@ -65,12 +65,12 @@ def refusal(data: bytes, most: int = MOST, octets: int = OCTETS) -> str | None:
 
 
 @given(said)
-def test_what_is_said_is_understood(one: Said) -> None:
+def test_what_is_said_is_understood(one: SyncMessage) -> None:
     assert sync_messages.decode(sync_messages.encode(one), MOST, OCTETS) == one
 
 
 @given(said, st.integers(0, 1 << 16), st.binary(min_size=1, max_size=20))
-def test_anything_else_is_refused(one: Said, at: int, junk: bytes) -> None:
+def test_anything_else_is_refused(one: SyncMessage, at: int, junk: bytes) -> None:
     whole = sync_messages.encode(one)
     assert refusal(whole[: at % len(whole)]) == "malformed"
     assert refusal(whole + junk) == "malformed"
@@ -102,13 +102,13 @@ def packed(*fields: object) -> bytes:
         packed(2, [[[2, "a", b""]]]),
         packed(2, [[[0, "", b""]]]),
         packed(2, [[[0, "a\n", b""]]]),
-        packed(2, [[[0, "a", bytes(sync_messages.VERSION + 1)]]]),
+        packed(2, [[[0, "a", bytes(sync_messages.MAX_VERSION_SIZE + 1)]]]),
         packed(2, [[[0, "a", b""]] * 900, [[0, "a", b""]] * 900]),
         packed(3, [], ["a"] * (MOST + 1), []),
         packed(3, [["a", bytes(5), 1, b"", 1, 0, b""]], [], []),
         packed(3, [["a", bytes(4), 1, b"", 1, 4, b""]], [], []),
         packed(3, [["a", bytes(4), 1, bytes(513), 1, 0, b""]], [], []),
-        packed(5, [[f"h{number}", b""] for number in range(FETCH + 1)]),
+        packed(5, [[f"h{number}", b""] for number in range(MAX_FETCH + 1)]),
         packed(6, bytes(OCTETS + 1)),
         packed(7),
         packed(),
@@ -141,7 +141,7 @@ class Rows:
     def part(self, wanted: Mapping[str, bytes]) -> bytes:
         return packed(*((name, self.held[name]) for name, known in wanted.items() if self.held.get(name, b"") > known))
 
-    def told(self, versions: Mapping[str, bytes]) -> None:
+    def on_peer_versions(self, versions: Mapping[str, bytes]) -> None:
         self.heard |= versions
 
 
@@ -266,7 +266,7 @@ def test_a_state_is_fetched_if_it_is_later() -> None:
     assert b.rows.heard == {"x": b"1", "y": b"2", "z": b""}
     assert a.core.streams.fetch("nobody", {"x": b""}, 1.0) is a.core.streams.exchange("nobody", 1.0) is None
     with pytest.raises(ValueError, match="at most 256"):
-        a.core.streams.fetch("b", {f"h{number}": b"" for number in range(FETCH + 1)}, 1.0)
+        a.core.streams.fetch("b", {f"h{number}": b"" for number in range(MAX_FETCH + 1)}, 1.0)
 
 
 def test_two_that_know_the_same_say_so_in_few_octets() -> None:
@@ -275,7 +275,7 @@ def test_two_that_know_the_same_say_so_in_few_octets() -> None:
     for member in (a, b):
         member.knows(*many)
     carry_out(a, b, a.core.streams.exchange("b", 1.0))
-    assert b.said == [Exchange]
+    assert b.said == [SyncData]
     assert a.octets + b.octets < 80
 
 
@@ -317,7 +317,7 @@ def test_who_has_no_ledger_neither_compares_nor_answers() -> None:
     asked = b.core.streams.exchange("a", 1.0)
     assert asked is not None
     question = a.core.streams.reader().feed(asked.data)
-    assert isinstance(question, Exchange)
+    assert isinstance(question, SyncData)
     with pytest.raises(Refused, match="does not begin an exchange"):
         a.core.serve(question, 1.0)
     assert a.counts["gossip_malformed"] == 1
@@ -337,13 +337,13 @@ def test_joining_exchanges_whole_states() -> None:
 
 @settings(max_examples=150, deadline=None)
 @given(st.lists(said | st.binary(max_size=40), min_size=1, max_size=8), st.booleans())
-def test_a_member_may_ask_and_answer_whatever_it_likes(words: list[Said | bytes], fetching: bool) -> None:
+def test_a_member_may_ask_and_answer_whatever_it_likes(words: list[SyncMessage | bytes], fetching: bool) -> None:
     a, _ = pair({"x": b"1"})
     before = a.reached().keys() & {"a", "b"}
     stream = a.core.streams.fetch("b", {"x": b"0"}, 1.0) if fetching else a.core.streams.exchange("b", 1.0)
     waiting = [stream]
     for word in words:
-        message = Exchange(word if isinstance(word, bytes) else sync_messages.encode(word))
+        message = SyncData(word if isinstance(word, bytes) else sync_messages.encode(word))
         asked = messages.refusal(a.core.serve, message, 1.0)
         assert asked in (None, "malformed", "incompatible")
         if waiting and (begun := waiting.pop()) is not None:
@@ -355,15 +355,15 @@ def test_a_member_may_ask_and_answer_whatever_it_likes(words: list[Said | bytes]
             assert sum(a.counts.values()) > refused, "a refusal is counted"
     assert a.reached().keys() >= before, "nobody is gone by that alone"
     assert len(a.core.members()) <= a.core.streams._limits.members
-    assert len(a.core.streams._begun) <= 1
+    assert len(a.core.streams._pending) <= 1
 
 
 def test_a_member_of_other_versions_is_refused() -> None:
     a, b = pair()
     foreign = wire.Alive(1, "c", bytes(4), 1, b"", bytes([1, 5, 2, 9, 9, 9]))
-    for word in (Swap((Known(foreign, MemberState.ALIVE),), (), {}),):
+    for word in (Swap((MemberEntry(foreign, MemberState.ALIVE),), (), {}),):
         with pytest.raises(Refused, match="speaks versions"):
-            a.core.serve(Exchange(sync_messages.encode(word)), 1.0)
+            a.core.serve(SyncData(sync_messages.encode(word)), 1.0)
     assert a.counts["gossip_incompatible"] == 1
     assert a.reached().keys() == {"a", "b"}
     assert b.counts == {}

@@ -14,7 +14,7 @@ from appswitch.gossip.effect import MemberChanged, SendDatagram
 from appswitch.gossip.envelope import Envelope, make_compound
 from appswitch.gossip.member import MemberEvent
 from appswitch.gossip.refused import COUNTERS
-from appswitch.gossip.settings import LAN, Limits, NodeSettings
+from appswitch.gossip.settings import LAN, GossipLimits, NodeSettings
 from appswitch.gossip.wire import Message
 
 from . import messages
@@ -57,7 +57,7 @@ def test_garbage_changes_nothing(garbage: list[bytes], keys: tuple[bytes, ...], 
 def test_a_member_may_say_whatever_it_likes(said: list[list[Message] | wire.PushPull], waits: list[float]) -> None:
     """One that has the key and follows the grammar, and otherwise no rule."""
     counts: Counter[str] = Counter()
-    limits = Limits(members=6, queue=10, relays=3)
+    limits = GossipLimits(members=6, queue=10, relays=3)
     ours = core(counts, limits=limits)
     around = Envelope("", None, 65000)
     now = 0.0
@@ -143,7 +143,7 @@ def test_old_datagrams_played_again_kill_nobody() -> None:
 
 def test_a_full_roster_forgets_the_longest_dead_first() -> None:
     counts: Counter[str] = Counter()
-    ours = core(counts, limits=Limits(members=3))
+    ours = core(counts, limits=GossipLimits(members=3))
 
     def alive(name: str, now: float) -> None:
         message = wire.Alive(1, name, bytes([10, 0, 0, 2]), 1, b"", bytes([1, 5, 2, 1, 1, 1]))
@@ -162,7 +162,7 @@ def test_a_full_roster_forgets_the_longest_dead_first() -> None:
 
 def test_probes_for_others_are_bounded() -> None:
     counts: Counter[str] = Counter()
-    ours = core(counts, limits=Limits(relays=5))
+    ours = core(counts, limits=GossipLimits(relays=5))
     for seq in range(8):
         ours.receive(wire.encode(wire.IndirectPing(seq, "10.0.0.9", PORT, "x", True)), STRANGER, 0.0)
     assert counts["gossip_busy"] == 3

@@ -8,8 +8,8 @@ from appswitch.gossip import wire
 from appswitch.gossip.digest import Tree
 from appswitch.gossip.envelope import Envelope, make_compound
 from appswitch.gossip.member import MemberEvent
-from appswitch.gossip.seal import KeyRing
-from appswitch.gossip.settings import Limits
+from appswitch.gossip.seal import SealingKeys
+from appswitch.gossip.settings import GossipLimits
 from appswitch.gossip.wire import Message
 
 from .simulator import PORT, Host, World
@@ -40,13 +40,13 @@ def elsewhere(rng: random.Random) -> bytes:
 def told(rng: random.Random, said: list[Message]) -> bytes:
     """Some of it, sealed with the cluster's key."""
     chosen = [wire.encode(lie) for lie in rng.sample(said, 3)]
-    return Envelope("", KeyRing([KEY]), 60000).wrap(make_compound(chosen))
+    return Envelope("", SealingKeys([KEY]), 60000).wrap(make_compound(chosen))
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_liar_is_outlived(seed: int) -> None:
     world, rng = World(100 + seed), random.Random(seed)
-    limits = Limits(members=40)
+    limits = GossipLimits(members=40)
     hosts = world.cluster(5, keys=(KEY,), limits=limits)
     world.run(5)
     for _ in range(200):

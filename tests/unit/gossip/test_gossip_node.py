@@ -9,7 +9,7 @@ import pytest
 
 from appswitch.gossip.member import MemberEvent, MemberState
 from appswitch.gossip.refused import COUNTERS, GossipRefused
-from appswitch.gossip.settings import LOCAL, Limits
+from appswitch.gossip.settings import LOCAL, GossipLimits
 from appswitch.switch.router import joining
 from appswitch.table.counters import MEANING
 
@@ -100,7 +100,7 @@ def test_strangers_are_refused_with_a_counted_reason(change: dict[str, object], 
 
 def test_a_cluster_that_is_too_large_is_refused_for_that() -> None:
     async def scene() -> None:
-        small = settings("small", limits=Limits(members=2))
+        small = settings("small", limits=GossipLimits(members=2))
         async with started(*(settings(name) for name in "abc"), small) as [a, b, c, d]:
             for peer in (b, c):
                 await peer.join([a.where])
@@ -235,7 +235,7 @@ def test_a_member_on_all_addresses_advertises_one() -> None:
 
 def test_streams_are_bounded_in_number_and_size() -> None:
     async def scene() -> None:
-        limits = Limits(streams=2, stream=100_000, streams_total=120_000)
+        limits = GossipLimits(streams=2, stream=100_000, streams_total=120_000)
         async with started(settings("a", limits=limits, keys=(), label="")) as [a]:
             first = await asyncio.open_connection(*a.where)
             second = await asyncio.open_connection(*a.where)
@@ -251,7 +251,7 @@ def test_streams_are_bounded_in_number_and_size() -> None:
             first[1].close()
             second[1].close()
             await until(lambda: a._serving == 0, "both to be done")
-            assert a._connections._held == 0
+            assert a._connections._buffered == 0
             _, writer = await asyncio.open_connection(*a.where)
             writer.write(b"\x06\x81\xa4Name\xdb\x7f\xff\xff\xff" + bytes(110_000))
             await until(

@@ -234,7 +234,7 @@ def test_whole_states_are_exchanged_as_often_as_the_scale_says(members: int, sca
     alone = Alone(members - 1)
     alone.core._timings = replace(LAN, push_pull_interval=30.0, reconnect_interval=1e9)
     alone.core._next_push_pull = alone.now
-    alone.core._prober._next = 1e9
+    alone.core._prober._next_probe_at = 1e9
     begun = alone.now
     alone.run(begun + 30.0 * scale * 4 - 1)
     assert len(alone.streams) == 4
@@ -242,7 +242,7 @@ def test_whole_states_are_exchanged_as_often_as_the_scale_says(members: int, sca
 
 def test_one_suspected_anew_after_it_refuted_has_its_time_anew() -> None:
     alone = Alone(5)
-    alone.core._prober._next = 1e9
+    alone.core._prober._next_probe_at = 1e9
     alone.hear(Suspect(1, "p0", "p1"), 1)
     first = alone.core._roster.due()
     alone.run(alone.now + 3.0)
@@ -256,7 +256,7 @@ def test_one_suspected_anew_after_it_refuted_has_its_time_anew() -> None:
 
 def test_news_leave_at_once_after_a_silence_and_then_on_the_tick() -> None:
     alone = Alone(8)
-    alone.core._prober._next = 1e9
+    alone.core._prober._next_probe_at = 1e9
     alone.run(alone.now + 10)
     alone.said.clear()
     for number in range(3):
@@ -272,7 +272,7 @@ def test_news_leave_at_once_after_a_silence_and_then_on_the_tick() -> None:
 def test_each_is_told_as_often_as_the_limit_says() -> None:
     """In a large cluster, where datagrams go to members of whom each is told something else."""
     alone = Alone(40)
-    alone.core._prober._next = 1e9
+    alone.core._prober._next_probe_at = 1e9
     alone.run(alone.now + 10)
     alone.said.clear()
     alone.hear(Suspect(1, "p0", "p7"), 7)

@@ -22,9 +22,9 @@ from appswitch.gossip.serf import (
     RELAY,
     RESPONSE,
     USER_EVENT,
+    Broadcast,
     Respond,
-    Spread,
-    Talk,
+    SerfProtocol,
     pack,
 )
 
@@ -33,8 +33,8 @@ ASKER = ("10.0.0.9", 7946)
 HERE = {"Addr": bytes([10, 0, 0, 9]), "Port": 7946}
 
 
-def talk(*keys: bytes) -> Talk:
-    return Talk("host", {"role": "appswitch"}, keys)
+def talk(*keys: bytes) -> SerfProtocol:
+    return SerfProtocol("host", {"role": "appswitch"}, keys)
 
 
 def fields(payload: bytes) -> dict[str, Any]:
@@ -57,7 +57,7 @@ def test_it_joins_and_leaves_later_than_all_that_it_knows() -> None:
     first = fields(one.join().payload)
     assert first == {"LTime": 1, "Node": "host"}
     assert one.merge(pack(PUSH_PULL, LTime=40, StatusLTimes={"x": 3}, LeftMembers=["x"], Events=None)) == []
-    one.hear(pack(JOIN, LTime=50, Node="other"), 0.0)
+    one.on_message(pack(JOIN, LTime=50, Node="other"), 0.0)
     assert fields(one.join().payload)["LTime"] == 51
     state = fields(one.state())
     assert state["StatusLTimes"] == {"host": 51}
@@ -70,12 +70,12 @@ def test_it_joins_and_leaves_later_than_all_that_it_knows() -> None:
 def test_it_denies_that_it_left_until_it_does() -> None:
     one = talk()
     said = pack(LEAVE, LTime=9, Node="host")
-    [passed_on, denial] = one.hear(said, 0.0)
-    assert passed_on == Spread(said, relay=True)
-    assert isinstance(denial, Spread)
+    [passed_on, denial] = one.on_message(said, 0.0)
+    assert passed_on == Broadcast(said, relay=True)
+    assert isinstance(denial, Broadcast)
     assert (denial.payload[0], fields(denial.payload)["LTime"]) == (JOIN, 10)
     [denial] = one.merge(pack(PUSH_PULL, LTime=20, LeftMembers=["other", "host"]))
-    assert isinstance(denial, Spread)
+    assert isinstance(denial, Broadcast)
     assert fields(denial.payload)["LTime"] == 20
     one.leave()
     assert one.merge(pack(PUSH_PULL, LTime=30, LeftMembers=["host"])) == []
@@ -84,32 +84,32 @@ def test_it_denies_that_it_left_until_it_does() -> None:
 def test_news_are_passed_on_once_and_other_things_never() -> None:
     one = talk()
     event = pack(USER_EVENT, LTime=5, Name="deploy", Payload=b"x", CC=False)
-    assert one.hear(event, 0.0) == [Spread(event, relay=True)]
-    assert one.hear(event, 59.0) == []
-    assert one.hear(event, 61.0) == [Spread(event, relay=True)], "forgotten"
+    assert one.on_message(event, 0.0) == [Broadcast(event, relay=True)]
+    assert one.on_message(event, 59.0) == []
+    assert one.on_message(event, 61.0) == [Broadcast(event, relay=True)], "forgotten"
     assert fields(one.state())["EventLTime"] == 6
-    assert one.hear(pack(RESPONSE, LTime=1, ID=1), 0.0) == []
-    assert one.hear(b"", 0.0) == []
-    assert one.hear(b"\x94of ours", 0.0) == []
+    assert one.on_message(pack(RESPONSE, LTime=1, ID=1), 0.0) == []
+    assert one.on_message(b"", 0.0) == []
+    assert one.on_message(b"\x94of ours", 0.0) == []
 
 
 def test_more_than_it_can_remember_is_not_passed_on() -> None:
     one = talk()
     for number in range(4096):
-        assert one.hear(pack(USER_EVENT, LTime=number, Name="flood"), 0.0)
+        assert one.on_message(pack(USER_EVENT, LTime=number, Name="flood"), 0.0)
     with pytest.raises(Refused) as refused:
-        one.hear(pack(USER_EVENT, LTime=5000, Name="flood"), 0.0)
+        one.on_message(pack(USER_EVENT, LTime=5000, Name="flood"), 0.0)
     assert refused.value.reason == "full"
-    assert one.hear(pack(USER_EVENT, LTime=1, Name="later"), 61.0)
+    assert one.on_message(pack(USER_EVENT, LTime=1, Name="later"), 61.0)
 
 
 def test_queries_are_acknowledged_if_they_want_it_and_mean_it() -> None:
     one = talk()
-    [passed_on, _] = found = one.hear(query(), 0.0)
-    assert passed_on == Spread(query(), relay=True)
+    [passed_on, _] = found = one.on_message(query(), 0.0)
+    assert passed_on == Broadcast(query(), relay=True)
     assert answers(found) == [{"LTime": 3, "ID": 7, "From": "host", "Flags": ACK, "Payload": ""}]
-    assert one.hear(query(Flags=0), 0.0) == [Spread(query(Flags=0), relay=True)]
-    assert len(one.hear(query(Flags=ACK | NO_BROADCAST), 0.0)) == 1
+    assert one.on_message(query(Flags=0), 0.0) == [Broadcast(query(Flags=0), relay=True)]
+    assert len(one.on_message(query(Flags=ACK | NO_BROADCAST), 0.0)) == 1
 
 
 def node_filter(*names: str) -> bytes:
@@ -140,12 +140,12 @@ def tag_filter(tag: str, pattern: str) -> bytes:
     ],
 )
 def test_filters(which: list[object], meant: bool) -> None:
-    assert bool(answers(talk().hear(query(Filters=which), 0.0))) == meant
+    assert bool(answers(talk().on_message(query(Filters=which), 0.0))) == meant
 
 
-def change(one: Talk, what: str, key: bytes) -> dict[str, Any]:
+def change(one: SerfProtocol, what: str, key: bytes) -> dict[str, Any]:
     asked = query(f"_serf_{what}-key{'s' * (what == 'list')}", Flags=0, Payload=pack(KEY_REQUEST, Key=key))
-    found = one.hear(asked, 0.0)
+    found = one.on_message(asked, 0.0)
     [answer] = [fields(one.payload) for one in found if isinstance(one, Respond)]
     payload = answer["Payload"].encode(errors="surrogateescape")
     assert payload[0] == serf.KEY_RESPONSE
@@ -173,11 +173,11 @@ def test_keys_are_changed_as_serf_does() -> None:
 def test_answers_are_handed_on_and_nothing_else() -> None:
     one, answer = talk(OLD), pack(RESPONSE, LTime=1, ID=2)
     head = pack(RELAY, DestAddr={"IP": HERE["Addr"], "Port": 7946, "Zone": ""})
-    assert one.hear(head + answer, 0.0) == [Respond(ASKER, answer)]
-    assert talk().hear(head + answer, 0.0) == [], "for strangers neither"
+    assert one.on_message(head + answer, 0.0) == [Respond(ASKER, answer)]
+    assert talk().on_message(head + answer, 0.0) == [], "for strangers neither"
     for wrong in (head, head + pack(LEAVE, LTime=1, Node="x"), bytes([RELAY]), pack(RELAY) + answer):
         with pytest.raises(Refused):
-            one.hear(wrong, 0.0)
+            one.on_message(wrong, 0.0)
 
 
 @pytest.mark.parametrize(
@@ -203,6 +203,6 @@ def test_states_that_are_none(state: bytes) -> None:
 @given(st.binary() | st.builds(lambda kind, rest: bytes([kind]) + rest, st.integers(0, 10), st.binary()))
 def test_whatever_comes_is_read_or_refused(data: bytes) -> None:
     one = talk(OLD)
-    for read in (one.merge, lambda data: one.hear(data, 0.0)):
+    for read in (one.merge, lambda data: one.on_message(data, 0.0)):
         with contextlib.suppress(Refused):
             read(data)

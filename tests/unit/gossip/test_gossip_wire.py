@@ -9,23 +9,25 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.gossip import envelope, lzw, stream, wire
+from appswitch.gossip import envelope, lzw, stream_framing, wire
 from appswitch.gossip.envelope import Envelope, make_compound, split_compound
 from appswitch.gossip.refused import COUNTERS, Refused
-from appswitch.gossip.seal import KeyRing
+from appswitch.gossip.seal import SealingKeys
 from appswitch.gossip.wire import Message
 
 from . import messages
 
-KEYS = KeyRing([bytes(32)])
+KEYS = SealingKeys([bytes(32)])
 rings = st.sampled_from([None, KEYS])
 labels = st.sampled_from(["", "c1", "x" * 255])
 LIMIT = 1 << 20
 
 
-def read(data: bytes, label: bytes = b"", keys: KeyRing | None = None, cuts: tuple[int, ...] = ()) -> Message | None:
+def read(
+    data: bytes, label: bytes = b"", keys: SealingKeys | None = None, cuts: tuple[int, ...] = ()
+) -> Message | None:
     """What a stream's reader makes of the octets, which come in pieces."""
-    reader = stream.Reader(label, keys, LIMIT, 100)
+    reader = stream_framing.Reader(label, keys, LIMIT, 100)
     places = [0, *sorted(cut % (len(data) + 1) for cut in cuts), len(data)]
     for begin, end in itertools.pairwise(places):
         message = reader.feed(data[begin:end])
@@ -45,7 +47,9 @@ def test_messages_are_read_as_they_were_written(message: Message) -> None:
 
 
 @given(st.lists(messages.simple, min_size=1, max_size=20), labels, rings, st.booleans())
-def test_datagrams_unwrap_to_what_was_wrapped(said: list[Message], label: str, keys: KeyRing | None, crc: bool) -> None:
+def test_datagrams_unwrap_to_what_was_wrapped(
+    said: list[Message], label: str, keys: SealingKeys | None, crc: bool
+) -> None:
     around = Envelope(label, keys, 65000)
     datagram = around.wrap(make_compound([wire.encode(message) for message in said]), crc=crc)
     assert parts_of(around, datagram) == said
@@ -53,31 +57,31 @@ def test_datagrams_unwrap_to_what_was_wrapped(said: list[Message], label: str, k
 
 @given(messages.streamed, labels, rings, st.lists(st.integers(0, 1 << 16), max_size=5).map(tuple))
 def test_streams_are_read_however_they_are_cut(
-    message: Message, label: str, keys: KeyRing | None, cuts: tuple[int, ...]
+    message: Message, label: str, keys: SealingKeys | None, cuts: tuple[int, ...]
 ) -> None:
-    data = stream.seal(wire.encode(message), label.encode(), keys)
+    data = stream_framing.seal(wire.encode(message), label.encode(), keys)
     assert read(data, label.encode(), keys, cuts) == message
 
 
 @given(messages.streamed, rings, st.integers(1, 1 << 16))
-def test_a_stream_that_is_cut_off_is_no_message(message: Message, keys: KeyRing | None, less: int) -> None:
-    data = stream.seal(wire.encode(message), b"c1", keys)
+def test_a_stream_that_is_cut_off_is_no_message(message: Message, keys: SealingKeys | None, less: int) -> None:
+    data = stream_framing.seal(wire.encode(message), b"c1", keys)
     assert read(data[: -(less % len(data)) or -1], b"c1", keys) is None
 
 
 @given(st.binary(max_size=300))
 def test_a_user_message_on_a_stream_has_its_length(payload: bytes) -> None:
-    assert read(wire.encode_stream_user(payload)) == wire.User(payload)
+    assert read(wire.encode_stream_user(payload)) == wire.UserData(payload)
 
 
 @given(messages.push_pulls, rings)
-def test_compressed_messages_are_read(message: Message, keys: KeyRing | None) -> None:
+def test_compressed_messages_are_read(message: Message, keys: SealingKeys | None) -> None:
     packed = compressed(wire.encode(message))
-    assert read(stream.seal(packed, b"", keys), b"", keys) == message
+    assert read(stream_framing.seal(packed, b"", keys), b"", keys) == message
 
 
 @given(st.lists(messages.simple, min_size=1, max_size=5), rings)
-def test_compressed_datagrams_are_read(said: list[Message], keys: KeyRing | None) -> None:
+def test_compressed_datagrams_are_read(said: list[Message], keys: SealingKeys | None) -> None:
     around = Envelope("", keys, 65000)
     datagram = around.wrap(compressed(make_compound([wire.encode(message) for message in said])), crc=True)
     assert parts_of(around, datagram) == said
@@ -134,7 +138,7 @@ def test_the_octets_are_memberlists() -> None:
     assert b"\xa4Addr\xa4\x0a\x00\x00\x01\xa4Port\xcd\x1f\x0a" in alive
     assert make_compound([b"\x08ab", b"\x08c"]) == b"\x07\x02\x00\x03\x00\x02\x08ab\x08c"
     assert envelope.add_crc(b"123456789") == b"\x0c" + struct.pack("!I", 0xCBF43926) + b"123456789"
-    assert stream.seal(b"x", b"lab", KEYS)[:10] == b"\xf4\x03lab\x0a\x00\x00\x00\x1e"
+    assert stream_framing.seal(b"x", b"lab", KEYS)[:10] == b"\xf4\x03lab\x0a\x00\x00\x00\x1e"
 
 
 def test_fields_that_are_missing_are_zero_and_unknown_ones_are_passed_over() -> None:
@@ -239,9 +243,9 @@ def test_a_wrong_checksum_is_malformed() -> None:
         (b"\x06", KEYS, "unsealed"),
         (b"\x0a\x7f\xff\xff\xff", KEYS, "oversized"),
         (b"\x0a\x00\x00\x00\x03abc", KEYS, "unsealed"),
-        (stream.seal(b"\x02\x80", b"", KeyRing([b"k" * 16])), KEYS, "wrong_key"),
-        (stream.seal(b"\x06\x81\xa5Nodes\x01", b"", KEYS), KEYS, "malformed"),
-        (stream.seal(b"", b"", KEYS), KEYS, "malformed"),
+        (stream_framing.seal(b"\x02\x80", b"", SealingKeys([b"k" * 16])), KEYS, "wrong_key"),
+        (stream_framing.seal(b"\x06\x81\xa5Nodes\x01", b"", KEYS), KEYS, "malformed"),
+        (stream_framing.seal(b"", b"", KEYS), KEYS, "malformed"),
         (b"\xf4\x01a\x02\x80", None, "foreign_cluster"),
         (b"\x06\x81\xa5Nodes\xcd\x03\xe8", None, "full"),
         (b"\x06\x81\xacUserStateLen\xce\x7f\xff\xff\xff", None, "malformed"),
@@ -252,14 +256,14 @@ def test_a_wrong_checksum_is_malformed() -> None:
     ],
     ids=lambda value: value if isinstance(value, str) else "",  # what is sealed differs from run to run
 )
-def test_streams_are_refused_by_reason(data: bytes, keys: KeyRing | None, reason: str) -> None:
+def test_streams_are_refused_by_reason(data: bytes, keys: SealingKeys | None, reason: str) -> None:
     with pytest.raises(Refused) as refusal:
         read(data, b"", keys)
     assert refusal.value.reason == reason
 
 
 @given(st.binary(max_size=400), rings, labels)
-def test_garbage_is_refused_or_waited_for_but_never_an_error(data: bytes, keys: KeyRing | None, label: str) -> None:
+def test_garbage_is_refused_or_waited_for_but_never_an_error(data: bytes, keys: SealingKeys | None, label: str) -> None:
     around = Envelope(label, keys, 1400)
     for garbage in (data, b"\x07" + data, b"\x09" + data, b"\x0c" + data):
         messages.refusal(parts_of, around, envelope.label_header(label.encode()) + garbage)

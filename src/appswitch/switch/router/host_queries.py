@@ -49,7 +49,7 @@ class HostQueries:
     async def _ask(self, member: Member | None, uid: int | None, request: wire.Message) -> wire.Message:
         if member is None or not member.reachable:
             return _unreached("it has failed or left: see `appswitch members`")
-        if not queries.understood(member.meta):
+        if not queries.is_supported(member.meta):
             return _refusal("its version does not answer other hosts: run the command there, or upgrade it")
         try:
             changes = request.get("op") in other_hosts.ADMIN_OPERATIONS

@@ -158,7 +158,7 @@ class Replication:
     def part(self, wanted: Mapping[str, bytes]) -> bytes:
         return self._mirror.replica.part(wanted)
 
-    def told(self, versions: Mapping[str, bytes]) -> None:
+    def on_peer_versions(self, versions: Mapping[str, bytes]) -> None:
         try:
             self.spread(self._mirror.told(versions))
         except replica.Malformed as error:
@@ -169,7 +169,7 @@ class Replication:
         log.info("member %s (%s) %s", member.name, member.address, event.value)
         if event is MemberEvent.JOINED:
             self._mirror.alive(member.name)
-            if sync_messages.understood(member.meta):  # else it has no rows
+            if sync_messages.is_supported(member.meta):  # else it has no rows
                 self._repair.joined(member.name, asyncio.get_running_loop().time())
         elif event in (MemberEvent.LEFT, MemberEvent.FAILED):
             self._mirror.gone(member.name)

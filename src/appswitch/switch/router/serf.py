@@ -19,7 +19,7 @@ from appswitch.gossip import tags
 from appswitch.gossip.member import Member, MemberEvent
 from appswitch.gossip.node import Node
 from appswitch.gossip.refused import GossipRefused, Refused
-from appswitch.gossip.serf import VERSIONS, Action, Rekey, Respond, Spread, Talk
+from appswitch.gossip.serf import VERSIONS, Action, Broadcast, Rekey, Respond, SerfProtocol
 from appswitch.gossip.settings import Address, NodeSettings, Timings
 
 log = logging.getLogger("appswitch.router")
@@ -66,7 +66,7 @@ class SerfMember:
         self._settings, self._name, self._timings, self._add = settings, name, timings, count
         self._rekeyed, self._changed = rekeyed, changed
         self._tags = {"role": "appswitch", "appswitch": __version__, "cluster": label}
-        self._talk = Talk(name, self._tags, settings.keys)
+        self._talk = SerfProtocol(name, self._tags, settings.keys)
         self._reached: set[Address] = set()
         self._at: dict[Address, str] = {}  # names of members that live
         self._told = ""  # why agents were not reached, lest the log repeats it
@@ -159,7 +159,7 @@ class SerfMember:
 
     def user_message(self, payload: bytes) -> None:
         self._count("serf_messages", 1)
-        self._read(partial(self._talk.hear, payload, asyncio.get_running_loop().time()))
+        self._read(partial(self._talk.on_message, payload, asyncio.get_running_loop().time()))
 
     def local_state(self, join: bool) -> bytes:
         return self._talk.state()
@@ -181,11 +181,11 @@ class SerfMember:
         except Refused:
             self._count("serf_refused", 1)
 
-    def _do(self, actions: list[Action] | list[Spread]) -> None:
+    def _do(self, actions: list[Action] | list[Broadcast]) -> None:
         for action in actions:
             try:
                 match action:
-                    case Spread(payload, relay):
+                    case Broadcast(payload, relay):
                         self._node.broadcast(payload, about=None if relay else self._name, relay=relay)
                     case Respond(to, payload):
                         if (name := self._at.get(to)) is not None:
