@@ -12,7 +12,7 @@ from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.client import Client
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
-from appswitch.switch.api.web import Server
+from appswitch.switch.api.web import HttpServer
 from appswitch.text.listen_address import LOOPBACK
 from appswitch.text.number import whole
 from appswitch.ui.site import MapSite
@@ -39,7 +39,7 @@ def main(values: Values) -> int:
             tell(f"To reach it from your own machine: ssh -L {port}:{LOOPBACK}:{port} {socket.gethostname()}")
         if not values.flag("--no-browser") and any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER"))):
             threading.Thread(target=webbrowser.open, args=(link,), daemon=True).start()
-        Server({listener: site.answer}).serve()
+        HttpServer({listener: site.answer}).serve()
     return 0
 
 

@@ -9,20 +9,20 @@ import secrets
 import threading
 from http import HTTPStatus
 
-from appswitch.switch.api.web import Refused, Request
+from appswitch.switch.api.web import HttpRefusal, HttpRequest
 
 _COOKIE_NAME = "appswitch"
 #: Any port is accepted, because `ssh -L` may forward the page to a different one.
 _LOOPBACK_HOST = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:[0-9]{1,5})?", re.IGNORECASE)
 
 
-def check_origin(request: Request) -> None:
+def check_origin(request: HttpRequest) -> None:
     """Raise Refused if the request names another host (DNS rebinding) or comes from another site."""
     host = request.headers.get("host", "")
     if not _LOOPBACK_HOST.fullmatch(host):
-        raise Refused(HTTPStatus.FORBIDDEN, "this page answers only at 127.0.0.1 and localhost")
+        raise HttpRefusal(HTTPStatus.FORBIDDEN, "this page answers only at 127.0.0.1 and localhost")
     if request.headers.get("origin") not in (None, f"http://{host}"):
-        raise Refused(HTTPStatus.FORBIDDEN, "this page does not answer other sites")
+        raise HttpRefusal(HTTPStatus.FORBIDDEN, "this page does not answer other sites")
 
 
 class PageAccess:
@@ -42,17 +42,19 @@ class PageAccess:
         """Use up the secret, generate a new one, and return the value of Set-Cookie. Raises Refused if it is wrong."""
         with self._lock:
             if not _constant_time_equal(secret, self.secret):
-                raise Refused(HTTPStatus.FORBIDDEN, "a link works once: open the last one that `appswitch ui` printed")
+                raise HttpRefusal(
+                    HTTPStatus.FORBIDDEN, "a link works once: open the last one that `appswitch ui` printed"
+                )
             self.secret = secrets.token_urlsafe(24)
         return f"{self._cookie}; Path={self.path}; HttpOnly; SameSite=Strict"
 
-    def check(self, request: Request) -> str:
+    def check(self, request: HttpRequest) -> str:
         """Return the request's path relative to the page. Raises Refused if the cookie or the path is wrong."""
         cookies = request.headers.get("cookie", "").split(";")
         if not any(
             _constant_time_equal(cookie.strip(), self._cookie) for cookie in cookies
         ) or not request.path.startswith(self.path):
-            raise Refused(HTTPStatus.FORBIDDEN, "open the last link that `appswitch ui` printed")
+            raise HttpRefusal(HTTPStatus.FORBIDDEN, "open the last link that `appswitch ui` printed")
         return request.path.removeprefix(self.path)
 
 

@@ -11,7 +11,7 @@ from urllib.parse import parse_qs
 
 from appswitch.client import ApiError, Client
 from appswitch.control.errors import SwitchError
-from appswitch.switch.api.web import Refused, Request, Response, check_reads
+from appswitch.switch.api.web import HttpRefusal, HttpRequest, Response, require_read_method
 from appswitch.ui.access import PageAccess, check_origin
 
 _MEDIA_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
@@ -59,16 +59,16 @@ class MapSite:
         """Return the one-time URL that admits one browser."""
         return f"http://127.0.0.1:{port}/?secret={self._access.secret}"
 
-    def answer(self, request: Request) -> Response:
+    def answer(self, request: HttpRequest) -> Response:
         try:
             response = self._answer(request)
-        except Refused as refusal:
+        except HttpRefusal as refusal:
             response = replace(refusal.response(), body=f"{refusal}\n".encode(errors="replace"), media_type=_TEXT)
         return replace(response, headers={**response.headers, **_SECURITY_HEADERS})
 
-    def _answer(self, request: Request) -> Response:
+    def _answer(self, request: HttpRequest) -> Response:
         check_origin(request)
-        check_reads(request)
+        require_read_method(request)
         if request.path == "/favicon.ico":
             return self._files["icon.svg"]
         if request.path == "/":
@@ -80,8 +80,8 @@ class MapSite:
         if name in self._files:
             return self._files[name]
         if name not in _API_ROUTES:
-            raise Refused(HTTPStatus.NOT_FOUND, "page not found")
+            raise HttpRefusal(HTTPStatus.NOT_FOUND, "page not found")
         try:
             return Response(self._client.get(f"/{name}", parse_qs(request.query)))
         except ApiError as error:
-            raise Refused(error.status or HTTPStatus.BAD_GATEWAY, str(error)) from None
+            raise HttpRefusal(error.status or HTTPStatus.BAD_GATEWAY, str(error)) from None

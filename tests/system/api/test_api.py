@@ -15,7 +15,7 @@ import pytest
 from appswitch.client import ApiError, Client, GapWarning
 from appswitch.control.requests import ListFlows
 from appswitch.switch.api import streams
-from appswitch.switch.api.routes import ROUTES, Route
+from appswitch.switch.api.routes import ROUTES, ApiRoute
 from appswitch.switch.other_hosts import ON_BEHALF
 from support.hosts import Hosts
 from support.modes import MODES, MYSELF, ORDINARY, Person
@@ -64,7 +64,7 @@ def curl(shop: Shop, person: Person, path: str, *options: str) -> tuple[int, Any
 
 
 @pytest.mark.parametrize("route", [route for route in ROUTES if not route.stream], ids=lambda route: route.name)
-def test_client_command_and_description_agree(shop: Shop, route: Route) -> None:
+def test_client_command_and_description_agree(shop: Shop, route: ApiRoute) -> None:
     words = shlex.split(route.command.replace("TARGET", "db").replace("PORT", "5432"))
     given: dict[str, Any] = {"resolve": {"client": "web"}, "traffic": {"seconds": 3600}}.get(route.name, {})
     words += {"resolve": ["--as", "web"], "traffic": ["--seconds", "3600"]}.get(route.name, [])

@@ -46,7 +46,7 @@ def test_they_count_what_happened(text: str) -> None:
 def test_the_policy_version_is_its_number(shop: Shop, id_: str | None, number: int) -> None:
     status = shop.client.status()
     found = metrics.families({**status, "policy": status["policy"] | {"id": id_}}, [], [], [])
-    assert f"appswitch_policy_version {number}" in metrics.text(found, metrics.PROMETHEUS).splitlines()
+    assert f"appswitch_policy_version {number}" in metrics.render(found, metrics.PROMETHEUS).splitlines()
 
 
 def test_promtool_finds_nothing(text: str) -> None:
@@ -63,9 +63,9 @@ def test_no_label_tells_of_clients_tags_or_addresses(text: str) -> None:
 
 
 def test_many_services_make_a_bounded_number_of_series(shop: Shop) -> None:
-    rows = [{"name": f"s{n}", "host": "one", "state": "up"} for n in range(3 * metrics.SERVICES)]
+    rows = [{"name": f"s{n}", "host": "one", "state": "up"} for n in range(3 * metrics.MAX_SERVICES)]
     [family] = [f for f in metrics.families(shop.client.status(), [], rows, []) if f.name == "service_instances"]
-    assert len(family.samples) == metrics.SERVICES + 1
+    assert len(family.samples) == metrics.MAX_SERVICES + 1
     assert sum(sample.value for sample in family.samples) == len(rows)
 
 
@@ -114,5 +114,5 @@ def test_the_port_asks_the_switch_once_a_second_at_most(monkeypatch: pytest.Monk
     port = server.MetricsPort(dict)
     for now in (10.0, 10.9, 11.1):
         clock.monotonic = lambda now=now: now
-        port.answer(web.Request("GET", "/metrics", "", {}))
+        port.answer(web.HttpRequest("GET", "/metrics", "", {}))
     assert collected == [10.0, 11.1]

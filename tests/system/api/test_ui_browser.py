@@ -14,7 +14,7 @@ import pytest
 from selenium.webdriver.common.keys import Keys
 
 from appswitch.client import ApiError
-from appswitch.switch.api.web import Server
+from appswitch.switch.api.web import HttpServer
 from appswitch.ui.site import MapSite
 from support.program import wait_until
 from system.api.browser import Browser
@@ -145,7 +145,7 @@ class LargeCluster:
 def served(api: Any) -> Iterator[str]:
     site = MapSite(api, [], lambda: None)
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        thread = threading.Thread(target=Server({listener: site.answer}).serve)
+        thread = threading.Thread(target=HttpServer({listener: site.answer}).serve)
         thread.start()
         try:
             yield site.link(listener.getsockname()[1])

@@ -15,7 +15,7 @@ from appswitch.text import listen_address
 from support.program import DEADLINE, wait_until
 
 
-def answer(request: web.Request) -> web.Response:
+def answer(request: web.HttpRequest) -> web.Response:
     return web.Response(itertools.repeat(b"") if request.path == "/stream" else b"fine")
 
 
@@ -29,7 +29,7 @@ def listener() -> Iterator[socket.socket]:
 
 @pytest.fixture
 def address(listener: socket.socket) -> Iterator[bytes]:
-    thread = threading.Thread(target=web.Server({listener: answer}).serve)
+    thread = threading.Thread(target=web.HttpServer({listener: answer}).serve)
     thread.start()
     yield listener.getsockname()
     listener.shutdown(socket.SHUT_RDWR)
@@ -53,7 +53,7 @@ def status(address: bytes, request: bytes = b"GET / HTTP/1.1\r\n\r\n") -> int:
 def test_what_is_no_request_is_refused(address: bytes) -> None:
     assert status(address, b"GET / HTTP/1.0\n\n") == 200
     assert status(address, b"good morning to you\r\n\r\n") == 400
-    assert status(address, b"GET /" + b"x" * web.HEAD_LIMIT) == 431
+    assert status(address, b"GET /" + b"x" * web.MAX_HEAD_SIZE) == 431
 
 
 def test_targets_and_headers_are_parsed_as_rfc_9112_says(address: bytes) -> None:
@@ -64,20 +64,20 @@ def test_targets_and_headers_are_parsed_as_rfc_9112_says(address: bytes) -> None
 
 def test_one_user_has_only_so_many_connections(address: bytes) -> None:
     with ExitStack() as stack:
-        for _ in range(web.CONNECTIONS_OF_PEER):
+        for _ in range(web.MAX_CONNECTIONS_PER_PEER):
             stack.enter_context(connect(address))
         assert status(address) == 503
     wait_until(lambda: status(address) == 200, lambda: "room again")
 
 
 def test_a_request_that_never_ends_is_cut_off(address: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(web, "PATIENCE", 0.2)
+    monkeypatch.setattr(web, "CLIENT_TIMEOUT", 0.2)
     with connect(address) as sock, pytest.raises(ConnectionError):
         wait_until(lambda: not sock.send(b"x"), lambda: "the end of the connection")
 
 
 def test_the_server_ends_after_its_last_client(listener: socket.socket) -> None:
-    thread = threading.Thread(target=web.Server({listener: answer}).serve, args=(0.01,), daemon=True)
+    thread = threading.Thread(target=web.HttpServer({listener: answer}).serve, args=(0.01,), daemon=True)
     with connect(listener.getsockname()) as sock:
         sock.sendall(b"GET /stream HTTP/1.1\r\n\r\n")
         thread.start()
@@ -102,16 +102,16 @@ def test_the_server_ends_after_its_last_client(listener: socket.socket) -> None:
 )
 def test_a_wrong_request_gets_its_cause(target: str, code: int, words: str) -> None:
     path, _, query = target.partition("?")
-    with pytest.raises(web.Refused, match=words) as refusal:
+    with pytest.raises(web.HttpRefusal, match=words) as refusal:
         routes.find(path, query)
     assert refusal.value.status == code
 
 
 @seed(1)
 @given(st.sampled_from(routes.ROUTES), st.binary(max_size=30), st.binary(max_size=30))
-def test_any_bytes_are_refused_or_give_known_arguments(route: routes.Route, value: bytes, header: bytes) -> None:
+def test_any_bytes_are_refused_or_give_known_arguments(route: routes.ApiRoute, value: bytes, header: bytes) -> None:
     name = route.parameters[-1].name if route.parameters else ""
-    with suppress(web.Refused):
+    with suppress(web.HttpRefusal):
         request = web.parse(f"GET {route.path}?{name}=".encode() + value + b" HTTP/1.1\r\n" + header + b"\r\n\r\n")
         found, arguments = routes.find(request.path, request.query)
         assert arguments.keys() <= {parameter.key or parameter.name for parameter in found.parameters}

@@ -1,5 +1,6 @@
-"""The HTTP API and the metrics (docs/api.md, docs/metrics.md).
+"""The read-only HTTP API and the Prometheus metrics (docs/api.md, docs/metrics.md).
 
-Their process owns no state: it asks the control socket, with its caller's rights. `routes.py` lists what can be asked,
-`documents.py` describes the answers, and `openapi.py` makes the description from both.
+The API process (`server`, built on the HTTP server in `web`) has no state. It answers each request by querying the
+switch's control socket with the caller's permissions. `routes` lists the endpoints, `documents` describes the
+responses, and `openapi` generates the OpenAPI description from both. `metrics` converts query results to metrics.
 """

@@ -1,11 +1,12 @@
-"""The documents of the API and of `-o json`, as types. OpenAPI's schemas are made from these.
+"""The types of the JSON documents that the HTTP API returns and that `-o json` prints.
 
-A later version may add keys. Times are ISO 8601 in UTC; a key that ends in `_s` or `_us` holds seconds or microseconds.
+`openapi` generates its schemas from them, so the class names, docstrings and annotations here are published. A later
+version may add keys. Times are ISO 8601 in UTC. A key that ends in `_s` or `_us` holds seconds or microseconds.
 """
 
 from typing import Annotated, Any, NotRequired, TypedDict
 
-#: The header that says what a list lacks, as a JSON list of sentences.
+#: The response header that explains why a list is incomplete, as a JSON list of messages.
 WARNINGS = "AppSwitch-Warnings"
 
 Tags = Annotated[list[str], "Each is KEY=VALUE."]

@@ -1,4 +1,7 @@
-"""The metrics (docs/metrics.md), made from the listings. No label holds a tag, a user, a command or an address."""
+"""Converts the results of the switch's queries to Prometheus metrics (docs/metrics.md), and formats them as text.
+
+No label contains a tag, a user, a command or an address.
+"""
 
 from __future__ import annotations
 
@@ -16,14 +19,14 @@ from appswitch.table.flows import OTHER
 PATH = "/metrics"
 OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
-#: So many services have series of their own. The others, and those without a name, count as `OTHER`.
-SERVICES = 500
+#: The maximum number of services with their own series. The rest, and unnamed services, are counted as `OTHER`.
+MAX_SERVICES = 500
 
 Row = Mapping[str, Any]
 
 
 class Sample(NamedTuple):
-    """`suffix` follows the name of a histogram."""
+    """One value of a metric. In a histogram, `suffix` is appended to the metric's name."""
 
     labels: dict[str, str]
     value: float
@@ -31,7 +34,7 @@ class Sample(NamedTuple):
 
 
 class Family(NamedTuple):
-    """`name` lacks `appswitch_`, and a counter's `_total`."""
+    """A metric and its samples. `name` omits the prefix `appswitch_`, and the suffix `_total` of a counter."""
 
     name: str
     kind: str
@@ -39,55 +42,63 @@ class Family(NamedTuple):
     samples: list[Sample]
 
 
-def _prefixed(prefix: str, words: str) -> dict[str, str]:
-    return {word: prefix + word for word in words.split()}
+def _counters_by_label(prefix: str, label_values: str) -> dict[str, str]:
+    """Map each of the space-separated label values to the name of its counter, which is `prefix` plus the value."""
+    return {label_value: prefix + label_value for label_value in label_values.split()}
 
 
-#: Counters that make one metric: its name, meaning and label, and the counter for each value of the label.
-#: Every other counter is a metric by its own name.
-_GROUPS = (
-    ("connections", "Connections that programs made.", "transport", _prefixed("", "unix tcp remote egress")),
+#: Counters that are combined into one metric: (name, help text, label, {label value: counter name}). Every other
+#: counter becomes a metric with its own name.
+_COUNTER_GROUPS = (
+    ("connections", "Connections that programs made.", "transport", _counters_by_label("", "unix tcp remote egress")),
     ("refusals", "Connects and datagrams refused.", "reason", {"policy": "denied", "no_listener": "refused"}),
-    ("dns_queries", "DNS queries of programs.", "result", _prefixed("dns_", "answered cached forwarded failed")),
+    (
+        "dns_queries",
+        "DNS queries of programs.",
+        "result",
+        _counters_by_label("dns_", "answered cached forwarded failed"),
+    ),
     (
         "header_rejections",
         "Incoming connections from other hosts closed because of their header.",
         "reason",
-        _prefixed("header_", "missing timeout malformed forged misdirected stale replayed"),
+        _counters_by_label("header_", "missing timeout malformed forged misdirected stale replayed"),
     ),
     (
         "datagram_rejections",
         "Incoming datagrams from other hosts dropped.",
         "reason",
-        _prefixed("udp_", "too_long malformed forged stale replayed misdirected"),
+        _counters_by_label("udp_", "too_long malformed forged stale replayed misdirected"),
     ),
     (
         "gossip_rejections",
         "Gossip refused.",
         "reason",
-        _prefixed("gossip_", "wrong_key unsealed foreign_cluster malformed oversized incompatible busy"),
+        _counters_by_label("gossip_", "wrong_key unsealed foreign_cluster malformed oversized incompatible busy"),
     ),
 )
 _MEMBER_STATES = ("alive", "suspect", "failed", "left")
 
 
 def collect(ask: Ask) -> list[Family]:
+    """Query the switch, and return all metrics."""
     status = ask(GetStatus())
     members = ask(ListMembers()) if status["cluster"] else []
     return families(status, members, ask(ListServices()), ask(GetFlowTotals()))
 
 
 def families(status: Row, members: list[Row], services: list[Row], totals: list[Row]) -> list[Family]:
+    """Build all metrics from the results of the status, members, services and flow totals queries."""
     cluster = status["cluster"]
-    own = [row for row in services if not cluster or row["host"] == cluster["name"]]
+    local_services = [row for row in services if not cluster or row["host"] == cluster["name"]]
     return [
-        *_of_switch(status),
-        *_of_policy(status["policy"]),
-        *(_of_cluster(cluster, members) if cluster else ()),
-        _instances(own),
+        *_switch_metrics(status),
+        *_policy_metrics(status["policy"]),
+        *(_cluster_metrics(cluster, members) if cluster else ()),
+        _instances(local_services),
         _gateway_connections(status["gateway_connections"]),
-        *_of_flows(totals),
-        *_of_counters(status["counters"]),
+        *_flow_metrics(totals),
+        *_counter_metrics(status["counters"]),
     ]
 
 
@@ -95,7 +106,7 @@ def _gauge(name: str, meaning: str, value: float) -> Family:
     return Family(name, "gauge", meaning, [Sample({}, value)])
 
 
-def _of_switch(status: Row) -> Iterator[Family]:
+def _switch_metrics(status: Row) -> Iterator[Family]:
     build = {"version": status["version"], "core": "compiled" if status["core"]["compiled"] else "python"}
     yield Family("build_info", "gauge", "The version of the switch, and which core it uses.", [Sample(build, 1)])
     yield _gauge("uptime_seconds", "Time since the switch came up.", status["uptime_s"])
@@ -106,7 +117,7 @@ def _of_switch(status: Row) -> Iterator[Family]:
     yield Family("restarts", "counter", "Restarts of the switch's processes.", [Sample({}, status["restarts"])])
 
 
-def _of_policy(policy: Row) -> Iterator[Family]:
+def _policy_metrics(policy: Row) -> Iterator[Family]:
     version = number_of(policy["id"]) if policy["id"] else 0
     yield _gauge("policy_version", "Number of the policy in force; 0 if none was applied.", version)
     yield _gauge("policy_conflicts", "Policies overruled by one applied elsewhere.", len(policy["overruled"]))
@@ -114,7 +125,7 @@ def _of_policy(policy: Row) -> Iterator[Family]:
     yield _gauge("policy_synced", "0 while this host waits for the cluster's policy.", int(policy["synced"]))
 
 
-def _of_cluster(cluster: Row, members: list[Row]) -> Iterator[Family]:
+def _cluster_metrics(cluster: Row, members: list[Row]) -> Iterator[Family]:
     counts = Counter(row["state"] for row in members)
     samples = [Sample({"state": state}, counts[state]) for state in _MEMBER_STATES]
     yield Family("cluster_members", "gauge", "Hosts of the cluster, as this one sees them.", samples)
@@ -131,7 +142,7 @@ def _of_cluster(cluster: Row, members: list[Row]) -> Iterator[Family]:
 
 def _instances(instances: list[Row]) -> Family:
     states = [(app_tags.row_label(row), row["state"]) for row in instances]
-    named = set(sorted({label for label, _ in states if label})[:SERVICES])
+    named = set(sorted({label for label, _ in states if label})[:MAX_SERVICES])
     counts = Counter((label if label in named else OTHER, state) for label, state in states)
     samples = [Sample({"service": name, "state": state}, count) for (name, state), count in sorted(counts.items())]
     return Family("service_instances", "gauge", "Instances on this host.", samples)
@@ -142,7 +153,7 @@ def _gateway_connections(counts: Mapping[str, int]) -> Family:
     return Family("gateway_connections", "gauge", "Open TCP connections that this host's gateway carries.", samples)
 
 
-def _of_flows(totals: list[Row]) -> Iterator[Family]:
+def _flow_metrics(totals: list[Row]) -> Iterator[Family]:
     counts = [Sample({"service": row["service"], "verdict": row["verdict"]}, row["count"]) for row in totals]
     yield Family("flows", "counter", "Connects and conversations of this host's clients.", counts)
     times = [sample for row in totals if row["verdict"] == "allowed" for sample in _histogram(row)]
@@ -158,36 +169,36 @@ def _histogram(row: Row) -> Iterator[Sample]:
     yield Sample(labels, row["setup_sum_s"], "_sum")
 
 
-def _of_counters(counts: Mapping[str, int]) -> Iterator[Family]:
-    rest = dict(MEANING)
-    for name, meaning, label, sources in _GROUPS:
+def _counter_metrics(counts: Mapping[str, int]) -> Iterator[Family]:
+    ungrouped = dict(MEANING)
+    for name, meaning, label, sources in _COUNTER_GROUPS:
         yield Family(name, "counter", meaning, [Sample({label: value}, counts[key]) for value, key in sources.items()])
         for key in sources.values():
-            del rest[key]
-    for name, meaning in rest.items():
+            del ungrouped[key]
+    for name, meaning in ungrouped.items():
         yield Family(name, "counter", f"{meaning[0].upper()}{meaning[1:]}.", [Sample({}, counts[name])])
 
 
 def media_type(accept: str) -> str:
-    """OpenMetrics for who asks for it, as Prometheus does. Other tools, promtool among them, read the older text."""
+    """Choose OpenMetrics if the client accepts it, as Prometheus does. Others, such as promtool, get the old format."""
     return OPENMETRICS if "application/openmetrics-text" in accept.lower() else PROMETHEUS
 
 
-def text(found: list[Family], kind: str) -> str:
-    """In the format of this media type."""
+def render(metrics: list[Family], content_type: str) -> str:
+    """Format the metrics in the exposition format `content_type`."""
     lines = []
-    for family in found:
+    for family in metrics:
         base = f"appswitch_{family.name}"
         series = f"{base}_total" if family.kind == "counter" else base
-        name = base if kind == OPENMETRICS else series
+        name = base if content_type == OPENMETRICS else series
         lines += [f"# HELP {name} {family.meaning}", f"# TYPE {name} {family.kind}"]
-        if kind == OPENMETRICS and (unit := base.rpartition("_")[2]) in ("seconds", "ratio"):
+        if content_type == OPENMETRICS and (unit := base.rpartition("_")[2]) in ("seconds", "ratio"):
             lines.append(f"# UNIT {name} {unit}")
         for labels, value, suffix in family.samples:
-            pairs = ",".join(f'{key}="{_escaped(word)}"' for key, word in labels.items())
+            pairs = ",".join(f'{key}="{_escape_label(label_value)}"' for key, label_value in labels.items())
             lines.append(f"{series}{suffix}{{{pairs}}} {value}" if pairs else f"{series} {value}")
-    return "\n".join([*lines, "# EOF\n" if kind == OPENMETRICS else ""])
+    return "\n".join([*lines, "# EOF\n" if content_type == OPENMETRICS else ""])
 
 
-def _escaped(word: str) -> str:
-    return word.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
+def _escape_label(label_value: str) -> str:
+    return label_value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")

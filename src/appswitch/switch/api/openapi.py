@@ -1,4 +1,4 @@
-"""The API's description in OpenAPI 3.1, made from its routes and the types of its documents."""
+"""Generates the OpenAPI 3.1 description of the HTTP API from its routes and the types in `documents`."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ from typing import Annotated, Any, NotRequired, Union, get_args, get_origin, is_
 from appswitch import __version__
 from appswitch.switch.api import metrics
 from appswitch.switch.api.documents import Error
-from appswitch.switch.api.routes import ROUTES, Parameter, Route
+from appswitch.switch.api.routes import ROUTES, ApiRoute, Parameter
 from appswitch.switch.api.web import JSON, JSON_LINES
 
 PATH = "/openapi.json"
 Schema = dict[str, Any]
-_PLAIN = {str: "string", int: "integer", float: "number", bool: "boolean", types.NoneType: "null"}
+_SCALAR_TYPES = {str: "string", int: "integer", float: "number", bool: "boolean", types.NoneType: "null"}
 
 
 def description() -> Schema:
     schemas: dict[str, Schema] = {}
     paths = {route.path: {"get": _operation(route, schemas)} for route in ROUTES}
     text = {"schema": {"type": "string"}}
-    paths[metrics.PATH] = _plain("metrics", "The metrics.", {metrics.OPENMETRICS: text, metrics.PROMETHEUS: text})
-    paths[PATH] = _plain("openapi", "This description.", {JSON: {"schema": {"type": "object"}}})
+    paths[metrics.PATH] = _simple_path("metrics", "The metrics.", {metrics.OPENMETRICS: text, metrics.PROMETHEUS: text})
+    paths[PATH] = _simple_path("openapi", "This description.", {JSON: {"schema": {"type": "object"}}})
     about = "HTTP on the Unix socket api.sock in the switch's run directory. Later versions may add keys to objects."
     return {
         "openapi": "3.1.0",
@@ -32,12 +32,13 @@ def description() -> Schema:
     }
 
 
-def _plain(name: str, summary: str, content: Schema) -> Schema:
+def _simple_path(name: str, summary: str, content: Schema) -> Schema:
+    """Return the path item of an endpoint that has no parameters and is not in `ROUTES`."""
     responses = {"200": {"description": summary, "content": content}}
     return {"get": {"operationId": name, "summary": summary, "responses": responses}}
 
 
-def _operation(route: Route, schemas: dict[str, Schema]) -> Schema:
+def _operation(route: ApiRoute, schemas: dict[str, Schema]) -> Schema:
     return {
         "operationId": route.name,
         "summary": route.summary,
@@ -52,11 +53,11 @@ def _operation(route: Route, schemas: dict[str, Schema]) -> Schema:
     }
 
 
-def _parameter(route: Route, parameter: Parameter) -> Schema:
+def _parameter(route: ApiRoute, parameter: Parameter) -> Schema:
     in_path = route.has_in_path(parameter)
     schema = _schema(parameter.kind, {})
     if parameter.kind is int:
-        schema |= {"minimum": 1, "maximum": parameter.most}
+        schema |= {"minimum": 1, "maximum": parameter.maximum}
     if parameter.choices:
         schema.get("items", schema)["enum"] = list(parameter.choices)
     return {
@@ -69,7 +70,7 @@ def _parameter(route: Route, parameter: Parameter) -> Schema:
 
 
 def _schema(kind: Any, schemas: dict[str, Schema]) -> Schema:
-    """The JSON Schema of a type. Those of the objects that it names go into `schemas`."""
+    """Return the JSON Schema of a Python type. Each TypedDict is added to `schemas` and referenced from there."""
     origin, arguments = get_origin(kind), get_args(kind)
     if origin is NotRequired:
         return _schema(arguments[0], schemas)
@@ -89,4 +90,4 @@ def _schema(kind: Any, schemas: dict[str, Schema]) -> Schema:
             "required": sorted(kind.__required_keys__),
         }
         return {"$ref": f"#/components/schemas/{kind.__name__}"}
-    return {} if kind is Any else {"type": _PLAIN[kind]}
+    return {} if kind is Any else {"type": _SCALAR_TYPES[kind]}

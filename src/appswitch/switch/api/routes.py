@@ -1,4 +1,7 @@
-"""What the API can be asked: paths, their parameters, and the requests to the control socket that answer them."""
+"""The endpoints of the HTTP API: their paths and parameters, and the control socket requests that answer them.
+
+`server` dispatches HTTP requests with `find`, and `openapi` generates the API's description from `ROUTES`.
+"""
 
 from __future__ import annotations
 
@@ -31,74 +34,82 @@ from appswitch.model import app_tags
 from appswitch.model.event import KINDS
 from appswitch.model.flow import DEFAULT_LIMIT, MAX_LIMIT, VERDICTS, matches
 from appswitch.switch.api import documents, streams
-from appswitch.switch.api.web import Refused
+from appswitch.switch.api.web import HttpRefusal
 from appswitch.text.number import whole
 
-#: Gives the result of a request to the control socket.
+#: Sends a request to the switch's control socket, and returns its result.
 Ask = Callable[[ControlRequest], Any]
 Arguments = dict[str, Any]
-Answer = Callable[[Ask, Arguments], Any]
-_TRUTH = {"true": True, "1": True, "": True, "false": False, "0": False}
+Handler = Callable[[Ask, Arguments], Any]
+_BOOLEANS = {"true": True, "1": True, "": True, "false": False, "0": False}
 
 
 @dataclass(frozen=True, slots=True)
 class Parameter:
-    """`kind`: str, bool, list[str], or int from 1 to `most`. `key`: its field in the request, if that differs."""
+    """A query or path parameter. `kind` is str, bool, list[str], or int with a range from 1 to `maximum`.
+
+    `key` is the name of its field in the control request, if that differs from `name`.
+    """
 
     name: str
     meaning: str
     kind: Any = str
-    most: int = 0
+    maximum: int = 0
     choices: tuple[str, ...] = ()
     key: str = ""
 
-    def read(self, texts: list[str]) -> Any:
-        """Refused."""
+    def parse(self, texts: list[str]) -> Any:
+        """Convert the values given for this parameter. Raises HttpRefusal if they are invalid."""
         if self.kind == list[str]:
-            return [replace(self, kind=str).read([text]) for text in texts]
+            return [replace(self, kind=str).parse([text]) for text in texts]
         if len(texts) > 1:
-            raise Refused(HTTPStatus.BAD_REQUEST, f"{self.name} was given twice")
-        word = texts[0].strip().lower()
-        found: object
+            raise HttpRefusal(HTTPStatus.BAD_REQUEST, f"{self.name} was given twice")
+        text_value = texts[0].strip().lower()
+        value: object
         if self.kind is int:
-            found, takes = whole(word, 1, self.most), f"a number from 1 to {self.most}"
+            value, expected = whole(text_value, 1, self.maximum), f"a number from 1 to {self.maximum}"
         elif self.kind is bool:
-            found, takes = _TRUTH.get(word), "true or false"
+            value, expected = _BOOLEANS.get(text_value), "true or false"
         elif self.choices:
-            found, takes = word if word in self.choices else None, f"one of {', '.join(self.choices)}"
+            value, expected = text_value if text_value in self.choices else None, f"one of {', '.join(self.choices)}"
         else:
             return texts[0]
-        if found is None:
-            raise Refused(HTTPStatus.BAD_REQUEST, f"{self.name} takes {takes}, not {texts[0][:80]!r}")
-        return found
+        if value is None:
+            raise HttpRefusal(HTTPStatus.BAD_REQUEST, f"{self.name} takes {expected}, not {texts[0][:80]!r}")
+        return value
 
 
 @dataclass(frozen=True, slots=True)
-class Route:
-    """`command` prints the same `document`. The answer of a stream yields lists of such documents."""
+class ApiRoute:
+    """One GET endpoint. `document` is the type of its response, which the CLI command `command` also prints.
+
+    If `stream` is set, `handler` yields lists of such documents.
+    """
 
     path: str
     command: str
     summary: str
     document: Any
-    answer: Answer
+    handler: Handler
     parameters: tuple[Parameter, ...] = ()
     stream: bool = False
 
     @property
     def name(self) -> str:
-        """That of its method in `appswitch.client`, too."""
+        """The OpenAPI operation id, which is also the name of the method in `appswitch.client`."""
         return ("follow_" if self.stream else "") + self.path.split("/")[2]
 
     def has_in_path(self, parameter: Parameter) -> bool:
         return f"{{{parameter.name}}}" in self.path
 
 
-def _asking(build: Callable[..., ControlRequest], finish: Callable[[Any], Any] = lambda found: found) -> Answer:
-    return lambda ask, arguments: finish(ask(build(**arguments)))
+def _forward(build: Callable[..., ControlRequest], transform: Callable[[Any], Any] = lambda found: found) -> Handler:
+    """Return a handler that builds a control request from the arguments, sends it, and transforms the result."""
+    return lambda ask, arguments: transform(ask(build(**arguments)))
 
 
 def _services(ask: Ask, arguments: Arguments) -> Any:
+    """Return the service instances that match all the given filters."""
     return [
         row
         for row in ask(ListServices())
@@ -110,10 +121,10 @@ def _services(ask: Ask, arguments: Arguments) -> Any:
     ]
 
 
-def _recorded(
-    kind: type[HistoryQuery], what: str, document: Any, *filters: Parameter, all_hosts: bool = False
-) -> tuple[Route, Route]:
-    """The list and the stream of flows, or of events."""
+def _history_routes(
+    kind: type[HistoryQuery], subject: str, document: Any, *filters: Parameter, all_hosts: bool = False
+) -> tuple[ApiRoute, ApiRoute]:
+    """Return the list route and the stream route for flows or for events."""
     name = kind.op
     parameters = (
         *filters,
@@ -127,30 +138,36 @@ def _recorded(
         replace(_ALL_HOSTS, meaning=f"Ask all hosts of the cluster; {str(all_hosts).lower()} by default."),
     )
 
-    def question(arguments: Arguments, limit: int) -> HistoryQuery:
+    def build_query(arguments: Arguments, limit: int) -> HistoryQuery:
         return kind(all_hosts=all_hosts, limit=MAX_LIMIT if "seconds" in arguments else limit) | kind(**arguments)
 
     def listing(ask: Ask, arguments: Arguments) -> Any:
-        return ask(question(arguments, DEFAULT_LIMIT))[name]
+        return ask(build_query(arguments, DEFAULT_LIMIT))[name]
 
     def follow(ask: Ask, arguments: Arguments) -> Any:
-        return streams.follow(ask, question(arguments, 0))
+        return streams.follow(ask, build_query(arguments, 0))
 
-    summary = f"{what}, one on each line as they happen. Past ones come first if seconds or limit is given."
+    summary = f"{subject}, one on each line as they happen. Past ones come first if seconds or limit is given."
     return (
-        Route(f"/v1/{name}", name, f"{what}, the oldest first.", list[document], listing, parameters),
-        Route(f"/v1/{name}/stream", f"{name} -f", summary, document | documents.Gap, follow, parameters, stream=True),
+        ApiRoute(f"/v1/{name}", name, f"{subject}, the oldest first.", list[document], listing, parameters),
+        ApiRoute(
+            f"/v1/{name}/stream", f"{name} -f", summary, document | documents.Gap, follow, parameters, stream=True
+        ),
     )
 
 
 _SECONDS = Parameter("seconds", "Only those of the last N seconds.", int, 10**9)
 _ALL_HOSTS = Parameter("all_hosts", "Ask all hosts of the cluster.", bool)
 ROUTES = (
-    Route("/v1/status", "status", "The switch's status.", documents.Status, _asking(GetStatus, listings.status)),
-    Route(
-        "/v1/programs", "ps", "This host's programs.", list[documents.Program], _asking(ListPrograms, listings.programs)
+    ApiRoute("/v1/status", "status", "The switch's status.", documents.Status, _forward(GetStatus, listings.status)),
+    ApiRoute(
+        "/v1/programs",
+        "ps",
+        "This host's programs.",
+        list[documents.Program],
+        _forward(ListPrograms, listings.programs),
     ),
-    Route(
+    ApiRoute(
         "/v1/services",
         "services",
         "The instances on all hosts.",
@@ -164,76 +181,76 @@ ROUTES = (
             Parameter("tag", "With all of these tags, such as tier=db or tier=*.", list[str]),
         ),
     ),
-    Route("/v1/members", "members", "The hosts of the cluster.", list[documents.Member], _asking(ListMembers)),
-    Route(
-        "/v1/denials", "denials", "The connections that policy denied.", list[documents.Denial], _asking(ListDenials)
+    ApiRoute("/v1/members", "members", "The hosts of the cluster.", list[documents.Member], _forward(ListMembers)),
+    ApiRoute(
+        "/v1/denials", "denials", "The connections that policy denied.", list[documents.Denial], _forward(ListDenials)
     ),
-    Route(
+    ApiRoute(
         "/v1/connections",
         "ps --connections",
         "The ends of open connections on this host.",
         list[documents.Connection],
-        _asking(partial(ListPrograms, connections=True)),
+        _forward(partial(ListPrograms, connections=True)),
     ),
-    Route(
+    ApiRoute(
         "/v1/ports/{port}",
         "ps --port PORT",
         "The processes that listen at a port.",
         list[documents.PortOwner],
-        _asking(ListPrograms, listings.programs),
+        _forward(ListPrograms, listings.programs),
         (Parameter("port", "Of TCP or UDP, or a published one.", int, 65535),),
     ),
-    Route(
+    ApiRoute(
         "/v1/inspect/{target}",
         "inspect TARGET",
         "The details of one service or program.",
         documents.Inspection,
-        _asking(Inspect, listings.inspection),
+        _forward(Inspect, listings.inspection),
         (Parameter("target", "A name, part (shop%2Fapi), virtual IP, program id, pid or instance."),),
     ),
-    Route(
+    ApiRoute(
         "/v1/resolve/{target}",
         "resolve TARGET",
         "What a connection would do, and why.",
         documents.Resolution,
-        _asking(ResolveTarget),
+        _forward(ResolveTarget),
         (
             Parameter("target", "NAME, NAME:PORT or a virtual IP."),
             Parameter("client", "Ask as this program of this host.", key="as_"),
             Parameter("tag", "Without a client: ask as a program with these tags.", list[str], key="tags"),
         ),
     ),
-    Route(
+    ApiRoute(
         "/v1/keys",
         "key list",
         "The names of the cluster's keys; for the switch's owner and root.",
         list[documents.Key],
-        _asking(partial(ManageKeys, action="list")),
+        _forward(partial(ManageKeys, action="list")),
     ),
-    Route(
+    ApiRoute(
         "/v1/policy",
         "policy show",
         "The policy in force; null when there is none.",
         documents.Policy | None,
-        _asking(partial(ManagePolicy, action="show", version=None)),
+        _forward(partial(ManagePolicy, action="show", version=None)),
         (Parameter("version", "Another version, by its number or id."),),
     ),
-    Route(
+    ApiRoute(
         "/v1/policies",
         "policy history",
         "The last versions of the policy.",
         list[documents.Policy],
-        _asking(partial(ManagePolicy, action="history")),
+        _forward(partial(ManagePolicy, action="history")),
     ),
-    Route(
+    ApiRoute(
         "/v1/traffic",
         "top",
         "Rates, open connections and set-up times, by service and by client.",
         documents.Traffic,
-        _asking(GetTraffic),
+        _forward(GetTraffic),
         (_SECONDS, _ALL_HOSTS),
     ),
-    *_recorded(
+    *_history_routes(
         ListFlows,
         "Connects and conversations",
         documents.Flow,
@@ -241,7 +258,7 @@ ROUTES = (
         Parameter("service", "A name, a pattern or an address."),
         Parameter("verdict", "With one of these verdicts.", list[str], choices=VERDICTS, key="verdicts"),
     ),
-    *_recorded(
+    *_history_routes(
         ListEvents,
         "What was added, removed or changed",
         documents.Event,
@@ -253,20 +270,25 @@ ROUTES = (
 _PATTERNS = [(re.compile(re.sub(r"\{(\w+)\}", r"(?P<\1>[^/]+)", route.path) + "/?"), route) for route in ROUTES]
 
 
-def find(path: str, query: str) -> tuple[Route, Arguments]:
-    """The route, and its arguments by their fields in the request. Refused."""
+def find(path: str, query: str) -> tuple[ApiRoute, Arguments]:
+    """Return the matching route, and its arguments keyed by control request field. Raises HttpRefusal if invalid."""
     for pattern, route in _PATTERNS:
         if match := pattern.fullmatch(path):
             given = parse_qs(query, keep_blank_values=True)
             _check_names(route, list(given))
             given |= {name: [unquote(text)] for name, text in match.groupdict().items()}
-            return route, {p.key or p.name: p.read(given[p.name]) for p in route.parameters if p.name in given}
-    raise Refused(HTTPStatus.NOT_FOUND, f"unknown path {path[:80]!r}: /openapi.json lists all")
+            return route, {
+                param.key or param.name: param.parse(given[param.name])
+                for param in route.parameters
+                if param.name in given
+            }
+    raise HttpRefusal(HTTPStatus.NOT_FOUND, f"unknown path {path[:80]!r}: /openapi.json lists all")
 
 
-def _check_names(route: Route, names: list[str]) -> None:
+def _check_names(route: ApiRoute, names: list[str]) -> None:
+    """Raise HttpRefusal if the route has no query parameter with one of these names."""
     known = [parameter.name for parameter in route.parameters if not route.has_in_path(parameter)]
     for name in names:
         if name not in known:
-            takes = ", ".join(known) or "none"
-            raise Refused(HTTPStatus.BAD_REQUEST, f"unknown parameter {name[:80]!r}: {route.path} takes {takes}")
+            accepted = ", ".join(known) or "none"
+            raise HttpRefusal(HTTPStatus.BAD_REQUEST, f"unknown parameter {name[:80]!r}: {route.path} takes {accepted}")

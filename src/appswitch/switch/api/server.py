@@ -1,4 +1,8 @@
-"""The API's process: it answers HTTP by asking the control socket, and ends when nobody has asked for a while."""
+"""The API process: answers HTTP requests by querying the switch's control socket.
+
+It serves the whole API on a Unix socket, and only the metrics on an optional TCP port. The supervisor starts it for the
+first client, and it exits when it has been idle for a while.
+"""
 
 from __future__ import annotations
 
@@ -20,62 +24,64 @@ from appswitch.control.paths import RunDir
 from appswitch.control.requests import ControlRequest
 from appswitch.linux import priority
 from appswitch.switch.api import documents, metrics, openapi, routes, web
-from appswitch.switch.api.web import Refused, Request, Response
+from appswitch.switch.api.web import HttpRefusal, HttpRequest, Response
 from appswitch.text.documents import indented
 
-#: Seconds without a client after which the process ends: more than lie between two usual scrapes.
-_IDLE = 150.0
-#: Seconds for which the port answers with the same metrics: strangers may reach it, and each reading costs processes.
-_FRESH = 1.0
-#: Sentences in the header of warnings at most.
-_WARNINGS = 10
+#: Seconds without a client until the process exits. This is longer than the usual interval between scrapes.
+_IDLE_TIMEOUT = 150.0
+#: Seconds for which the TCP port caches the metrics. Anyone may reach it, and each collection forks processes.
+_METRICS_CACHE_SECONDS = 1.0
+#: The maximum number of messages in the warnings header.
+_MAX_WARNINGS = 10
 
 
-def run(run_dir: RunDir, api: int | None, port: int | None) -> None:
-    """Serve the listeners with these descriptors."""
+def run(run_dir: RunDir, api_fd: int | None, metrics_fd: int | None) -> None:
+    """Serve the API socket and the metrics port, given as listening descriptors, until the process is idle."""
     priority.reset_priority()
     applications: dict[socket.socket, web.Application] = {}
-    if api is not None:
-        applications[socket.socket(fileno=api)] = partial(_answer, run_dir)
-    if port is not None:
-        applications[socket.socket(fileno=port)] = MetricsPort(partial(_ask, run_dir, os.geteuid())).answer
-    web.Server(applications).serve(_IDLE)
+    if api_fd is not None:
+        applications[socket.socket(fileno=api_fd)] = partial(_handle_api_request, run_dir)
+    if metrics_fd is not None:
+        applications[socket.socket(fileno=metrics_fd)] = MetricsPort(partial(_ask, run_dir, os.geteuid())).answer
+    web.HttpServer(applications).serve(_IDLE_TIMEOUT)
 
 
-def _answer(run_dir: RunDir, request: Request) -> Response:
+def _handle_api_request(run_dir: RunDir, request: HttpRequest) -> Response:
+    """Answer one request on the Unix socket, with the permissions of the calling user."""
     assert request.uid is not None
-    web.check_reads(request)
+    web.require_read_method(request)
     ask = partial(_ask, run_dir, request.uid)
     if request.path == metrics.PATH:
-        return _metrics(request, metrics.collect(ask))
+        return _metrics_response(request, metrics.collect(ask))
     if request.path == openapi.PATH:
-        return _document(openapi.description())
+        return _json_response(openapi.description())
     route, arguments = routes.find(request.path, request.query)
     if route.stream:
-        return Response(_lines(route.answer(ask, arguments)), web.JSON_LINES)
+        return Response(_json_lines(route.handler(ask, arguments)), web.JSON_LINES)
     headers = {}
 
-    def ask_and_note(query: ControlRequest) -> Any:
-        found = ask(query)
-        if isinstance(found, dict) and found.get("warnings"):
-            headers[documents.WARNINGS] = json.dumps(found["warnings"][:_WARNINGS])
-        return found
+    def ask_with_warnings(query: ControlRequest) -> Any:
+        """Send the query, and copy its warnings into the response's headers."""
+        result = ask(query)
+        if isinstance(result, dict) and result.get("warnings"):
+            headers[documents.WARNINGS] = json.dumps(result["warnings"][:_MAX_WARNINGS])
+        return result
 
-    return replace(_document(route.answer(ask_and_note, arguments)), headers=headers)
+    return replace(_json_response(route.handler(ask_with_warnings, arguments)), headers=headers)
 
 
-def _document(document: Any) -> Response:
+def _json_response(document: Any) -> Response:
     return Response(f"{indented(document)}\n".encode())
 
 
-def _lines(batches: Iterator[list[Any]]) -> Iterator[bytes]:
-    with suppress(Refused):  # the switch has gone: the stream ends
+def _json_lines(batches: Iterator[list[Any]]) -> Iterator[bytes]:
+    with suppress(HttpRefusal):  # the switch has stopped, so the stream ends
         for rows in batches:
             yield "".join(f"{json.dumps(row)}\n" for row in rows).encode()
 
 
 def _ask(run_dir: RunDir, caller: int, query: ControlRequest) -> Any:
-    """The result that this user would get at the control socket. Refused."""
+    """Send `query` to the control socket on behalf of the user `caller`. Raises HttpRefusal if it fails."""
     query.on_behalf_of = caller
     try:
         connection = client.connect(run_dir, uid=os.geteuid())
@@ -84,18 +90,18 @@ def _ask(run_dir: RunDir, caller: int, query: ControlRequest) -> Any:
         with connection:
             return connection.request(query)["result"]
     except client.Refused as error:
-        raise Refused(HTTPStatus.UNPROCESSABLE_ENTITY, str(error)) from None
+        raise HttpRefusal(HTTPStatus.UNPROCESSABLE_ENTITY, str(error)) from None
     except SwitchError as error:
-        raise Refused(HTTPStatus.SERVICE_UNAVAILABLE, str(error)) from None
+        raise HttpRefusal(HTTPStatus.SERVICE_UNAVAILABLE, str(error)) from None
 
 
-def _metrics(request: Request, families: list[metrics.Family]) -> Response:
+def _metrics_response(request: HttpRequest, families: list[metrics.Family]) -> Response:
     media_type = metrics.media_type(request.headers.get("accept", ""))
-    return Response(metrics.text(families, media_type).encode(), media_type)
+    return Response(metrics.render(families, media_type).encode(), media_type)
 
 
 class MetricsPort:
-    """The TCP port of `up --metrics`. It does not know who calls, so it tells nothing but the metrics."""
+    """Handles the TCP port of `up --metrics`. Its callers are not authenticated, so it serves only the metrics."""
 
     def __init__(self, ask: routes.Ask) -> None:
         self._ask = ask
@@ -103,16 +109,18 @@ class MetricsPort:
         self._families: list[metrics.Family] = []
         self._fresh_until = 0.0
 
-    def answer(self, request: Request) -> Response:
-        web.check_reads(request)
+    def answer(self, request: HttpRequest) -> Response:
+        web.require_read_method(request)
         if request.path != metrics.PATH:
-            raise Refused(HTTPStatus.NOT_FOUND, f"this port has only {metrics.PATH}")
+            raise HttpRefusal(HTTPStatus.NOT_FOUND, f"this port has only {metrics.PATH}")
         with self._lock:
             if time.monotonic() >= self._fresh_until:
                 try:
                     self._families = metrics.collect(self._ask)
-                except Refused:
-                    raise Refused(HTTPStatus.SERVICE_UNAVAILABLE, "the switch does not answer: see its log") from None
-                self._fresh_until = time.monotonic() + _FRESH
+                except HttpRefusal:
+                    raise HttpRefusal(
+                        HTTPStatus.SERVICE_UNAVAILABLE, "the switch does not answer: see its log"
+                    ) from None
+                self._fresh_until = time.monotonic() + _METRICS_CACHE_SECONDS
             families = self._families
-        return _metrics(request, families)
+        return _metrics_response(request, families)

@@ -1,4 +1,4 @@
-"""Flows and events as they happen: the control socket is asked again and again for what is new."""
+"""Streams flows and events to API clients, by polling the switch's control socket for new records."""
 
 from __future__ import annotations
 
@@ -10,22 +10,25 @@ from appswitch.control import wire
 from appswitch.control.requests import HistoryQuery
 from appswitch.model.flow import MAX_LIMIT
 
-#: Seconds between two questions.
-_EVERY = 0.25
+#: Seconds between two polls.
+_POLL_INTERVAL = 0.25
 
 
-def follow(ask: Callable[[HistoryQuery], Any], question: HistoryQuery) -> Iterator[list[Any]]:
-    """The rows that answer the question, then lists of new ones, often empty."""
-    operation = question.op
+def follow(ask: Callable[[HistoryQuery], Any], query: HistoryQuery) -> Iterator[list[Any]]:
+    """Return an endless iterator of batches: first the rows that match `query`, then the new rows of each poll.
 
-    def batches(found: wire.Message) -> Iterator[list[Any]]:
-        told: list[str] = []
+    A batch is often empty. New warnings and lost records appear in it as {"warning": ...} rows.
+    """
+    operation = query.op
+
+    def batches(result: wire.Message) -> Iterator[list[Any]]:
+        reported: list[str] = []
         while True:
-            gaps = [sentence for sentence in found["warnings"] if sentence not in told]
-            gaps += [f"{found['lost']} {operation} arrived too fast and were lost"] if found["lost"] else []
-            told = found["warnings"]
-            yield [*({"warning": sentence} for sentence in gaps), *found[operation]]
-            time.sleep(_EVERY)
-            found = ask(question | HistoryQuery(seconds=None, limit=MAX_LIMIT, cursor=found["cursor"]))
+            gaps = [warning for warning in result["warnings"] if warning not in reported]
+            gaps += [f"{result['lost']} {operation} arrived too fast and were lost"] if result["lost"] else []
+            reported = result["warnings"]
+            yield [*({"warning": warning} for warning in gaps), *result[operation]]
+            time.sleep(_POLL_INTERVAL)
+            result = ask(query | HistoryQuery(seconds=None, limit=MAX_LIMIT, cursor=result["cursor"]))
 
-    return batches(ask(question))  # asked now, so that a refusal gets its status
+    return batches(ask(query))  # the first query runs now, so that a refusal still determines the HTTP status

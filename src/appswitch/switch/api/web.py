@@ -1,4 +1,7 @@
-"""An HTTP server with limits, on h11's parser: a thread for each connection, one request on each."""
+"""A small HTTP server for the API and for `appswitch ui`, built on h11's parser.
+
+Each connection gets a thread and carries one request. Request size, time and the number of connections are limited.
+"""
 
 from __future__ import annotations
 
@@ -22,19 +25,19 @@ from appswitch.control import wire
 log = logging.getLogger("appswitch.api")
 
 JSON, JSON_LINES = "application/json", "application/x-ndjson"
-#: Bytes of a request's line and headers.
-HEAD_LIMIT = 64 << 10
-#: Seconds in which a client must send its request, and take each part of the answer.
-PATIENCE = 10.0
-#: Connections at a time: to one listener, and of one user or address.
-CONNECTIONS, CONNECTIONS_OF_PEER = 256, 32
+#: The maximum size in bytes of the request line and headers.
+MAX_HEAD_SIZE = 64 << 10
+#: Seconds that a client has to send its request, and to read each chunk of the response.
+CLIENT_TIMEOUT = 10.0
+#: The maximum number of concurrent connections to one listener: in total, and from one user or address.
+MAX_CONNECTIONS, MAX_CONNECTIONS_PER_PEER = 256, 32
 _END_OF_HEAD = re.compile(rb"\n\r?\n")
 _ORIGIN = re.compile(r"^https?://[^/?]*", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
-    """`path` and `query` are still percent-encoded. `uid`: who called, on a Unix socket.
+class HttpRequest:
+    """A parsed request. `path` and `query` are still percent-encoded. `uid` is the caller's, on a Unix socket.
 
     `headers` has lower-case names. The values of a repeated header are joined by commas.
     """
@@ -48,7 +51,7 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """A body in parts is a stream. It yields empty parts while it waits, so that it ends when its client goes."""
+    """A response. An iterator body is streamed; it must yield empty chunks while idle, so a disconnect is noticed."""
 
     body: bytes | Iterator[bytes]
     media_type: str = JSON
@@ -56,11 +59,11 @@ class Response:
     headers: Mapping[str, str] = field(default_factory=dict)
 
 
-class Refused(Exception):
-    """The request gets this status, and one sentence."""
+class HttpRefusal(Exception):
+    """Rejects a request with an HTTP status and an error message."""
 
-    def __init__(self, status: int, sentence: str) -> None:
-        super().__init__(sentence)
+    def __init__(self, status: int, message: str) -> None:
+        super().__init__(message)
         self.status = status
 
     def response(self) -> Response:
@@ -68,37 +71,42 @@ class Refused(Exception):
         return Response(json.dumps({"error": str(self)}).encode() + b"\n", JSON, self.status, headers)
 
 
-Application = Callable[[Request], Response]
+Application = Callable[[HttpRequest], Response]
 
 
-def check_reads(request: Request) -> None:
-    """Refused unless the method only reads."""
+def require_read_method(request: HttpRequest) -> None:
+    """Raise HttpRefusal unless the method is GET or HEAD."""
     if request.method not in ("GET", "HEAD"):
-        raise Refused(HTTPStatus.METHOD_NOT_ALLOWED, "nothing can be changed here: use GET")
+        raise HttpRefusal(HTTPStatus.METHOD_NOT_ALLOWED, "nothing can be changed here: use GET")
 
 
-class Server:
-    """Serves each listener with its application."""
+class HttpServer:
+    """Serves each listening socket with its `Application`, a function from request to response."""
 
     def __init__(self, applications: Mapping[socket.socket, Application]) -> None:
         self._applications = applications
-        self._open: dict[socket.socket, Counter[int | str]] = {listener: Counter() for listener in applications}
+        self._connection_counts: dict[socket.socket, Counter[int | str]] = {
+            listener: Counter() for listener in applications
+        }
         self._lock = threading.Lock()
 
-    def serve(self, idle: float | None = None) -> None:
-        """Return when no client is there and none has come for `idle` seconds, or when a listener is shut down."""
+    def serve(self, idle_timeout: float | None = None) -> None:
+        """Serve until a listener is shut down, or no client is connected and none came for `idle_timeout` seconds."""
         poll = select.poll()
         listeners = {listener.fileno(): listener for listener in self._applications}
         for listener in listeners.values():
             listener.setblocking(False)
             poll.register(listener, select.POLLIN)
-        while (ready := poll.poll(None if idle is None else 1000 * idle)) or any(self._open.values()):
+        while (ready := poll.poll(None if idle_timeout is None else 1000 * idle_timeout)) or any(
+            self._connection_counts.values()
+        ):
             for fd, events in ready:
                 if events & select.POLLHUP:
                     return
                 self._accept(listeners[fd])
 
     def _accept(self, listener: socket.socket) -> None:
+        """Accept a connection and start its thread, or reject it with 503 if a limit is reached."""
         try:
             sock, address = listener.accept()
         except OSError:
@@ -106,70 +114,74 @@ class Server:
             return
         peer = wire.credentials(sock)[1] if sock.family == socket.AF_UNIX else address[0]
         with self._lock:
-            counts = self._open[listener]
-            if counts.total() < CONNECTIONS and counts[peer] < CONNECTIONS_OF_PEER:
-                with suppress(RuntimeError):  # no thread can be had
-                    threading.Thread(target=self._attend, args=(listener, sock, peer), daemon=True).start()
+            counts = self._connection_counts[listener]
+            if counts.total() < MAX_CONNECTIONS and counts[peer] < MAX_CONNECTIONS_PER_PEER:
+                with suppress(RuntimeError):  # no thread can be started
+                    threading.Thread(target=self._serve_connection, args=(listener, sock, peer), daemon=True).start()
                     counts[peer] += 1
                     return
         with sock, suppress(OSError):
             sock.setblocking(False)
-            refusal = Refused(HTTPStatus.SERVICE_UNAVAILABLE, "too many connections are open at once: close some")
+            refusal = HttpRefusal(HTTPStatus.SERVICE_UNAVAILABLE, "too many connections are open at once: close some")
             _send(sock, refusal.response())
 
-    def _attend(self, listener: socket.socket, sock: socket.socket, peer: int | str) -> None:
+    def _serve_connection(self, listener: socket.socket, sock: socket.socket, peer: int | str) -> None:
         try:
-            with sock, suppress(OSError):  # the client has gone, or is too slow
-                _exchange(sock, self._applications[listener], peer if isinstance(peer, int) else None)
+            with sock, suppress(OSError):  # the client has disconnected or is too slow
+                _handle_request(sock, self._applications[listener], peer if isinstance(peer, int) else None)
         finally:
             with self._lock:
-                self._open[listener] -= Counter([peer])
+                self._connection_counts[listener] -= Counter([peer])
 
 
-def _exchange(sock: socket.socket, application: Application, uid: int | None) -> None:
+def _handle_request(sock: socket.socket, application: Application, uid: int | None) -> None:
+    """Read one request, and send the application's response or an error."""
     head, request = _receive_head(sock), None
     try:
         request = parse(head, uid)
         response = application(request)
-    except Refused as refusal:
+    except HttpRefusal as refusal:
         response = refusal.response()
     except Exception:
         log.exception("a request failed")
-        response = Refused(HTTPStatus.INTERNAL_SERVER_ERROR, "this request failed: see the log").response()
-    sock.settimeout(PATIENCE)
+        response = HttpRefusal(HTTPStatus.INTERNAL_SERVER_ERROR, "this request failed: see the log").response()
+    sock.settimeout(CLIENT_TIMEOUT)
     _send(sock, response, head_only=request is not None and request.method == "HEAD")
 
 
 def _receive_head(sock: socket.socket) -> bytes:
-    deadline, data = time.monotonic() + PATIENCE, b""
-    while len(data) <= HEAD_LIMIT and not _END_OF_HEAD.search(data):
-        if (left := deadline - time.monotonic()) <= 0:
+    """Read up to the blank line after the headers, or until the size limit is exceeded. Raises OSError on failure."""
+    deadline, data = time.monotonic() + CLIENT_TIMEOUT, b""
+    while len(data) <= MAX_HEAD_SIZE and not _END_OF_HEAD.search(data):
+        if (remaining := deadline - time.monotonic()) <= 0:
             raise TimeoutError
-        sock.settimeout(left)
-        if not (more := sock.recv(HEAD_LIMIT)):
+        sock.settimeout(remaining)
+        if not (chunk := sock.recv(MAX_HEAD_SIZE)):
             raise ConnectionResetError
-        data += more
+        data += chunk
     return data
 
 
-def parse(head: bytes, uid: int | None = None) -> Request:
-    """The request that begins with these bytes. Refused."""
-    if len(head) > HEAD_LIMIT:
-        raise Refused(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, f"a request may have {HEAD_LIMIT} bytes at most")
-    if b"\nhost:" not in head.lower():  # h11 would refuse it, but scripts that write requests by hand omit it
+def parse(head: bytes, uid: int | None = None) -> HttpRequest:
+    """Parse the request line and headers. Raises HttpRefusal if they are malformed or too large."""
+    if len(head) > MAX_HEAD_SIZE:
+        raise HttpRefusal(
+            HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, f"a request may have {MAX_HEAD_SIZE} bytes at most"
+        )
+    if b"\nhost:" not in head.lower():  # h11 requires Host in HTTP/1.1, but handwritten requests omit it
         head = head.replace(b" HTTP/1.1", b" HTTP/1.0", 1)
     parser, request = h11.Connection(h11.SERVER), None
     parser.receive_data(head)
     with suppress(h11.ProtocolError, ValueError):
         request = parser.next_event()
     if not isinstance(request, h11.Request):
-        raise Refused(HTTPStatus.BAD_REQUEST, "malformed HTTP request")
+        raise HttpRefusal(HTTPStatus.BAD_REQUEST, "malformed HTTP request")
     headers: dict[str, str] = {}
     for raw_name, raw_value in request.headers:
         name, value = raw_name.decode(), raw_value.decode("latin-1")
         headers[name] = f"{headers[name]}, {value}" if name in headers else value
     path, _, query = _ORIGIN.sub("", request.target.decode()).partition("?")
-    return Request(request.method.decode(), "/" + path.lstrip("/"), query, headers, uid)
+    return HttpRequest(request.method.decode(), "/" + path.lstrip("/"), query, headers, uid)
 
 
 def _send(sock: socket.socket, response: Response, *, head_only: bool = False) -> None:
@@ -187,9 +199,9 @@ def _send(sock: socket.socket, response: Response, *, head_only: bool = False) -
     sock.sendall("\r\n".join([*lines, "", ""]).encode(), socket.MSG_NOSIGNAL)
     if head_only:
         return
-    gone = select.poll()
-    gone.register(sock, select.POLLHUP)
-    for part in [body] if isinstance(body, bytes) else body:
-        if gone.poll(0):
+    hangup = select.poll()
+    hangup.register(sock, select.POLLHUP)
+    for chunk in [body] if isinstance(body, bytes) else body:
+        if hangup.poll(0):
             return
-        sock.sendall(part, socket.MSG_NOSIGNAL)
+        sock.sendall(chunk, socket.MSG_NOSIGNAL)

@@ -148,7 +148,8 @@ class Store:
         if document.owners and (hosts := owners.outdated_members(self.table)):
             raise SwitchError(
                 f"the policy has owners, which these members are too old to enforce, or have not yet said that they "
-                f"can: {owners.format_hosts(hosts)}. Run `appswitch up --upgrade` or `appswitch leave` there, then try again"
+                f"can: {owners.format_hosts(hosts)}. Run `appswitch up --upgrade` or `appswitch leave` there, "
+                "then try again"
             )
         return document
 

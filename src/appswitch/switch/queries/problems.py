@@ -1,4 +1,4 @@
-"""What is wrong, as `status` tells it: one sentence for each kind of thing."""
+"""Builds the list of problems that `appswitch status` shows: one message for each kind of problem."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _MAX_NAMES_LISTED = 3
 
 
 def problems(view: View, table: Table, rows: list[Service], status: Row) -> list[str]:
-    """`rows`: this host's."""
+    """Return the messages. `rows` are this host's services, and `status` is the rest of the status document."""
     members = table.members()
     host_states = {
         name: member["state"] for name, member in members.items() if member_list.is_switch(member) and not member["own"]
@@ -71,7 +71,10 @@ def problems(view: View, table: Table, rows: list[Service], status: Row) -> list
 
 
 def _contested_names(view: View, table: Table) -> list[str]:
-    """`run` refuses the second. But one that had lost its name to an owner gets it back when the policy changes."""
+    """Return the names that applications in different folders use at the same time.
+
+    `run` refuses the second one. But an application that lost its name to an owner regains it when the policy changes.
+    """
     files: defaultdict[str, set[str]] = defaultdict(set)
     for entry in view.entries:
         if (app_files := app_tags.file_digests(entry.identity.tags)) and not owners.refusal(table, entry):
@@ -80,6 +83,7 @@ def _contested_names(view: View, table: Table) -> list[str]:
 
 
 def _summarize(description: str, names: Iterable[str], command: str) -> list[str]:
+    """Return one message that lists the first few `names` and points to `command`, or none if there are no names."""
     unique = sorted(set(names))
     more = f" and {len(unique) - _MAX_NAMES_LISTED} more" if len(unique) > _MAX_NAMES_LISTED else ""
     return (

@@ -1,4 +1,6 @@
-"""The standby process serves the programs of a switch that is down, until the next switch adopts them.
+"""The standby process, which serves running programs after `down --force` until the next switch adopts them.
 
-Without it the kernel fails every trapped call with ENOSYS, for good (seccomp_unotify(2)), and servers spin on accept().
+Without it, the kernel would permanently fail their trapped calls with ENOSYS (seccomp_unotify(2)), and servers would
+spin on accept(). `process` is its event loop, `snapshot` the state that it takes over and hands on, and `directory` its
+run directory, where the next switch finds it.
 """

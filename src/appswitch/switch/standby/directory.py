@@ -1,6 +1,7 @@
-"""RUN_DIR.standby: the standby process's own run directory, which it keeps locked.
+"""Manages RUN_DIR.standby, the run directory of the process that serves programs while their switch is down.
 
-It also preserves two things that programs have mounted: `resolv.conf`, and the mount point `stats` (as `aside`).
+The next switch connects to a socket in it to adopt the programs. It also preserves two inodes that the programs' mounts
+depend on: the file `resolv.conf`, and the mount point `stats`, which is named `aside` here.
 """
 
 from __future__ import annotations
@@ -23,32 +24,33 @@ _SOCKET = "adopt.sock"
 _AT_FDCWD, _RENAME_EXCHANGE = -100, 2
 
 
-class Directory:
-    """An open standby directory. Raises OSError, or SwitchError if others can write to it."""
+class StandbyDirectory:
+    """An open standby directory. Raises OSError if it cannot be opened, or SwitchError if it is not private."""
 
     def __init__(self, path: str) -> None:
         self.run_dir = RunDir(path)
         self.fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
-        found = os.fstat(self.fd)
-        if found.st_uid != os.geteuid() or found.st_mode & 0o077:
+        stat = os.fstat(self.fd)
+        if stat.st_uid != os.geteuid() or stat.st_mode & 0o077:
             self.close()
             raise SwitchError(f"{path} is not a private directory of user {os.geteuid()}")
         self._address = f"/proc/self/fd/{self.fd}/{_SOCKET}"  # the full path may be too long for a socket
 
     @classmethod
-    def of(cls, switch: RunDir) -> Directory:
+    def of(cls, switch: RunDir) -> StandbyDirectory:
+        """Open the existing standby directory of this switch."""
         return cls(switch.standby)
 
     @classmethod
-    def create(cls, switch: RunDir | None) -> Directory:
-        """For None it is a temporary directory, which no switch adopts."""
+    def create(cls, switch: RunDir | None) -> StandbyDirectory:
+        """Create the standby directory of `switch`. For None, create a temporary one that no switch will adopt."""
         if switch is None:
             return cls(tempfile.mkdtemp(prefix="appswitch-standby-"))
         os.mkdir(switch.standby, 0o700)
         return cls.of(switch)
 
     def set_up(self) -> socket.socket:
-        """Lock it against cleaners of /tmp (tmpfiles.d(5)), and fill it. Returns the listener for the next switch."""
+        """Lock the directory against /tmp cleaners (tmpfiles.d(5)) and populate it. Return the adoption listener."""
         fcntl.flock(self.fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         with ExitStack() as on_failure:
             listener = on_failure.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET))
@@ -68,15 +70,17 @@ class Directory:
         return True
 
     def take_mounted(self, switch: RunDir) -> None:
-        """Save what programs have mounted from a run directory that is about to be removed."""
-        with suppress(OSError):  # another file system
+        """Move the mounted inodes here from a switch's run directory that is about to be removed."""
+        with suppress(OSError):  # fails if they are on another file system
             os.rename(switch.resolv_conf, self.run_dir.resolv_conf)
             os.rename(switch.stats, f"{self.run_dir}/aside")
             for path in Path(self.run_dir.path, "aside").iterdir():
                 path.unlink()
 
     def return_mounted(self, switch: RunDir) -> None:
-        """Put it in place in a new switch's directory, with that switch's contents. Raises OSError."""
+        """Move the mounted inodes into a new switch's run directory, keeping its contents. Raises OSError on
+        failure.
+        """
         resolv_conf.write_over(self.run_dir.resolv_conf, Path(switch.resolv_conf).read_text())
         os.replace(self.run_dir.resolv_conf, switch.resolv_conf)
         aside = f"{self.run_dir}/aside"
@@ -85,7 +89,7 @@ class Directory:
         libc.call("renameat2", _AT_FDCWD, os.fsencode(aside), _AT_FDCWD, os.fsencode(switch.stats), _RENAME_EXCHANGE)
 
     def remove(self) -> None:
-        """Does nothing if another directory has replaced it."""
+        """Delete the directory, unless another one has replaced it at the same path."""
         with suppress(OSError):
             if os.path.samestat(os.lstat(self.run_dir.path), os.fstat(self.fd)):
                 shutil.rmtree(self.run_dir.path)

@@ -1,6 +1,7 @@
-"""The standby process: a trap worker that makes no new connections and is its own supervisor.
+"""The standby process, which answers the programs' trapped system calls while their switch is down.
 
-Every other call works as usual, so servers wait in accept() or epoll_wait(), and open connections keep their addresses.
+It is a trap worker that refuses new connections and acts as its own supervisor. All other calls work as usual, so
+servers wait in accept() or epoll_wait(), and open connections keep their addresses.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from appswitch.relay import packets
 from appswitch.switch import logfile
 from appswitch.switch.fd_store import FdStore, StoredItem, with_prefix
 from appswitch.switch.registry import ProgramEntry
-from appswitch.switch.standby.directory import Directory
+from appswitch.switch.standby.directory import StandbyDirectory
 from appswitch.switch.standby.snapshot import Snapshot, entries_of, item_of
 from appswitch.switch.supervisor import introductions
 from appswitch.trap.loop import WorkerLoop
@@ -40,56 +41,58 @@ from appswitch.trap.supervisor_link import SupervisorLink
 log = logging.getLogger("appswitch.standby")
 
 NAME = "appswitch-stby"
-#: The next switch sends this when it holds everything. Until then the programs stay here.
+#: The next switch sends this once it has received everything. Until then, this process keeps the programs.
 COMMIT = b"commit"
-_WORKER = "worker/0/"
+_WORKER_PREFIX = "worker/0/"
 
 
 class _LocalLink(SupervisorLink):
-    """Keeps in this process what a worker asks its supervisor to keep."""
+    """Replaces a worker's link to the supervisor: it stores the worker's descriptors in this process instead."""
 
-    def __init__(self, kept: FdStore, forgotten: Callable[[str], None]) -> None:
-        self._kept, self._forgotten = kept, forgotten
+    def __init__(self, fd_store: FdStore, on_forgotten: Callable[[str], None]) -> None:
+        self._fd_store, self._on_forgotten = fd_store, on_forgotten
 
     def send(self, message: Message) -> None:
-        """Nobody listens."""
+        """Discard the message, because there is no supervisor."""
 
     def store(self, key: str, number: int, fds: list[int]) -> None:
         copies = [os.dup(fd) for fd in fds if fd >= 0]
-        _drop(self._kept, _WORKER + key)
-        self._kept[_WORKER + key] = StoredItem({"number": number}, copies)
+        _drop(self._fd_store, _WORKER_PREFIX + key)
+        self._fd_store[_WORKER_PREFIX + key] = StoredItem({"number": number}, copies)
 
     def forget(self, key: str) -> None:
-        _drop(self._kept, _WORKER + key)
-        self._forgotten(key)
+        _drop(self._fd_store, _WORKER_PREFIX + key)
+        self._on_forgotten(key)
 
 
 class Standby(WorkerLoop):
-    """`switch` is the run directory of the switch that went down."""
+    """The event loop of the standby process. `switch` is the run directory of the switch that went down."""
 
-    def __init__(self, directory: Directory, switch: RunDir, settings: WorkerSettings) -> None:
+    def __init__(self, directory: StandbyDirectory, switch: RunDir, settings: WorkerSettings) -> None:
         self._directory, self._switch = directory, switch
-        self._held: FdStore = {}
-        #: The descriptor and watch of each program's network device.
+        self._fd_store: FdStore = {}
+        #: The descriptor and event watch of each program's network device, by program number.
         self._devices: dict[int, tuple[int, int]] = {}
-        super().__init__(_LocalLink(self._held, self._forgotten), settings)
+        super().__init__(_LocalLink(self._fd_store, self._on_forgotten), settings)
         self._worker.decide = lambda program, destination, port: Refuse(NO_LISTENER)
-        self._worker.listeners.changed = lambda row: None  # no container's port is published
+        self._worker.listeners.changed = lambda row: None  # container ports are not published
 
-    def serve(self, snapshot: Snapshot, listener: socket.socket, terminated: int) -> NoReturn:
-        self._held["numbers"] = snapshot.items["numbers"]
+    def serve(self, snapshot: Snapshot, listener: socket.socket, sigterm_fd: int) -> NoReturn:
+        """Attach the snapshot's programs and run the loop. `sigterm_fd` is a signalfd for SIGTERM."""
+        self._fd_store["numbers"] = snapshot.items["numbers"]
         for entry in entries_of(snapshot.items):
-            self._take(entry, snapshot.for_worker(entry.number))
+            self._adopt_program(entry, snapshot.for_worker(entry.number))
         self._events.watch(listener.fileno(), lambda _: self._hand_over(listener))
-        self._events.watch(terminated, lambda _: self._exit())
+        self._events.watch(sigterm_fd, lambda _: self._exit())
         if not self._worker.programs:
             self._exit()
-        self.run_in_python()  # the compiled core would make its own decisions
+        self.run_in_python()  # the compiled core would bypass the `decide` override
 
-    def _take(self, entry: ProgramEntry, kept: dict[str, list[int]]) -> None:
-        self._held[f"program/{entry.number}"] = item_of(entry)
-        self._stored[entry.number] = kept
-        for key, fds in kept.items():
+    def _adopt_program(self, entry: ProgramEntry, stored: dict[str, list[int]]) -> None:
+        """Attach one program, without `--wait-for` and health checks. `stored` has its last worker's descriptors."""
+        self._fd_store[f"program/{entry.number}"] = item_of(entry)
+        self._stored[entry.number] = stored
+        for key, fds in stored.items():
             self._supervisor.store(key, entry.number, fds)
         [fd] = entry.fds["device"]
         self._devices[entry.number] = fd, self._events.watch(fd, partial(self._refuse_packet, entry))
@@ -100,10 +103,10 @@ class Standby(WorkerLoop):
         self._attach(message)
 
     def _start_serving(self, program: TrappedProgram, message: messages.AttachProgram) -> None:
-        """No health checks run, and no ports are published."""
+        """Do nothing: on standby, no health checks run and no ports are published."""
 
     def _refuse_packet(self, entry: ProgramEntry, _events: int) -> None:
-        """Answer a datagram with an ICMP error, so that DNS and UDP clients fail at once."""
+        """Answer a datagram with an ICMP error, so that DNS and UDP clients fail immediately."""
         fd, watch = self._devices[entry.number]
         try:
             packet = packets.parse(device.read_frame(fd)[device.PREFIX_SIZE[entry.device] :])
@@ -120,24 +123,25 @@ class Standby(WorkerLoop):
             with suppress(OSError):
                 device.write_packet(fd, entry.device, refusal)
 
-    def _forgotten(self, key: str) -> None:
+    def _on_forgotten(self, key: str) -> None:
         self._events.call_later(0, partial(self._worker.listeners.reserved_ports.forgotten, key))
 
     def _detach(self, program: TrappedProgram) -> None:
+        """Release everything held for a program that has exited, and exit if it was the last one."""
         super()._detach(program)
-        item = self._held[f"program/{program.number}"]
-        for group in ProgramEntry.of(program.number, item.document, item.fds).fds.get("cgroup", ()):
-            _remove_group(group)
+        item = self._fd_store[f"program/{program.number}"]
+        for cgroup_fd in ProgramEntry.of(program.number, item.document, item.fds).fds.get("cgroup", ()):
+            _remove_cgroup(cgroup_fd)
         if not self._worker.programs:
             self._exit()
         self._events.unwatch(*self._devices.pop(program.number))
-        _drop(self._held, f"program/{program.number}")
-        for key, item in with_prefix(self._held, _WORKER).items():
+        _drop(self._fd_store, f"program/{program.number}")
+        for key, item in with_prefix(self._fd_store, _WORKER_PREFIX).items():
             if item.document["number"] == program.number:
-                _drop(self._held, _WORKER + key)
+                _drop(self._fd_store, _WORKER_PREFIX + key)
 
     def _hand_over(self, listener: socket.socket) -> None:
-        """Calls wait meanwhile. If the switch fails before it commits, this process carries on."""
+        """Send the programs to a new switch while their calls wait. If it fails before COMMIT, keep serving them."""
         try:
             with listener.accept()[0] as sock:
                 pid, uid = wire.credentials(sock)
@@ -145,7 +149,7 @@ class Standby(WorkerLoop):
                 if uid != os.geteuid() or program_cgroup.namespace_of(pid) != procfs.network_namespace(os.getpid()):
                     log.warning("process %d cannot adopt programs: it has another user or network namespace", pid)
                     return
-                Snapshot.capture(self._held, self._directory.run_dir, self._worker.table).send(sock)
+                Snapshot.capture(self._fd_store, self._directory.run_dir, self._worker.table).send(sock)
                 if sock.recv(len(COMMIT)) == COMMIT:
                     self._exit()
         except OSError as error:
@@ -153,35 +157,37 @@ class Standby(WorkerLoop):
 
     def _exit(self) -> NoReturn:
         self._directory.remove()
-        os.closerange(3, max(map(int, os.listdir("/proc/self/fd"))) + 1)  # nobody must wait for the control group
+        # Close first, so that nobody waits for the cgroup's removal.
+        os.closerange(3, max(map(int, os.listdir("/proc/self/fd"))) + 1)
         control_groups.leave_and_remove(self._switch.path)
         os._exit(0)
 
 
-def _remove_group(group: int) -> None:
-    """Its last process leaves it a moment after the filter is released."""
+def _remove_cgroup(cgroup_fd: int) -> None:
+    """Remove a program's cgroup. This retries because the last process leaves it just after releasing the filter."""
     for _ in range(100):
-        if program_cgroup.remove(group):
+        if program_cgroup.remove(cgroup_fd):
             return
         time.sleep(0.002)
 
 
-def _drop(kept: FdStore, key: str) -> None:
-    for fd in kept.pop(key, StoredItem()).fds:
+def _drop(fd_store: FdStore, key: str) -> None:
+    """Remove `key` from the store, and close its descriptors."""
+    for fd in fd_store.pop(key, StoredItem()).fds:
         os.close(fd)
 
 
 def run(
-    snapshot: Snapshot, directory: Directory, listener: socket.socket, switch: RunDir, settings: WorkerSettings
+    snapshot: Snapshot, directory: StandbyDirectory, listener: socket.socket, switch: RunDir, settings: WorkerSettings
 ) -> NoReturn:
     """Serve until a switch adopts the programs, the last one exits, or SIGTERM arrives."""
-    terminated = signalfd.block_all(signal.SIGTERM)
+    sigterm_fd = signalfd.block_all(signal.SIGTERM)
     os.setsid()
-    # Whoever reads the output of `up --foreground` must see its end.
-    with open(os.devnull, "r+b") as nothing, open(directory.run_dir.log, "ab") as errors:
-        for number, file in enumerate((nothing, nothing, errors)):
+    # Release the standard streams, so that a reader of the output of `up --foreground` sees end of file.
+    with open(os.devnull, "r+b") as devnull, open(directory.run_dir.log, "ab") as errors:
+        for number, file in enumerate((devnull, devnull, errors)):
             os.dup2(file.fileno(), number)
     logging.root.handlers.clear()
     logfile.configure(directory.run_dir.log, logging.WARNING)
     Path(directory.run_dir.pids).write_bytes(array("Q", [*snapshot.pids, os.getpid()]))
-    Standby(directory, switch, settings).serve(snapshot, listener, terminated)
+    Standby(directory, switch, settings).serve(snapshot, listener, sigterm_fd)

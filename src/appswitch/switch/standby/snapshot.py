@@ -1,6 +1,6 @@
-"""The state of running programs, as it moves from a switch to the standby process and on to the next switch.
+"""The state of running programs, which a stopping switch passes to the standby process, and that to the next switch.
 
-It holds nothing of a switch's settings, policy or cluster, and no port of the host.
+It contains none of the switch's settings, policy or cluster state, and no sockets on ports of the host.
 """
 
 from __future__ import annotations
@@ -30,21 +30,21 @@ from appswitch.trap import inheritance, waiting_calls
 
 @dataclass(slots=True)
 class Snapshot:
-    """`items` has these keys:
+    """A set of JSON documents with their descriptors, in the format of switch/fd_store.py. `items` has these keys:
 
-    numbers              as in `kept`
+    numbers              the next program number, as in the fd store
     pids                 {"pids"} of the workers, whose connections may still wait in listeners' queues
-    program/NUMBER       as in `kept`
-    state/NUMBER         {"rows", "marks", "ends", "threads": those with an unanswered call}
-    socket/NUMBER/KEY    what its worker had kept under KEY
+    program/NUMBER       the program's entry, as in the fd store
+    state/NUMBER         {"rows": services, "marks": health, "ends": connections, "threads": with unanswered calls}
+    socket/NUMBER/KEY    the descriptor that the program's worker had stored under KEY
     """
 
     items: FdStore = field(default_factory=dict)
 
     @classmethod
-    def capture(cls, kept: FdStore, run_dir: RunDir, table: Table | None) -> Snapshot:
-        """Of the programs in `kept` that still run. It borrows their descriptors. `table` is None if it was removed."""
-        items = {"numbers": kept["numbers"], "pids": StoredItem({"pids": []})}
+    def capture(cls, fd_store: FdStore, run_dir: RunDir, table: Table | None) -> Snapshot:
+        """Capture the running programs in `fd_store`, borrowing their descriptors. `table` is None if removed."""
+        items = {"numbers": fd_store["numbers"], "pids": StoredItem({"pids": []})}
         ends, threads = defaultdict(list), defaultdict(list)
         if table is not None:
             pids = memoryview(Path(run_dir.pids).read_bytes()).cast("Q")
@@ -55,7 +55,7 @@ class Snapshot:
             for path in Path(run_dir.state).glob("pending-*[0-9]"):
                 for thread, number in waiting_calls.unanswered(str(path)).items():
                     threads[number].append(thread)
-        for entry in running(kept):
+        for entry in running(fd_store):
             number = entry.number
             entry.places, entry.fds["ports"] = [], []
             items[f"program/{number}"] = item_of(entry)
@@ -71,9 +71,9 @@ class Snapshot:
                     "threads": threads[number],
                 }
             )
-        for key, item in with_prefix(kept, "worker/").items():
+        for key, item in with_prefix(fd_store, "worker/").items():
             if f"program/{(number := item.document['number'])}" in items:
-                # A listener's other descriptors belong to its real port.
+                # A listener's other descriptors belong to its real port, where other hosts connect.
                 items[f"socket/{number}/{key.partition('/')[2]}"] = StoredItem({}, item.fds[:1])
         return cls(items)
 
@@ -82,26 +82,29 @@ class Snapshot:
         return list(self.items["pids"].document["pids"])
 
     def restore_listeners(self, source: RunDir, target: RunDir, table: Table) -> None:
-        """Write the listeners into the table of `target`, and link their sockets there. Raises OSError."""
+        """Write the listeners into the table of `target`, and link their sockets there. Raises OSError on failure."""
         for number, state in with_prefix(self.items, "state/").items():
             for cause, mark in state.document["marks"].items():
                 table.marks.put([int(number)], cause, Mark(*mark))
             for text in state.document["rows"]:
                 row = read_service(bytes.fromhex(text))
-                with suppress(OSError):  # it was closed, or this is a temporary directory that no switch adopts
+                # The listener was closed, or this is a temporary directory that no switch adopts.
+                with suppress(OSError):
                     os.link(f"{source}/{row.listener}", f"{target}/{row.listener}")
                 table.put_service(row)
 
     def for_worker(self, number: int) -> dict[str, list[int]]:
-        """What the program's next worker needs, by the worker's own keys."""
-        found = {key: item.fds for key, item in with_prefix(self.items, f"socket/{number}/").items()}
-        if (key := inheritance.key_of(number)) not in found:  # else the last worker ended before it read this
+        """Return the descriptors that the program's next worker needs, under the keys that workers use."""
+        fds_by_key = {key: item.fds for key, item in with_prefix(self.items, f"socket/{number}/").items()}
+        if (
+            key := inheritance.key_of(number)
+        ) not in fds_by_key:  # it exists if the last worker exited before reading it
             state = self.items[f"state/{number}"].document
-            found[key] = [inheritance.write(state["ends"], state["threads"])]
-        return found
+            fds_by_key[key] = [inheritance.write(state["ends"], state["threads"])]
+        return fds_by_key
 
     def send(self, sock: socket.socket) -> None:
-        """Send it on a SOCK_SEQPACKET socket: the documents in a file, then the descriptors. Raises OSError."""
+        """Send the documents in a memfd, then the descriptors, over a SOCK_SEQPACKET socket. May raise OSError."""
         with open(os.memfd_create("appswitch-snapshot"), "w", encoding="ascii") as file:
             json.dump({key: [item.document, len(item.fds)] for key, item in self.items.items()}, file)
             file.seek(0)
@@ -112,7 +115,10 @@ class Snapshot:
 
     @classmethod
     def receive(cls, sock: socket.socket) -> Snapshot:
-        """The caller owns its descriptors. Raises OSError, or ValueError if this version cannot read it."""
+        """Receive a snapshot, whose descriptors the caller then owns.
+
+        Raises OSError if the transfer fails, or ValueError if this version cannot read the format.
+        """
         if not (data := sock.recv(4096)):
             raise wire.Closed("the standby process closed the connection")
         header = json.loads(data)
@@ -131,22 +137,28 @@ class Snapshot:
             for fd in fds:
                 os.close(fd)
             raise
-        rest = iter(fds)
+        remaining_fds = iter(fds)
         return cls(
-            {key: StoredItem(document, list(islice(rest, count))) for key, (document, count) in documents.items()}
+            {
+                key: StoredItem(document, list(islice(remaining_fds, count)))
+                for key, (document, count) in documents.items()
+            }
         )
 
 
-def entries_of(kept: FdStore) -> list[ProgramEntry]:
+def entries_of(fd_store: FdStore) -> list[ProgramEntry]:
+    """Return the programs recorded in the store."""
     return [
-        ProgramEntry.of(int(number), item.document, item.fds) for number, item in with_prefix(kept, "program/").items()
+        ProgramEntry.of(int(number), item.document, item.fds)
+        for number, item in with_prefix(fd_store, "program/").items()
     ]
 
 
-def running(kept: FdStore) -> list[ProgramEntry]:
-    """The programs that still have a process."""
-    return [entry for entry in entries_of(kept) if not published_ports.has_exited(entry)]
+def running(fd_store: FdStore) -> list[ProgramEntry]:
+    """Return the programs in the store that still have a process."""
+    return [entry for entry in entries_of(fd_store) if not published_ports.has_exited(entry)]
 
 
 def item_of(entry: ProgramEntry) -> StoredItem:
+    """Convert a program's entry to an item of the store."""
     return StoredItem(entry.document(), [fd for fds in entry.fds.values() for fd in fds])

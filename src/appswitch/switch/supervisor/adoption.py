@@ -21,7 +21,7 @@ from appswitch.switch.fd_store import descriptors, with_prefix
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.standby import process
-from appswitch.switch.standby.directory import Directory
+from appswitch.switch.standby.directory import StandbyDirectory
 from appswitch.switch.standby.snapshot import Snapshot, entries_of, item_of, running
 from appswitch.switch.supervisor.context import Context
 from appswitch.switch.supervisor.descriptors import close_all
@@ -74,7 +74,7 @@ def _close_host_ports(context: Context) -> None:
 
 
 def _start_standby(context: Context, snapshot: Snapshot, place: RunDir | None) -> int:
-    with closing(Directory.create(place)) as directory, ExitStack() as on_failure:
+    with closing(StandbyDirectory.create(place)) as directory, ExitStack() as on_failure:
         on_failure.callback(directory.remove)
         with directory.set_up() as listener:
             settings = replace(context.roles.worker_settings(0), run_dir=directory.run_dir.path, workers=1)
@@ -110,7 +110,7 @@ def adopt_programs(context: Context, programs: Programs, settings: Settings) -> 
 def _fetch(run_dir: RunDir) -> Snapshot | None:
     """Restore the listeners and end the standby process; None if there is none. After an error it carries on."""
     try:
-        directory = Directory.of(run_dir)
+        directory = StandbyDirectory.of(run_dir)
     except FileNotFoundError:
         return None
     with closing(directory), socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as sock:
